@@ -17,7 +17,7 @@ from typing import Final
 CLIENT: Final = Path(__file__).parents[1] / "actors" / "etcray" / "client"
 SOURCES: Final = (
     *("client", "auth", "caller", "change_feed", "lease", "lock", "login"),
-    *("object_base", "queue", "synchronization", "containers"),
+    *("object_base", "queue", "synchronization", "containers", "cached_view"),
 )
 """Modules of `client.aio`. Each becomes the module of the same name in `client.generated`."""
 
@@ -43,6 +43,7 @@ WORDS: Final = (
     (r"\baio(?=\.(channels|keep_alive|watch)\b)", "sync"),
     (r"\baio\b", "generated"),
     (r"\brun_in_thread\b", "run"),
+    (r"\bwait_async\b", "wait"),
 )
 """Patterns and their replacements, applied in this order."""
 

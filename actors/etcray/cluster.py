@@ -166,7 +166,7 @@ class Cluster(Membership, Programs):
             chosen = options_from({**first, "listen": listen, "address": address, "history": True, **options})
         cluster = cls.launch_with(chosen, tell=_warn if "history" in options else _warn_also_of_history)
         try:
-            cluster.wait_ready(timeout)
+            cluster.wait_ready(timeout, tell=_warn)
         except BaseException:
             cluster.stop()
             raise
@@ -350,9 +350,11 @@ class Cluster(Membership, Programs):
         timeout: float | None = None,
         *,
         watch: Callable[[ClusterStatus | None], None] = lambda status: None,
+        tell: Teller = silent,
     ) -> ClusterStatus:
         """Wait until there is a leader and every gateway serves. An alarm may still block puts: see
-        `ClusterStatus.alarms`.
+        `ClusterStatus.alarms`. With `follow`, also wait up to 30 s for the copying to begin; if it does not,
+        `tell` is called with a warning.
 
         `watch` is called with each polled status, or None if there was no response, and may raise to stop
         waiting.
@@ -368,6 +370,8 @@ class Cluster(Membership, Programs):
             watch(status)
             if waiting.is_over(status, clock()):
                 assert status is not None, "no answer, and yet it serves"
+                if waiting.warning:
+                    tell(waiting.warning)
                 self.announce(status)
                 return status
             time.sleep(0.05)

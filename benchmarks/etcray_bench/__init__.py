@@ -50,6 +50,6 @@ These run with `python -m etcray_bench.NAME`:
     kubernetes_decoding   Kubernetes objects decoded per second in SQL
     log_cost              CPU time of the log per entry
     postgres_latency      the latency that the PostgreSQL port adds to a query
-    programs              queues, semaphores and `Cluster.map` under load and kills
+    programs              queues, semaphores, `Cluster.map`, cached reads and sessions under load and kills
     query_cost            how the time of a query grows with the history
 """

@@ -10,7 +10,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import time
 import urllib.error
@@ -23,6 +22,7 @@ from typing import ClassVar, Final, Self
 import psutil
 
 from etcray.client import AccessDeniedError, Client, UnavailableError
+from etcray.config import gateways
 
 START_SECONDS_MAX: Final = 30.0
 _NOT_RUNNING: Final = (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
@@ -66,14 +66,7 @@ def programs_on_path(name: str) -> dict[str, Path]:
 
 def free_ports(count: int) -> list[int]:
     """Distinct ports that are unused now."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for held in sockets:
-            held.bind(("127.0.0.1", 0))
-        return [int(held.getsockname()[1]) for held in sockets]
-    finally:
-        for held in sockets:
-            held.close()
+    return gateways.free_ports(count, "127.0.0.1")
 
 
 class EtcdCluster:

@@ -28,6 +28,9 @@ HTTP_DROPPED_BYTES_MAX: Final = 256 * MIB
 refusal."""
 
 # --- gateway ----------------------------------------------------------------------------------
+GATEWAYS_MAX: Final = 1_000
+"""The most gateways of one cluster. Further machines get none."""
+
 PROPOSALS_PENDING_MAX: Final = 20_000
 """The most commands of one gateway that may wait for an answer. Further ones get "too many requests"."""
 
@@ -56,8 +59,10 @@ WATCH_POLL_SECONDS: Final = 1.0
 """A gateway's long-poll timeout. It is short, because the reply also confirms that the member has a
 leader."""
 
-WATCH_POLLS_MAX: Final = 64
-"""The most gateways that poll one member: as many as a cluster may have."""
+WATCH_POLLS_MAX: Final = GATEWAYS_MAX + 64
+"""The most polls that wait at one member: one for each gateway, and some that were just replaced."""
+WATCH_POLLS_MIN: Final = 64
+"""So many may wait at a member that was started while the cluster had few gateways."""
 
 WATCH_STREAM_RESPONSES_MAX: Final = 128
 WATCH_STREAM_BYTES_MAX: Final = 1 * MIB

@@ -11,6 +11,7 @@ and the older release can still open every directory.
     4   snapshots for lagging members are streams, not files
     5   commands are refused beyond `machine.budget`; sessions do not keep very large responses
     6   the command SOURCE_CHANGES, and the state that it leaves
+    7   four times as many sessions are remembered; a member that supports it also takes a relay's calls
 """
 
 from __future__ import annotations
@@ -27,7 +28,9 @@ ANSWER_REFERENCES: Final = 3
 SNAPSHOT_STREAMS: Final = 4
 COMMAND_BUDGET: Final = 5
 SOURCE_CHANGES: Final = 6
-NEWEST: Final = 6
+MANY_GATEWAYS: Final = 7
+"""More sessions, relays, and reads that gateways confirm with followers."""
+NEWEST: Final = 7
 """The highest that this release supports."""
 
 COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {

@@ -27,6 +27,20 @@ def test_python_finding_a_lock_released_too_early_is_no_error_of_the_command() -
         threading.RLock().release()
 
 
+def test_a_signal_at_another_thread_ends_a_command_that_waits() -> None:
+    def signal_this_thread() -> None:
+        signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+    too_late = threading.Event()
+    watchdog = threading.Timer(30, too_late.set)
+    watchdog.start()
+    with until_interrupted():
+        threading.Timer(0.1, signal_this_thread).start()
+        too_late.wait()
+    watchdog.cancel()
+    assert not too_late.is_set()
+
+
 def test_a_client_closes_though_the_start_of_its_thread_was_interrupted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

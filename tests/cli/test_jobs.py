@@ -17,7 +17,7 @@ from etcray.cli.options import Running
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import in_force
 from etcray.errors import ClusterRunningError, NodeError, OptionsError
-from etcray.launching import environments, survivors
+from etcray.launching import environments, probing, survivors
 from etcray.launching.launch import checked
 from etcray.protocol.spec import NodePin, Placement
 from etcray.runtime import ray_connection, ray_runtime, run_file
@@ -184,8 +184,8 @@ def test_a_command_without_a_name_takes_default_or_the_only_cluster(tmp_path, mo
 
 
 def test_members_outside_ray_are_recognised_by_their_ids(tmp_path, monkeypatch):
-    monkeypatch.setattr(survivors, "ANSWER_SECONDS", 60.0)
-    monkeypatch.setattr(survivors, "CONNECT_SECONDS", 60.0)
+    monkeypatch.setattr(probing, "ANSWER_SECONDS", 60.0)
+    monkeypatch.setattr(probing, "CONNECT_SECONDS", 60.0)
     monkeypatch.setattr(ray_runtime, "actor_names", lambda prefix: [])
     pin = NodePin(hostname="worker", address="127.0.0.1")
 

@@ -11,6 +11,7 @@ import pytest
 
 from etcray.client import (
     AsyncAuth,
+    AsyncCachedView,
     AsyncClient,
     AsyncElection,
     AsyncGrantedLease,
@@ -36,6 +37,7 @@ def private_etcd(tmp_path: Path) -> Iterator[EtcdCluster]:
 
 _ASYNCHRONOUS = (
     AsyncAuth,
+    AsyncCachedView,
     AsyncClient,
     AsyncElection,
     AsyncGrantedLease,

@@ -243,7 +243,22 @@ def asynchronous(kv: Client) -> None:
     asyncio.run(use_in_parent())
 
 
-PROGRAMS: Final = (busy, belongings, block, keeping, pools, hanging_up, asynchronous)
+def caching(client: Client) -> None:
+    """A child's view loads a copy of its own, and the parent's goes on."""
+    view = client.cached("cached/", max_staleness=3_600)
+    client.put("cached/a", "parent")
+    assert view.get("cached/a").text == "parent"
+
+    def use_in_child() -> None:
+        client.put("cached/a", "child")
+        assert view.get("cached/a").text == "child"
+
+    Child(use_in_child).join()
+    view.sync()
+    assert view.get("cached/a").text == "child"
+
+
+PROGRAMS: Final = (busy, belongings, block, keeping, pools, hanging_up, asynchronous, caching)
 client: Client | None = None
 """What `pools` has before it forks."""
 

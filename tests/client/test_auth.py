@@ -171,6 +171,14 @@ def test_a_token_from_elsewhere_serves_until_it_is_refused(
         Client(guarded, token="a", user="ann")
 
 
+def test_a_client_that_found_auth_disabled_has_a_token_once_it_is_enabled(make_client: Maker) -> None:
+    with ServingGateway(client_auth=ClientAuth(bcrypt_cost=4)) as gateway:
+        early = make_client(gateway.address, user="ann", password=PASSWORD)
+        assert early.auth.token() == ""
+        _close(gateway.address)
+        make_client(gateway.address, token=early.auth.token()).put("ann/1", "x")
+
+
 def test_calls_that_wait_share_one_login(root: Client, ann: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     ann.put("ann/1", "x")
     spoil_token_of_ann(root)

@@ -55,6 +55,7 @@ class Churn:
         where = ("--address", self.ray, "--name", NAME, "--data-dir", str(hosts.directory / "data"))
         hosts.run(1, "etcray", "up", *where, "--members-on", "disk", *options, "--detach")
         self._load = self.start(1, "python", "-m", "tests.cluster.churn")
+        self._is_finished = False
         self._observer = Observer(self.start(1, *PROGRAMS, "tell"))
         assert self.host_of(self.status()["supervisor"]) == 1, "it runs where `up` ran"
         assert self._load.stdout.readline() == "begun\n", self._load.communicate()[1]
@@ -122,7 +123,7 @@ class Churn:
     def until(self, is_true: Callable[[Status], object], what: str) -> Status:
         deadline = time.monotonic() + WAIT_SECONDS
         while not is_true(status := self.status()):
-            assert self._load.poll() is None, self._load.communicate()[1]
+            assert self._is_finished or self._load.poll() is None, self._load.communicate()[1]
             assert time.monotonic() < deadline, f"waited for {what}: {json.dumps(status, indent=1)}"
             time.sleep(0.25)
         self.note(what)
@@ -153,6 +154,7 @@ class Churn:
         """Stop the load, which then checks the keys and the history."""
         out, err = self._load.communicate("enough\n", timeout=WAIT_SECONDS)
         assert self._load.returncode == 0, err
+        self._is_finished = True
         self.note(out.strip())
         return json.loads(out.splitlines()[-1])
 

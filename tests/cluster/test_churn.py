@@ -7,15 +7,19 @@ from __future__ import annotations
 
 import json
 import random
+import re
+import shlex
 import time
 from collections.abc import Iterator
 
 import pytest
 
+from etcray.supervisor.leftovers import PLACES_SHOWN_MAX
 from tests.cluster.churn import PROGRAMS, WORKERS, Churn, Status, leader, voters
 from tests.cluster.host_programs import NAME
-from tests.cluster.hosts import Hosts
+from tests.cluster.hosts import PROGRAM_SECONDS, Hosts
 from tests.examples.blocks import example
+from tests.launching.test_identity import store
 
 pytestmark = pytest.mark.cluster
 
@@ -36,9 +40,8 @@ def voter_names(status: Status) -> set[str]:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    "transport", ["ray", pytest.param("direct", marks=pytest.mark.long("the other transport"))]
-)
+@pytest.mark.long("five hosts; the control plane's simulation makes these changes in every run")
+@pytest.mark.parametrize("transport", ["ray", "direct"])
 def test_one_change_of_each_kind(hosts: Hosts, transport: str) -> None:
     wishes = ("--replace-after", "5", "--replicas", "1", "--leader-on", "host=4")
     churn = Churn(hosts, (2, 3, 4), "--transport", transport, *wishes)
@@ -49,10 +52,14 @@ def test_one_change_of_each_kind(hosts: Hosts, transport: str) -> None:
     cut_off_the_leaders_host(churn)
 
     # The members are spread again when a host returns.
+    other = store(hosts.disk(4) / "data" / NAME, "other", "foreign")
     churn.boot(4)
     status = churn.settle()
     assert (churn.voter_hosts(status), status["quorum_warning"]) == ([2, 4, 5], "")
+    delete_what_the_status_reports(churn, f"{other.cluster_id:x}")
     assert churn.finish()["count"] > 100
+    break_a_link(churn)
+    pause_the_head(churn)
 
 
 def restart_the_leaders_pod(churn: Churn) -> None:
@@ -108,6 +115,72 @@ def cut_off_the_leaders_host(churn: Churn) -> None:
     assert reader.returncode == 0, err
     assert int(out) > 10
     churn.kill(3)
+
+
+def delete_what_the_status_reports(churn: Churn, other: str) -> None:
+    """Host 4 has another cluster's data, and hosts 2 and 4 have directories of replaced members."""
+    hosts = churn.hosts
+
+    def directories() -> set[tuple[int, str]]:
+        found = ((n, path) for n in churn.live for path in hosts.disk(n).glob(f"data/{NAME}/*/identity.json"))
+        return {(number, path.parent.name) for number, path in found}
+
+    used = {(churn.host_of(member), member["name"]) for member in churn.status()["members"]}
+    replaced = directories() - used - {(4, "foreign")}
+    assert {number for number, _ in replaced} >= {2, 4}
+    places = sorted(f"{name} on {hosts.addresses[number]}" for number, name in replaced)
+    more = len(places) - PLACES_SHOWN_MAX
+    listed = ", ".join(places[:PLACES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
+    churn.until(lambda now: f"secrets: {listed}." in str(now["leftovers"]), "the replaced members")
+    shown = hosts.run(1, "etcray", "status", "--name", NAME)
+    print(shown)
+    assert f"warning: ANOTHER CLUSTER named {NAME!r} ({other}) has data" in shown
+    of_other, of_replaced = re.findall(r"`(etcray delete .*)`", shown)
+    hosts.run(1, *shlex.split(of_replaced), "--yes")
+    assert directories() == used | {(4, "foreign")}
+    hosts.run(1, *shlex.split(of_other), "--yes")
+    assert directories() == used
+    churn.until(lambda now: not now["leftovers"], "no warning about deleted data")
+    churn.settle()
+
+
+def degraded_healing(churn: Churn, *options: str) -> str:
+    """The output of `etcray status` for a cluster that serves, but whose healing is degraded."""
+    command = churn.hosts.start(1, "etcray", "status", "--name", NAME, "--require", "healing", *options)
+    shown, errors = command.communicate(timeout=PROGRAM_SECONDS)
+    assert command.returncode == 4, shown + errors
+    return shown
+
+
+def break_a_link(churn: Churn) -> None:
+    """Between the two voters that do not lead. Both still reach the leader and the supervisor."""
+    status = churn.until(lambda now: churn.host_of(leader(now)) == 4, "the leader of --leader-on")
+    assert not any(member["unreachable"] for member in status["members"])
+    first, second = (voter for voter in voters(status) if voter["id"] != status["leader"])
+    route = ("blackhole", second["node"])
+    churn.hosts.run(churn.host_of(first), "ip", "route", "add", *route)
+
+    def is_named(now: Status) -> bool:
+        return any(second["name"] in one["unreachable"] for one in voters(now) if one["id"] == first["id"])
+
+    churn.until(is_named, "the broken link")
+    assert re.search(rf"{first['name']} .* cannot reach .*{second['name']}", degraded_healing(churn))
+    churn.hosts.run(churn.host_of(first), "ip", "route", "del", *route)
+    churn.until(lambda now: not any(one["unreachable"] for one in now["members"]), "the repaired link")
+
+
+def pause_the_head(churn: Churn) -> None:
+    """Only Ray's control service stops: the supervisor on that host still answers the gateways."""
+    (process,) = re.findall(r'"gcs_server",pid=(\d+)', churn.hosts.run(1, "ss", "-Hltnp"))
+    churn.hosts.run(1, "sh", "-c", f"kill -STOP {process}")
+    churn.until(lambda now: now["ray_warning"], "a warning about the head")
+    for options in (("--endpoints", f"{churn.hosts.addresses[2]}:2379"), ()):
+        # A gateway that has never asked for the supervisor cannot find it without the head.
+        shown = degraded_healing(churn, *options)
+        assert re.search(r"warning: (Ray's head does not answer|.* as when Ray's head is down)", shown), shown
+        churn.note(f"status {options}")
+    churn.hosts.run(1, "sh", "-c", f"kill -CONT {process}")
+    churn.until(lambda now: not now["ray_warning"], "no warning about the head")
 
 
 @pytest.mark.long("ten minutes of churn")

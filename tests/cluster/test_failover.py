@@ -6,6 +6,7 @@ import os
 import signal
 import time
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -48,6 +49,27 @@ def test_the_leader_is_killed_and_no_client_sees_an_error(victim: Cluster) -> No
     wait_until_healed(victim, victim.status())
     reasons = leader_logs(victim)
     assert 'reason="its process ended"' in reasons or 'reason="a call to it failed"' in reasons, reasons
+
+
+def test_writes_reads_renewals_and_watches_go_through_relays_while_the_leader_is_killed(
+    tmp_path: Path,
+) -> None:
+    options = {"data_dir": str(tmp_path), "history": False, "tune": {"relay_above_gateways": 1}}
+    with (
+        Cluster.launch(3, 2, name="relayed", listen="127.0.0.1:0", **options) as cluster,
+        Client(cluster.endpoints[1]) as client,
+    ):
+        lease = client.lease(600)
+        first = client.put("watched", "before", lease=lease).revision
+        with client.watch("watched", start_revision=first) as events:
+            with Writers(cluster.endpoints[0]) as writers:
+                writers.progress()
+                kill(leader_of(cluster))
+                writers.progress()
+            client.put("watched", "after")
+            assert [event.value for event in islice(events, 2)] == [b"before", b"after"]
+        assert lease.keep_alive_once() == 600
+        writers.check(client)
 
 
 def kill_supervisor(cluster: Cluster) -> None:

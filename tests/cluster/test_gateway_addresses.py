@@ -9,9 +9,10 @@ import pytest
 from etcray.config.gateways import compose_gateways, parse_client_urls, parse_listen, plan_gateways
 from etcray.protocol.spec import NodePin, client_urls
 from etcray.protocol.status import ClusterStatus, GatewayReport, SupervisorReport, nearest_first
-from etcray.supervisor.gateways.gateway_plan import GATEWAYS_MAX, gateways_on
+from etcray.supervisor.gateways.gateway_plan import gateways_on
 from etcray.supervisor.placement.matching import choose_node
 from etcray.support.own_address import outer_address
+from etcray_storage.limits import GATEWAYS_MAX
 from etcray_storage.types import ClusterId, MemberId
 
 A, B, C = (NodePin(hostname=name, address=f"10.0.0.{n}") for n, name in enumerate("abc", 1))
@@ -60,7 +61,7 @@ def test_the_gateway_limit_holds_and_a_lost_gateway_is_replaced_elsewhere() -> N
 
 
 def test_the_number_of_gateways_is_capped() -> None:
-    machines = [NodePin(hostname=str(n), address=f"10.0.{n // 250}.{n % 250}") for n in range(500)]
+    machines = [NodePin(hostname=str(n), address=f"10.0.{n // 250}.{n % 250}") for n in range(1_500)]
     gateways, _ = plan_gateways(None, "", 2379, (), machines[0], machines)
     assert [gateway.index for gateway in gateways] == list(range(GATEWAYS_MAX))
 

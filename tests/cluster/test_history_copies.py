@@ -17,7 +17,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long("four hosts, one of which is
 ANALYST = """
 import json, sys
 from etcray import Cluster
-with Cluster.connect("jobs") as cluster, cluster.client(60) as kv:
+from etcray.support.clean_output import ray_messages_on_stderr
+with ray_messages_on_stderr(), Cluster.connect("jobs") as cluster, cluster.client(60) as kv:
     for line in sys.stdin:
         print(json.dumps(eval(line), default=str), flush=True)
 """

@@ -6,8 +6,10 @@ import json
 import re
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -17,6 +19,34 @@ from tests.cluster.hosts import Hosts
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
+
+ANALYST = """
+import json, sys, urllib.error, urllib.request, psycopg
+from etcray import Client
+
+def by_http(host, query):
+    request = urllib.request.Request(f"http://{host}:2379/sql", json.dumps({"query": query}).encode())
+    try:
+        return json.load(urllib.request.urlopen(request, timeout=30))["rows"]
+    except urllib.error.HTTPError as error:
+        return [error.code, json.load(error)["message"]]
+
+def by_client(host, query):
+    with Client(f"{host}:2379", timeout=30) as client:
+        return client.sql(query).fetchall()
+
+def by_postgres(host, query):
+    with psycopg.connect(host=host, port=5432, user="analyst", connect_timeout=30) as connection:
+        return connection.execute(query).fetchall()
+
+def view(host):
+    return json.load(urllib.request.urlopen(f"http://{host}:2379/cluster/status", timeout=30))
+
+for line in sys.stdin:
+    function, *arguments = json.loads(line)
+    print(json.dumps(globals()[function](*arguments)), flush=True)
+"""
+"""Uses the gateways without Ray."""
 
 
 @pytest.fixture
@@ -42,6 +72,21 @@ def keys_written(writer: subprocess.Popen[str]) -> int:
     line = writer.stdout.readline()
     assert line, writer.communicate()[1]
     return int(line)
+
+
+def analyst_on(hosts: Hosts, number: int) -> Callable[..., Any]:
+    """Calls a function of `ANALYST` for that host's gateway."""
+    program = hosts.start(number, "python", "-c", ANALYST)
+    hosts.running.append(program)
+
+    def ask(function: str, *arguments: str) -> Any:
+        assert program.stdout is not None
+        print(json.dumps([function, hosts.addresses[number], *arguments]), file=program.stdin, flush=True)
+        line = program.stdout.readline()
+        assert line, program.communicate()[1]
+        return json.loads(line)
+
+    return ask
 
 
 def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts) -> None:
@@ -99,10 +144,16 @@ def test_behind_a_firewall_ray_serves_and_direct_names_the_port_that_it_needs(ho
     serves_everywhere()
 
 
-def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(hosts: Hosts) -> None:
+def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(
+    hosts: Hosts, tmp_path: Path
+) -> None:
     ray = hosts.start_ray(1, 2, 3)
     where = ("--name", "jobs", "--data-dir", str(hosts.directory / "data"))
-    hosts.run(1, "etcray", "up", "--address", ray, *where, "--leader-on", Hosts.address(3), "--detach")
+    shared = tmp_path / "backups"
+    history = ("--backup-dir", str(shared), "--backup-continuous", "--listen-sql", "0.0.0.0:5432")
+    placed = ("--leader-on", Hosts.address(3))
+    hosts.run(1, "etcray", "up", "--address", ray, *where, *history, *placed, "--detach")
+    ask = analyst_on(hosts, 2)
     writer = hosts.start(2, *PROGRAMS, "write_on")
     hosts.running.append(writer)
     assert writer.stdout is not None
@@ -117,11 +168,42 @@ def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(ho
             time.sleep(seconds)
     with_the_head = keys_written(writer)
 
+    def standby_of_the_head() -> Any:
+        told = ask("view")["supervised"]
+        copies = (
+            [one for one in (told["history"], *told["history_standbys"]) if one["is_usable"]] if told else []
+        )
+        return len(copies) == 2 and copies[0]["node"] == Hosts.address(1) and copies[1]
+
+    standby = wait_for(standby_of_the_head, "the active copy of the history on the head, and a standby")
+    wait_for(lambda: ask("view")["history"]["backup"]["revision"], "a backup")
+    count = "SELECT count(*) FROM kv"
+
     # 2. Ray's control service is gone for good: the other hosts serve on, and no call fails.
     hosts.kill(1)
-    time.sleep(15.0)
+    lost_at = time.monotonic()
+    first = ask("by_http", count)
+    assert isinstance(first[0], list), first
+    assert first[0][0] >= with_the_head
+    print(f"SQL answered after {time.monotonic() - lost_at:.1f} s")
+    time.sleep(max(0.0, lost_at + 15.0 - time.monotonic()))
     written = keys_written(writer)
     assert written > max(50, with_the_head)
+
+    # The supervisor and the active copy were on the head. The standby answers SQL, and makes the backups.
+    assert [ask(way, count) for way in ("by_http", "by_client", "by_postgres")] == [[[written]]] * 3
+    ((revision,),) = ask("by_http", "SELECT max(mod_revision) FROM kv")
+    wait_for(lambda: (ask("view")["history"]["backup"] or {}).get("revision") == revision, "the last write")
+    print(f"every write was backed up after {time.monotonic() - lost_at:.1f} s")
+    assert f"revisions 1 to {revision}," in hosts.run(2, "etcray", "backup", "--check", str(shared))
+
+    # Without any copy, a query fails and says why.
+    hosts.run(int(standby["node"].rpartition(".")[2]), "sh", "-c", f"kill -9 {standby['process_id']}")
+    status, message = ask("by_http", count)
+    print(f"after {time.monotonic() - lost_at:.1f} s: {message}")
+    assert status == 503
+    assert re.search(r"no copy of the history answers \(.*history: \w", message)
+    assert f"{standby['name']}: " in message
 
     # 3. The other hosts return with new addresses and names. A new Ray finds two of three disks, a majority.
     for number in (2, 3):

@@ -148,6 +148,9 @@ def test_a_lost_node_is_replaced_and_lost_rays_are_survived(story: Story) -> Non
     assert victim["ray_node"] not in ray_nodes_of(after)
     names = sorted(member["name"] for member in after["members"])
     assert names != ["member1", "member2", "member3"]
+    story.status_when(
+        lambda now: f"{victim['name']} on " in str(now["leftovers"]), "its directory in the status"
+    )
 
     # 2. Everything is lost but the disks, and of those the cluster's own file.
     story.lose_everything()

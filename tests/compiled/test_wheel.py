@@ -27,7 +27,7 @@ TESTS: Final = (
     "tests/raft",
     *(
         f"tests/gateway/test_{name}.py"
-        for name in ("grpc", "http2", "lease", "proposals", "streams", "watch")
+        for name in ("grpc", "http2", "lease", "proposals", "relays", "streams", "watch")
     ),
     *(f"tests/gateway/watch/test_{name}.py" for name in ("event_ring", "hub", "index")),
     "tests/member/test_driver.py",

@@ -31,6 +31,7 @@ def main() -> int:
     parser.add_argument("--rest", type=int, default=5_000, help="calls between two windows for the search")
     parser.add_argument("--mistake", default="", choices=["", *MUTANTS], help="that all members make")
     parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--gateways", type=int, default=2, help="more than 8 use followers as relays")
     parser.add_argument("--transport", default="ray", choices=["ray", "direct"])
     parser.add_argument(
         "--cache-bytes", type=int, default=CACHE_BYTES, help="0: every value is read from disk"
@@ -52,6 +53,7 @@ def main() -> int:
             transport=arguments.transport,
             cache_bytes=arguments.cache_bytes,
             nodes=arguments.nodes,
+            gateways=arguments.gateways,
             rest_operations=arguments.rest,
             mistake=arguments.mistake,
         )

@@ -43,15 +43,16 @@ def make_member_streams_faulty(faults: Path, member: int) -> None:
         envelope = release(self)
         return b"" if is_cut(self) else envelope
 
-    def snapshot_chunk(self: PeerLinks, peer: int, kind: Kind, chunk: bytes, seconds: float) -> bytes:
+    def call_through_cuts(self: PeerLinks, peer: int, kind: Kind, request: bytes, seconds: float) -> bytes:
         _look(cut_file(faults, here, member_place(peer)))
-        answer = call(self, peer, kind, chunk, seconds)
-        with snapshots_file(faults).open("ab") as file:
-            file.write(b".")
+        answer = call(self, peer, kind, request, seconds)
+        if kind in (Kind.SNAPSHOT_CHUNK, Kind.STREAM_CHUNK):
+            with snapshots_file(faults).open("ab") as file:
+                file.write(b".")
         _look(cut_file(faults, member_place(peer), here))
         return answer
 
-    PeerSender._send, PeerSender._release, PeerLinks.call = _send, _release, snapshot_chunk
+    PeerSender._send, PeerSender._release, PeerLinks.call = _send, _release, call_through_cuts
 
 
 def make_gateway_streams_faulty(faults: Path, gateway: int) -> None:

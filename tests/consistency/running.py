@@ -6,7 +6,6 @@ import asyncio
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from etcray_bench import failures
+from etcray_bench.etcd import free_ports
 from etcray_bench.systems.hosted import HostedProcess
 from etcray_bench.systems.system import SystemFailedError
 from etcray_storage.limits import CACHE_BYTES
@@ -47,7 +47,7 @@ class RunningCluster:
         self.faults = directory / "faults"
         self.faults.mkdir(parents=True)
         self.nodes, self._gateways = nodes, gateways
-        self._port = free_ports(gateways)
+        self._port = consecutive_ports(gateways)
         # Ray's socket paths must be short, so this is not in the data directory.
         self._ray_directory = tempfile.mkdtemp(prefix="etcray-c-", dir="/tmp")
         self._host: HostedProcess | None = None
@@ -194,19 +194,12 @@ def is_gone(process_id: int) -> bool:
     return state in ("Z", "X")
 
 
-def free_ports(count: int) -> int:
+def consecutive_ports(count: int) -> int:
     """The first of so many ports in a row that nobody listens on."""
     while True:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            first: int = probe.getsockname()[1]
-        try:
-            for port in range(first, first + count):
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port))
-        except (OSError, OverflowError):
-            continue
-        return first
+        ports = free_ports(count)
+        if ports[-1] - ports[0] == count - 1:
+            return ports[0]
 
 
 def compile_shim(directory: Path) -> Path | None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from etcray.protocol.tuning import RELAY_ABOVE_GATEWAYS
 from etcray_storage.compiled import is_compiled
 from tests.consistency import campaign, kill_cycles
 
@@ -13,10 +14,15 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.parametrize(
-    "transport", ["ray", pytest.param("direct", marks=pytest.mark.long("the other transport"))]
+    ("transport", "gateways"),
+    [
+        pytest.param("ray", 2, id="ray"),
+        pytest.param("direct", 2, id="direct", marks=pytest.mark.long("the other transport")),
+        pytest.param("ray", RELAY_ABOVE_GATEWAYS + 1, id="relays", marks=pytest.mark.long("many gateways")),
+    ],
 )
 def test_a_history_under_faults_is_strictly_serializable(
-    tmp_path: Path, is_long: bool, transport: str
+    tmp_path: Path, is_long: bool, transport: str, gateways: int
 ) -> None:
     faults = ("kill", "pause", "cut", "gateway", "gateway-cut", "deposed", "broken-disk", "compaction")
     plan = campaign.Plan(
@@ -25,6 +31,7 @@ def test_a_history_under_faults_is_strictly_serializable(
         faults=faults,
         clients=64,
         transport=transport,
+        gateways=gateways,
         pause_seconds=0.0 if is_long else 0.1,
     )
     result = campaign.run_campaign(plan, tmp_path / "results.jsonl")

@@ -269,6 +269,9 @@ def test_members_are_recognised_without_their_launcher_and_without_their_head(ho
         code, printed = outcome(hosts, *command)
         assert serving in printed
         assert code == wanted
+    for words in ((), ("--address=auto",), (f"--endpoints={Hosts.address(2)}",)):
+        assert f"{serving}; member1 leads" in hosts.run(2, "etcray", "status", *words)
+    assert outcome(hosts, "etcray", "status", "--require=healing")[0] == 4
 
     # On another port, so that it does not reject the old worker in the middle of the test.
     head = ("--head", "--port=6380", f"--node-ip-address={Hosts.address(1)}", "--include-dashboard=false")

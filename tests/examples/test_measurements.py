@@ -15,6 +15,9 @@ SMALLER = {
     "etcray experiment": "--quick --repetitions 1 --seconds 0.5 --warmup-seconds 0.2",
     "programs kills": "--items 2400 --kills 4",
     "programs waiters": "--waiters 30",
+    "programs cache": "--keys 100 --hits 1000 --tasks 10",
+    "programs sessions": "--sessions 200 --ttl 6",
+    "programs busy": "--seconds 6 --sessions 10",
     "programs maps": "--items 100 --turns 1 --streamed 1000",
     "programs queues": "--items 100 --turns 1",
 }

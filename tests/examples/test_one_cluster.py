@@ -72,6 +72,7 @@ def test_python_client(machine):
     assert machine.python(example("python-client.md", 'Path("/etc")')) == f"{stored} files\n"
     printed = machine.python(example("python-client.md", "kv.lock"))
     assert re.fullmatch(r"token \d+\n/reports/today running\n", printed)
+    assert machine.python(example("python-client.md", "kv.cached")) == "on\n['/flags/search']\n100\n"
     assert "/jobs/18/owner" in machine.python(example("python-client.md", "kv.election"))
     assert machine.run("etcdctl get /jobs/18/owner; etcdctl get /workers/3") == "/jobs/18/owner\nworker-3\n"
 

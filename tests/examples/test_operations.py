@@ -108,9 +108,33 @@ def test_migration(machine):
 def test_following(machine):
     start_old_etcd(machine)
     machine.run(example("migration.md", "--follow"))
+    shown = machine.run("etcray status --name copy")
+    assert re.search(r"revisions behind, (copying|following)", shown)
     machine.retry("etcray status --name copy | grep '0 revisions behind, following'")
     assert machine.run("etcdctl --endpoints 127.0.0.1:2479 get before").split() == ["before", "snapshot"]
     assert "read-only copy" in machine.run("etcray put a b --endpoints 127.0.0.1:2479 2>&1 || true")
+    (hint,) = (line for line in shown.splitlines() if "etcdctl" in line)
+    assert machine.run(hint).split() == ["before"]
+
+    machine.run("etcray down --name copy")
+    printed = machine.run("etcray up --detach --name copy --follow old1:1 2>&1")
+    assert "warning: not following old1:1: " in printed
+    print(printed)
+
+    machine.run("etcray backup ./of-copy --name copy && etcray down --name copy")
+    machine.run("etcdctl --endpoints old1:2379 put later 1")
+    restore = "etcray up --detach --nodes 1 --listen 127.0.0.1:2479 --from-backup ./of-copy"
+    machine.run(f"{restore} --name again --follow old1:2379")
+    machine.retry("etcdctl --endpoints 127.0.0.1:2479 get later | grep later")
+    listed = [
+        json.loads(machine.run(f"etcdctl --endpoints {endpoint} get --prefix '' -w json"))["kvs"]
+        for endpoint in ("old1:2379", "127.0.0.1:2479")
+    ]
+    assert listed[0] == listed[1]
+    machine.run(f"etcray down --name again && {restore} --name writable")
+    machine.run("etcray put a b --endpoints 127.0.0.1:2479")
+    keys = machine.run("etcdctl --endpoints 127.0.0.1:2479 get --prefix '' --keys-only").split()
+    assert {"a", "before", "later"} & set(keys) == {"a", "before"}
 
 
 @pytest.mark.long("starts Ray twice, as tests/cluster does")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from etcray.gateway.dispatch.dispatcher import Dispatcher
+from etcray.gateway.dispatch.dispatcher import PROBE_SECONDS_MAX, Dispatcher
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.errors import EtcdError
@@ -148,6 +148,22 @@ def test_dead_members_are_passed_over() -> None:
             reply = await dispatcher.read(ReadKind.RANGE, RANGE, serializable=serializable)
             assert rpc.RangeResponse.FromString(reply.body).kvs[0].value == b"1"
         assert [status.member for status in await dispatcher.statuses()] == [MEMBER_ID]
+        assert await dispatcher.has_leader()
+        await dispatcher.stop()
+
+    run(story())
+
+
+@pytest.mark.parametrize("gateways", [1, 100])
+def test_members_that_answer_slowly_still_have_a_leader(gateways: int) -> None:
+    class Slow(LocalMember):
+        async def call(self, kind, request):
+            await asyncio.sleep(2 * PROBE_SECONDS_MAX)
+            return await super().call(kind, request)
+
+    async def story() -> None:
+        dispatcher = Dispatcher({MEMBER_ID: Slow()}, random.Random(1))
+        dispatcher.set_gateways(gateways, 0)
         assert await dispatcher.has_leader()
         await dispatcher.stop()
 

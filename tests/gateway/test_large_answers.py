@@ -286,6 +286,32 @@ def test_concurrent_lists_queue_within_the_budget(cluster, monkeypatch, place):
     assert 0 < max(peaks) <= (budget if place == "member" else 4 * budget)  # a drop reaches the member later
 
 
+@pytest.mark.parametrize("others", ["are smaller", "wait for its memory"])
+def test_a_list_completes_while_others_keep_arriving(cluster, monkeypatch, others):
+    expected = whole(cluster, rpc.RangeRequest(**ALL))
+    monkeypatch.setattr(cluster.server.dispatcher.large_answers._calls, "capacity", 1)
+    monkeypatch.setattr(large_answers, "PAUSE_SECONDS", 0.001)
+    if others == "wait for its memory":
+        monkeypatch.setattr(held_answers, "HELD_BYTES_MAX", 1)
+    cluster.intercept = lambda member, kind: time.sleep(0.005)  # calls are slower than clients
+    is_complete = threading.Event()
+
+    def list_again_and_again():
+        while not is_complete.is_set():
+            assert len(call(cluster, "Range", rpc.RangeRequest(**ALL, limit=40)).kvs) == 40
+
+    with SlowReader(cluster, rpc.RangeRequest(**ALL)) as reader, ThreadPoolExecutor(9) as pool:
+        reader.begin()
+        listers = [pool.submit(list_again_and_again) for _ in range(8)]
+        try:
+            wait_for(lambda: cluster.server.dispatcher.large_answers.count > 6)
+            status, message = pool.submit(reader.finish).result(20)
+        finally:
+            is_complete.set()
+    assert [one.exception() for one in listers] == [None] * 8
+    assert (status, headless(rpc.RangeResponse.FromString(message))) == (0, expected)
+
+
 def test_a_range_above_the_budget_does_not_wait_for_held_bodies(cluster, monkeypatch):
     """Bodies are held without waiting, so on a busy member there is always one."""
     request = rpc.RangeRequest(**ALL)
@@ -337,4 +363,4 @@ def test_a_slow_read_is_sent_once_and_outlives_the_request_timeout(cluster, monk
         time.sleep(RESEND_SECONDS + 0.5)
         release.set()
         assert reading.result().count == KEYS
-    assert cluster.calls.count(Kind.READ) == 1
+    assert cluster.calls.count(Kind.READ) + cluster.calls.count(Kind.CHECKED_READ) == 1

@@ -10,8 +10,10 @@ from etcray.gateway.dispatch.delivery import (
     AWAY_SECONDS,
     BEHIND_SECONDS,
     CATCH_UP_SECONDS,
+    CHECK_SECONDS,
     REQUEST_SECONDS,
     SILENCE_SECONDS,
+    UNCHECKED_SECONDS,
     Delivery,
     Lane,
     Send,
@@ -19,6 +21,7 @@ from etcray.gateway.dispatch.delivery import (
 from etcray.gateway.dispatch.gathering import HOLD_SECONDS_MAX
 from etcray.gateway.dispatch.reads import ANSWER_BYTES, Reads
 from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
 from etcray_storage import limits
 from etcray_storage.commands import ReadKind
 from etcray_storage.errors import EtcdError
@@ -198,3 +201,42 @@ def test_batches_of_a_removed_member_go_elsewhere() -> None:
     delivery.heard(MEMBERS[1], MEMBERS[1], Term(2))
     (second,) = delivery.sends(0.0)
     assert (first.member, second.member) == (MEMBERS[0], MEMBERS[1])
+
+
+def checked_read(followers):
+    """A delivery whose leader is member 1 in term 4, the sends of one read, and the leader's reply."""
+    delivery = Delivery(range(1, 6))
+    delivery.heard(1, 1, 4)
+    delivery.quorum = followers
+    delivery.add(Lane.READ_LINEARIZABLE, b"reads")
+    return delivery, delivery.sends(0.0), api.ReadReply(api.Outcome.ANSWERED, 1, 4, 1, [7], [0], [b""])
+
+
+@pytest.mark.parametrize("place", range(3))
+def test_a_checked_read_is_used_only_after_the_leader_and_all_followers_have_answered(place):
+    delivery, (read, *checks), reply = checked_read((2, 5))
+    assert api.decode_checked_read(read.data) == api.CheckedRead(4, (2, 5), b"reads")
+    assert [(one.kind, one.member) for one in checks] == [(Kind.TERM, 2), (Kind.TERM, 5)]
+    steps = [lambda one=one: delivery.checked_term(0.0, one, 4) for one in checks]
+    steps.insert(place, lambda: delivery.checked_reply(0.0, read, reply))
+    assert [step() for step in steps] == [None, None, (read, reply)]
+
+
+@pytest.mark.parametrize("follower", ["has a later term", "fails", "is silent"])
+def test_an_unconfirmed_read_is_resent_plain_and_so_are_the_next(follower):
+    delivery, (read, check), reply = checked_read((2,))
+    assert delivery.checked_reply(0.0, read, reply) is None
+    if follower == "has a later term":
+        assert delivery.checked_term(0.0, check, 5) is None
+    elif follower == "fails":
+        delivery.unreachable(0.0, check)
+    else:
+        delivery.tick(CHECK_SECONDS)
+    delivery.add(Lane.READ_LINEARIZABLE, b"next")
+    assert [(one.kind, one.member, one.data) for one in delivery.sends(1.0)] == [
+        (Kind.READ, 1, b"reads"),
+        (Kind.READ, 1, b"next"),
+    ]
+    assert delivery.checked_term(1.0, check, 4) is None
+    delivery.add(Lane.READ_LINEARIZABLE, b"later")
+    assert [one.kind for one in delivery.sends(1.0 + UNCHECKED_SECONDS)] == [Kind.CHECKED_READ, Kind.TERM]

@@ -10,13 +10,12 @@ from etcray.cli.history import erase
 from etcray.history import follower, following, opened, service
 from etcray.history.maintenance import syncing
 from etcray.history.replication import copying
-from etcray.history.replication.peer_link import PeerLink, PeerServer, PeerUnreachableError
 from etcray.history.service import HistoryService
 from etcray.member.feeds import row_feed
 from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.history import RequestsNote
-from etcray.protocol.spec import BackupPlan, ClientTls, HistoryCopy, HistorySpec, NodePin
-from etcray.runtime import authority, state_file
+from etcray.protocol.spec import BackupPlan, HistoryCopy, HistorySpec, NodePin
+from etcray.runtime import state_file
 from etcray_storage.backup.manifests import read_backups
 from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.files import disk_space
@@ -43,7 +42,7 @@ class Copies:
         self.cluster, self.directory = cluster, directory
         self.work = Workload(cluster, 5)
         self.running = {}
-        self.settings, self.security = {}, {}
+        self.settings = {}
         self.traffic = []
         self.on_call = lambda: None
         self._sequence = 0
@@ -53,7 +52,7 @@ class Copies:
         history = HistorySpec(directory=str(self.directory / name), **self.settings)
         copies = tuple(HistoryCopy(name=one) for one in (A, B))
         spec = self.cluster.spec
-        return msgspec.structs.replace(spec, history=history, history_copies=copies, **self.security)
+        return msgspec.structs.replace(spec, history=history, history_copies=copies)
 
     def start(self, name):
         started = self.running[name] = HistoryService(self.spec(name))
@@ -113,7 +112,7 @@ class Copies:
     def _exchange(self, peer):
         def exchange(data, seconds):
             self.on_call()
-            self.traffic += [data, answer := peer.exchange(data)]
+            self.traffic += [data, answer := peer.answer_peer(data)]
             return answer
 
         return exchange
@@ -341,32 +340,3 @@ def test_only_the_active_copy_makes_backups_and_every_copy_gets_its_audit_record
     second.discard()
     left = [str(path.relative_to(copies.directory / B)) for path in (copies.directory / B).rglob("*.*")]
     assert sorted(left) == ["parts/mine.txt", "requests/tail.arrow"]
-
-
-@pytest.mark.parametrize("has_tls", [False, True])
-def test_with_tls_for_clients_no_key_passes_between_copies_in_the_clear(copies, has_tls):
-    if has_tls:
-        copies.security = {
-            "client_tls": ClientTls(cert_file="c", key_file="k"),
-            "authority": authority.found("c"),
-        }
-    copies.start(A)
-    copies.put(b"/a-visible-key", b"1")
-    copies.compact()
-    copies.start(B)
-    copies.settle()
-    assert (b"/a-visible-key" in b"".join(copies.traffic)) != has_tls
-    assert len(all_rows(copies.store(B))) == 1
-
-
-def test_a_link_survives_a_restart_of_its_peer_and_another_clusters_link_is_refused():
-    own, large = authority.found("own"), bytes(range(256)) * 10_000
-    servers = [PeerServer(own, lambda request: request[::-1])]
-    link = PeerLink(own, lambda data, seconds: servers[-1].exchange(data))
-    assert link.call(large, 60) == large[::-1]
-    servers.append(PeerServer(own, lambda request: b"restarted"))
-    with pytest.raises(PeerUnreachableError):
-        link.call(b"?", 60)
-    assert link.call(b"?", 60) == b"restarted"
-    with pytest.raises(PeerUnreachableError):
-        PeerLink(authority.found("other"), link.exchange).call(b"?", 60)

@@ -26,6 +26,10 @@ def test_deleting_needs_confirmation_and_a_stopped_cluster_and_keeps_foreign_fil
     spec = store(directory, "t", "member2")
     state_file.save(directory, spec)
     (directory / "up.log").touch()
+    (directory / "gateway-notes.log").touch()
+    (directory / ".tls").mkdir()
+    for name in ("cert.pem", "key.pem", "names"):
+        (directory / ".tls" / name).touch()
     (directory / "notes").mkdir()
     (directory / "notes" / "mine.txt").touch()
     asked = delete(tmp_path)
@@ -36,7 +40,7 @@ def test_deleting_needs_confirmation_and_a_stopped_cluster_and_keeps_foreign_fil
     running.close()
     assert {"cluster.json", "member1", "member2"} <= set(names(directory))
     assert delete(tmp_path, "--yes").stdout == "deleted\n"
-    assert names(directory) == ["notes"]
+    assert names(directory) == ["gateway-notes.log", "notes"]
     assert "no data of cluster a" in str(delete(tmp_path, "--yes").exception)
 
 
@@ -50,3 +54,26 @@ def test_replaced_members_and_another_cluster_are_deleted_separately(tmp_path: P
     for word in ("--replaced", f"--cluster-id={other.cluster_id:x}"):
         assert delete(tmp_path, word, "--yes").stdout == "deleted\n"
     assert names(directory) == ["member2"]
+
+
+def test_foreign_files_inside_a_members_directory_are_kept_and_named(tmp_path: Path) -> None:
+    directory, disk = tmp_path / "a", tmp_path / "other disk"
+    store(directory, "t", "member1")
+    member = directory / "member1"
+    disk.mkdir()
+    (member / "log").symlink_to(disk)
+    (disk / "log-000000000001.journal").touch()
+    mine = [
+        member / name for name in ("backups/mine.db", "log/notes", "tables/mvcc-copy.duckdb", "todo/LOCK")
+    ]
+    for path in mine:
+        path.parent.mkdir(exist_ok=True)
+        path.write_text("mine")
+    lines = delete(tmp_path, "--yes").stdout.splitlines()
+    assert lines[1:] == [
+        f"kept, because etcray did not write it: {path} on this machine"
+        for path in (*mine[:3], mine[3].parent)
+    ]
+    assert {path.read_text() for path in mine} == {"mine"}
+    assert names(member) == ["backups", "log", "tables", "todo"]
+    assert names(disk) == ["notes"]

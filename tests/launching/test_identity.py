@@ -125,6 +125,28 @@ def test_a_silent_node_is_not_taken_for_an_empty_one(tmp_path: Path, monkeypatch
         select(options_from({"name": "a"}), tmp_path, nodes, print)
 
 
+@pytest.mark.parametrize("path", [".tls/cert.pem", "lost+found/#12", "certificates/ca.pem", "saved/parts/1"])
+def test_directories_without_data_do_not_block_a_start(tmp_path: Path, monkeypatch, path: str) -> None:
+    head, worker = tmp_path / "head", tmp_path / "worker"
+    (head / path).parent.mkdir(parents=True)
+    (head / path).touch()
+    assert launch(head) is None
+    store(worker, "real", "member2")
+    nodes = with_other_node(monkeypatch, head, worker)
+    assert state_file.load(head, "a") is None
+    assert select(options_from({"name": "a"}), head, nodes, print).token == "real"
+
+
+@pytest.mark.parametrize(
+    "path", ["east/log/log-000000000001.duckdb", "member1/tables/mvcc-00000001.duckdb", "history/parts/1"]
+)
+def test_data_without_any_identity_is_not_taken_for_an_empty_directory(tmp_path: Path, path: str) -> None:
+    (tmp_path / path).parent.mkdir(parents=True)
+    (tmp_path / path).touch()
+    with pytest.raises(DataDirectoryError, match=r"has data \(\w+\) but no cluster\.json"):
+        launch(tmp_path)
+
+
 def test_the_scan_of_a_node_agrees_with_the_spec(tmp_path: Path) -> None:
     spec = store(tmp_path, "t", "member1", epoch=2, version=7, ancestors=(Ancestor("ab", 1, 2, 3),))
     (found,) = inventory.take(tmp_path, LOCAL).entries

@@ -9,8 +9,16 @@ import pytest
 
 from etcray.cli.cluster import screen
 from etcray.errors import NotReadyError
-from etcray.launching.readiness import OTHER_MEMBERS_SECONDS, STILL_SECONDS, Waiting, describe_missing
-from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport
+from etcray.launching.readiness import (
+    FOLLOW_SECONDS,
+    OTHER_MEMBERS_SECONDS,
+    RETRYING_SECONDS,
+    STILL_SECONDS,
+    Waiting,
+    describe_missing,
+)
+from etcray.protocol.history import SourceStatus
+from etcray.protocol.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
 from etcray_storage.progress import Progress
 from etcray_storage.types import NOBODY, ClusterId, Index, MemberId, Term
 
@@ -191,3 +199,46 @@ def test_lines_of_a_start_say_what_is_missing_and_then_what_changes(monkeypatch:
     assert told[2].startswith("cluster c ")
     lines.show(cluster(member(1, "serving"), member(2, "waiting"), leader=1, serving=True))
     assert out.getvalue().splitlines()[-1].endswith(" member2 is waiting")
+
+
+def copy_in(state: str, problem: str = "") -> ClusterStatus:
+    """A serving cluster with `--follow`. Without a state, its history has not opened."""
+    numbers = {"revision": 0, "lag_revisions": 0, "lag_seconds": 0.0, "is_late": True}
+    follow = SourceStatus(endpoints="old:2379", state=state, problem=problem, **numbers) if state else None
+    common = {"problem": "", "restarts": 0, "silent_seconds": 0.0, "process_id": 1, "ray_node": ""}
+    history = HistoryReport(name="history", phase="serving", directory="", follow=follow, **common)
+    serving = cluster(member(1, "serving"), leader=1, serving=True)
+    return msgspec.structs.replace(serving, history=history, follows="old:2379")
+
+
+@pytest.mark.parametrize("begun", ["copying", "following"])
+def test_a_copy_is_waited_for_until_it_has_begun_also_after_a_short_failure(begun: str) -> None:
+    waiting = Waiting("c", 0.0)
+    for now, state in enumerate(("", "connecting", "retrying", "connecting", "connecting", "retrying")):
+        assert not waiting.is_over(copy_in(state), now)
+    assert waiting.is_over(copy_in(begun), 6.0)
+    assert not waiting.warning
+
+
+@pytest.mark.parametrize(
+    ("state", "problem", "seconds", "why"),
+    [
+        ("", "", FOLLOW_SECONDS, "the history has not started yet. etcray keeps trying"),
+        ("connecting", "", FOLLOW_SECONDS, "it has not answered yet. etcray keeps trying"),
+        ("retrying", "authentication failed", RETRYING_SECONDS, "authentication failed. etcray keeps trying"),
+        ("diverged", "it was restored", 0.0, "it was restored"),
+    ],
+)
+def test_the_wait_for_a_source_ends_with_a_warning(
+    state: str, problem: str, seconds: float, why: str
+) -> None:
+    waiting = Waiting("c", 0.0)
+    assert waiting.is_over(copy_in(state, problem), 0.0) == (not seconds)
+    assert waiting.is_over(copy_in(state, problem), seconds)
+    assert waiting.warning.startswith(f"warning: not following old:2379: {why}")
+
+
+def test_the_hints_for_a_copy_only_read() -> None:
+    _, etcdctl, python, _ = screen.how_to_connect(copy_in(""))
+    assert ' get "" --prefix' in etcdctl
+    assert ".get_prefix(" in python

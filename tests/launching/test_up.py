@@ -40,7 +40,7 @@ class Scripted:
         tell("warning: of the launch")
         return self
 
-    def wait_ready(self, watch):
+    def wait_ready(self, watch, tell):
         watch(STATUS)
         return STATUS
 

@@ -43,6 +43,7 @@ DESCRIPTIONS = {
     "/tree": "[List one level of the key tree](../http-api.md#key-tree).",
     "/watchers": "[Count this gateway's watchers by prefix](../http-api.md#watcher-counts).",
     "/cluster": "[Cluster status and recent events](../http-api.md#cluster-status).",
+    "/cluster/status": "[Cluster status that needs no supervisor](../http-api.md#cluster-status).",
     "/cluster/changes": "[Change the membership](../http-api.md#membership-changes).",
 }
 """Add a line here for each new route."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcray.member.member import Member
-from etcray.protocol.member import KeepAliveReply, ReadReply, WatchEvents
+from etcray.protocol.member import KeepAliveReply, ProposeReply, ReadReply, WatchEvents
 from etcray.support.waiters import run
 
 
@@ -15,6 +15,9 @@ class BlockingMember(Member):
 
     def keep_alive(self, encoded_request: bytes) -> KeepAliveReply:
         return run(self._require_open().replica.calls.keep_alive(encoded_request))
+
+    def relay(self, encoded_request: bytes) -> ProposeReply | ReadReply | KeepAliveReply:
+        return run(self.relay_later(encoded_request))
 
     def watch(self, encoded_poll: bytes) -> WatchEvents:
         return run(self._require_open().watching.watch(encoded_poll))

@@ -1,4 +1,4 @@
-"""An unexpected error in a read fails that read, is logged, and stops nothing."""
+"""An unexpected error in a call fails that call, is logged, and stops nothing."""
 
 from __future__ import annotations
 
@@ -15,9 +15,11 @@ from etcray.protocol.member import (
     ReadRequest,
     encode,
 )
+from etcray.protocol.methods import Kind
+from etcray.transport.link import MemberUnreachableError
 from etcray_bench.failures import expect
 from etcray_storage import errors
-from etcray_storage.commands import CommandKind, ReadKind
+from etcray_storage.commands import CommandKind, ReadKind, encode_batch
 from etcray_storage.errors import StorageMemoryError
 from etcray_storage.machine.handlers import Handlers
 from etcray_storage.mvcc.rows import Point
@@ -92,6 +94,17 @@ def test_an_error_in_another_call_is_logged(cluster, monkeypatch):
     monkeypatch.setattr(Tables, "hash_kv", lambda *_: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         cluster.leader().hash_kv(encode(HashKVRequest(0)))
+    assert logged(cluster)
+
+
+@pytest.mark.parametrize("kind", [Kind.PROPOSE, Kind.PROPOSE_MERGED])
+def test_an_error_in_a_write_before_it_is_proposed_is_logged(cluster, monkeypatch, kind):
+    expect("request_failed", matching="ZeroDivisionError")
+    (opened,) = all_opened(cluster)
+    monkeypatch.setattr(opened.replica.calls, "_time_ms", lambda: 1 / 0)
+    batch = encode_batch(command(2, CommandKind.PUT, PutRequest(key=b"a")))
+    with pytest.raises(MemberUnreachableError, match="ZeroDivisionError"):
+        cluster.leader().answer(kind, batch if kind is Kind.PROPOSE else encode([batch]))
     assert logged(cluster)
 
 

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from etcray.member.leases.lessor import Lessor
 from etcray.raft.ready import Role
 from etcray.supervisor.membership.controller import SILENT_SECONDS
-from etcray.supervisor.supervision import Supervision
+from etcray.supervisor.supervision import ActorState
 from etcray.support.tick_clock import TickClock
 from tests.raft.cluster import ELECTION_S, HEARTBEAT_S, Cluster
 
@@ -180,9 +180,9 @@ def test_a_lease_ends_when_its_ttl_could_have_been_used() -> None:
 
 def test_the_supervisor_takes_nobody_for_silent_because_everything_stood_still() -> None:
     machine = Machine()
-    supervision = Supervision(["member1"], machine.clock())
-    supervision.created("member1", machine.clock())
-    supervision.opened("member1", machine.clock())
+    state = ActorState()
+    state.created(machine.clock())
+    state.opened(machine.clock())
     machine.stand_still(NIGHT)
-    assert supervision.silent_seconds("member1", machine.clock()) < SILENT_SECONDS
-    assert supervision.silent_seconds("member1", machine.run(SILENT_SECONDS)) > SILENT_SECONDS
+    assert state.silent_seconds(machine.clock()) < SILENT_SECONDS
+    assert state.silent_seconds(machine.run(SILENT_SECONDS)) > SILENT_SECONDS

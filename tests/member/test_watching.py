@@ -11,21 +11,22 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+import msgspec
 import pytest
 
 from etcray.gateway.watch.hub import WatchHub
 from etcray.gateway.watch.stream import WatchStream
 from etcray.member.member import Member
 from etcray.protocol import member as api
-from etcray.supervisor.gateways.gateway_plan import GATEWAYS_MAX
-from etcray.supervisor.records import MEMBER_THREADS
+from etcray.protocol.spec import GatewaySpec
 from etcray.support.waiters import run
 from etcray_storage.commands import Batch, CommandKind
+from etcray_storage.limits import GATEWAYS_MAX
 from etcray_storage.proto.kv_pb2 import Event
 from etcray_storage.proto.rpc_pb2 import CompactionRequest, WatchCreateRequest, WatchResponse
 from etcray_storage.types import MemberId
 from tests.gateway.watch.validators import Recording, validate
-from tests.member.local_cluster import STEADY, LocalCluster, put_batch
+from tests.member.local_cluster import STEADY, LocalCluster, make_spec, put_batch
 from tests.waiting import wait_for
 
 SESSION = 77
@@ -280,7 +281,9 @@ def test_too_many_waiting_polls_are_turned_away(
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_as_many_gateways_as_a_cluster_may_have_wait_at_one_member(tmp_path: Path, nodes: int) -> None:
-    with LocalCluster(tmp_path, nodes, STEADY) as cluster:
+    gateways = tuple(GatewaySpec(index=index, host="", port=index) for index in range(GATEWAYS_MAX))
+    spec = msgspec.structs.replace(make_spec(tmp_path, nodes, STEADY), gateways=gateways)
+    with LocalCluster(tmp_path, spec=spec) as cluster:
         cluster.open_session(SESSION)
         members = cluster.board.members.values()
         member = next((one for one in members if one is not cluster.leader()), cluster.leader())
@@ -293,4 +296,3 @@ def test_as_many_gateways_as_a_cluster_may_have_wait_at_one_member(tmp_path: Pat
         for poll, wait in zip(polls, waits, strict=True):
             assert wait.waiter.wait(30)
             assert run(poll).revisions == [2]
-    assert MEMBER_THREADS["requests"] >= 2 * GATEWAYS_MAX  # on `ray`, a poll holds a thread

@@ -46,6 +46,8 @@ SIMULATED: Final = {
     "commit of an old term by counting": "R5",
     "ReadIndex before the first commit of the term": "R10",
     "read without confirmation": "R11",
+    "a relay reads before it has applied the read index": "R11",
+    "followers confirm a read in any term": "R11",
     "double apply on retry": "G3",
     "applied index apart from the data": "S1",
     "lease expiry by a follower": "L1",

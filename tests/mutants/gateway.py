@@ -98,8 +98,8 @@ MUTANTS = (
         (
             Edit(
                 "Delivery.heard",
-                "            self.leader = leader\n            self._redirect()\n",
-                "            self.leader = leader\n",
+                "            self._redirect()\n",
+                "",
             ),
         ),
         (_PROPOSALS + "lost_reply_is_asked_for_again_and_applied_once",),
@@ -110,8 +110,8 @@ MUTANTS = (
         (
             Edit(
                 "Delivery.tick",
-                "            elif silence >= RESEND_SECONDS:\n                self._put_back(batch, 0.0)\n",
-                "",
+                "            elif silence >= RESEND_SECONDS:\n",
+                "            elif False:\n",
             ),
         ),
         (_PROPOSALS + "acknowledged_rises_only_over_answered_batches",),

@@ -13,7 +13,7 @@ MUTANTS = (
     Mutant(
         "a poll behind the floor is not told that it missed something",
         "W2",
-        (Edit("EventRing.wait_for", "            if after < self._floor:\n", "            if False:\n"),),
+        (Edit("EventRing._answer", "            if after < self._floor:\n", "            if False:\n"),),
         (_TEST_RING + "poll_behind_the_floor_reports_missed_events",),
     ),
     Mutant(
@@ -47,7 +47,7 @@ MUTANTS = (
         "W5",
         (
             Edit(
-                "EventRing.wait_for",
+                "EventRing._answer",
                 "            if self._closed or self._revision < after:\n",
                 "            if self._closed:\n",
             ),
@@ -185,7 +185,7 @@ MUTANTS = (
         "W3",
         (
             Edit(
-                "gateway.watch.hub.WatchHub.request_progress",
+                "gateway.watch.hub.WatchHub._report_stream",
                 " or not stream.all_synced(self.position):",
                 ":",
             ),

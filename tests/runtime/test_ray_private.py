@@ -19,6 +19,7 @@ import ray
 from etcray.runtime import autoscaler, ray_connection, ray_private, ray_runtime, ray_settings
 from etcray.runtime.ray_private import MissingNameError
 from etcray.supervisor.placement.machines import Machines
+from etcray.supervisor.runtime import RayRuntime
 from etcray.support.clean_output import ray_messages_on_stderr
 
 TOKEN = {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN_PATH": "/its/token", "RAY_AUTH_TOKEN": None}
@@ -232,7 +233,8 @@ def test_work_with_the_autoscaler_names_what_it_lacks(remove, path, use):
 def test_nodes_are_listed_although_drains_cannot_be_seen(remove, monkeypatch):
     remove("ray._private.state:state.get_draining_nodes")
     monkeypatch.setattr(ray_runtime, "living_nodes", lambda: [{"NodeID": "a"}])
-    machines = Machines()
+    monkeypatch.setattr(ray_runtime, "own_node", lambda: "a")
+    machines = Machines(RayRuntime({}))
     machines.poll()
     assert machines.staying == ({"NodeID": "a"},)
     assert "get_draining_nodes, which etcray needs to move leaders" in machines.warning

@@ -136,7 +136,9 @@ class Faults:
 
     def suspect(self) -> None:
         """Somebody reports a death that did not happen."""
-        dead = self._any()
+        self._report_death(self._any())
+
+    def _report_death(self, dead: Host) -> None:
         for host in self._hosts.hosts.values():
             if host.is_open and host is not dead and host.process is not None:
                 process = host.process
@@ -192,6 +194,13 @@ class Faults:
 
     def cut_off_leader(self) -> None:
         self._cut_off(self._leader().name)
+
+    def supersede_leader(self) -> None:
+        """The others elect a new leader at once. Gateways still reach the old one, which has not noticed."""
+        leader = self._leader()
+        others = [other for other in self._names_of() if other != leader.name]
+        self._block([(leader.name, other) for other in others] + [(other, leader.name) for other in others])
+        self._report_death(leader)
 
     def _cut_off(self, name: str) -> None:
         """From the other members; gateways may reach it or not."""

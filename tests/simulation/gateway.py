@@ -7,7 +7,7 @@ next one opens a session of its own. What was submitted is then never answered.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from etcray.gateway.dispatch.delivery import Delivery, Lane, Send
@@ -15,7 +15,10 @@ from etcray.gateway.dispatch.keep_alives import KeepAlives
 from etcray.gateway.dispatch.proposals import Proposals, Settled
 from etcray.gateway.dispatch.reads import Reads
 from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
+from etcray.support.waiters import run
 from etcray_storage.commands import OWN, BatchAnswer, CommandKind, ReadKind, command_by, read_by
+from etcray_storage.types import MemberId
 from tests.simulation.hosts import Hosts, open_member
 
 OnSettled = Callable[[Settled], None]
@@ -101,7 +104,8 @@ class Gateway:
         for send in self.delivery.sends(now):
             self._perform(send)
         if self.delivery.should_probe(now):
-            self._check_leader()
+            self._poll(self.delivery.probe_targets(now))
+        self._poll(self.delivery.due_checks(now))
         wakeup = self.delivery.next_wakeup(now)
         if wakeup is not None and not self._is_ticking:
             self._is_ticking = True
@@ -129,8 +133,16 @@ class Gateway:
             self._schedule()
             return
 
+        self._hosts.on_call(host, send.kind)
+
         def work() -> Any:
             member = open_member(process)
+            if send.kind is Kind.RELAY:
+                return member.relay(send.data)
+            if send.kind is Kind.TERM:
+                return member.term()
+            if send.kind is Kind.CHECKED_READ:
+                return run(member.checked_read_later(send.data))
             if send.lane is Lane.KEEP_ALIVE:
                 return member.keep_alive(send.data)
             if send.lane is Lane.PROPOSE:
@@ -145,6 +157,8 @@ class Gateway:
         now = self._world.now
         if reply is None:
             self.delivery.unreachable(now, send)
+        elif send.kind is Kind.TERM:
+            self._checked(self.delivery.checked_term(now, send, reply))
         elif reply.outcome is api.Outcome.BUSY:
             self.delivery.busy(now, send)
         elif reply.outcome is not api.Outcome.ANSWERED:
@@ -158,16 +172,24 @@ class Gateway:
             )
         elif send.lane is Lane.KEEP_ALIVE:
             self._settle(self.keep_alives.answered(now, send.batch_id, reply))
+        elif send.kind is Kind.CHECKED_READ:
+            self._checked(self.delivery.checked_reply(now, send, reply))
         elif send.lane is Lane.READ_LINEARIZABLE:
             self._settle(self.linearizable_reads.answered(now, send.batch_id, reply))
         else:
             self._settle(self.serializable_reads.answered(now, send.batch_id, reply))
         self._schedule()
 
-    def _check_leader(self) -> None:
+    def _checked(self, checked: tuple[Send, api.ReadReply] | None) -> None:
+        if checked is not None:
+            send, reply = checked
+            self._settle(self.linearizable_reads.answered(self._world.now, send.batch_id, reply))
+
+    def _poll(self, members: Sequence[MemberId]) -> None:
         for host in self._hosts.hosts.values():
             process = host.process
-            if process is not None:
+            if process is not None and host.id in members:
+                self._hosts.on_call(host, Kind.STATUS)
                 self._network.cast(
                     self.name,
                     host.name,
@@ -178,6 +200,5 @@ class Gateway:
 
     def _heard(self, status: api.MemberStatus | None) -> None:
         if status is not None and not self.is_dead:
-            self.delivery.working(self._world.now, status.member, status.working_on)
-            self.delivery.heard(status.member, status.leader, status.term)
+            self.delivery.polled(self._world.now, status)
             self._schedule()

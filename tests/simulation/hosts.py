@@ -109,6 +109,7 @@ class Channel:
                 hosts.on_envelope(target.host, target, envelope_in_reply(reply))
             return reply
 
+        hosts.on_call(target.host, kind)
         hosts.world.note(target.name.encode())
         return Call(hosts.network, self.source, target.name, target, run)
 
@@ -133,6 +134,8 @@ class Hosts:
         """Somebody was started or stopped: gateways look again."""
         self.on_envelope: Callable[[Host, MemberProcess, bytes], None] = lambda host, process, envelope: None
         """Sees whatever leaves a member for another one."""
+        self.on_call: Callable[[Host, Kind], None] = lambda host, kind: None
+        """Sees each call to a member from a gateway or a peer."""
         for member in spec.members:
             self.add(member)
 

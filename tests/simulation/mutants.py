@@ -10,6 +10,8 @@ from typing import Any, NamedTuple
 
 from etcray.member.consensus.driver import Driver
 from etcray.member.leases.expiry import LeaseManager
+from etcray.member.relay.merging import Merged
+from etcray.member.relay.relay import Relay
 from etcray.raft import leader, membership
 from etcray.raft.messages import AppendResponse, Message, VoteResponse
 from etcray.raft.read_index import ReadState
@@ -58,7 +60,7 @@ def _commit_by_counting(replacements: Replacements) -> None:
 
 
 def _read_before_first_commit(replacements: Replacements) -> None:
-    def read_index(state: State, leading: Leadership) -> int:
+    def read_index(state: State, leading: Leadership, reader: int) -> int:
         state.last_read_token += 1
         leading.reads.begin(state.last_read_token, state.commit)
         leading.flush_due = True
@@ -68,12 +70,24 @@ def _read_before_first_commit(replacements: Replacements) -> None:
 
 
 def _read_without_confirmation(replacements: Replacements) -> None:
-    def read_index(state: State, leading: Leadership) -> int:
+    def read_index(state: State, leading: Leadership, reader: int) -> int:
         state.last_read_token += 1
         state.read_states.append(ReadState(state.last_read_token, state.commit))
         return state.last_read_token
 
     replacements.replace(leader.read_index, read_index, "etcray.raft")
+
+
+def _terms_are_not_checked(replacements: Replacements) -> None:
+    replacements.set(Driver, "term", lambda self: 0)
+
+
+def _relay_reads_unconfirmed(replacements: Replacements) -> None:
+    def release_reads(self: Relay, merged: Merged, reply: object) -> None:
+        for call in merged:
+            call.waiter.resolve(True)
+
+    replacements.set(Relay, "_release_reads", release_reads)
 
 
 def _double_apply(replacements: Replacements) -> None:
@@ -159,7 +173,9 @@ MUTANTS: dict[str, Planted] = {
     "commit of an old term by counting": Planted(_commit_by_counting, "storm"),
     "ReadIndex before the first commit of the term": Planted(_read_before_first_commit, "replacement"),
     "read without confirmation": Planted(_read_without_confirmation, "storm"),
+    "followers confirm a read in any term": Planted(_terms_are_not_checked, "superseded"),
     "double apply on retry": Planted(_double_apply, "gateways"),
+    "a relay reads before it has applied the read index": Planted(_relay_reads_unconfirmed, "relays"),
     "applied index apart from the data": Planted(_index_apart_from_data, "crashy"),
     "lease expiry by a follower": Planted(_expiry_by_a_follower, "leases"),
     "two membership changes at once": Planted(_two_changes_at_once, "membership"),

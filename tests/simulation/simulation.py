@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from etcray.protocol.spec import Timing, Upkeep
+from etcray.protocol.tuning import RELAY_ABOVE_GATEWAYS
 from etcray.raft.ready import Role
 from etcray_storage import versions
 from etcray_storage.mvcc.memory.change import Change
@@ -85,7 +86,10 @@ class Simulation:
         if profile.has_users:
             number = profile.clients + 1
             self.clients.append(Warden(number, world, self.record, self._gateway_of(number), 0))
-        self.watchers = [Watcher(n, world, self.hosts, self.checker) for n in range(profile.watchers)]
+        is_relayed = profile.gateways > RELAY_ABOVE_GATEWAYS
+        self.watchers = [
+            Watcher(n, world, self.hosts, self.checker, is_relayed) for n in range(profile.watchers)
+        ]
         self._set_up(rng)
         self.controller = Controller(self)
         self.faults = Faults(self)
@@ -117,9 +121,13 @@ class Simulation:
 
         return current
 
-    def _new_gateway(self) -> Gateway:
+    def _new_gateway(self, place: int) -> Gateway:
         self._gateway_number += 1
-        return Gateway(self.hosts, f"g{self._gateway_number}", self.checker.answered, self.profile.has_users)
+        gateway = Gateway(
+            self.hosts, f"g{self._gateway_number}", self.checker.answered, self.profile.has_users
+        )
+        gateway.delivery.relays.set_gateways(self.profile.gateways, place, RELAY_ABOVE_GATEWAYS)
+        return gateway
 
     def crash_gateway(self) -> None:
         position = int(self.world.rng.random() * len(self.gateways))
@@ -129,7 +137,7 @@ class Simulation:
             self.world.after(self.world.rng.random(), lambda: self._replace_gateway(position))
 
     def _replace_gateway(self, position: int) -> None:
-        self.gateways[position] = self._new_gateway()
+        self.gateways[position] = self._new_gateway(position)
 
     def _members_changed(self) -> None:
         for gateway in self.gateways:
@@ -165,7 +173,7 @@ class Simulation:
 
     def begin(self) -> None:
         """Members, then, when there is a leader, clients and watchers."""
-        self.gateways += [self._new_gateway() for _ in range(self.profile.gateways)]
+        self.gateways += [self._new_gateway(place) for place in range(self.profile.gateways)]
         for host in self.hosts.hosts.values():
             self.hosts.start(host)
         self.world.run(until=1.0)

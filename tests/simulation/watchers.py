@@ -11,15 +11,18 @@ from collections.abc import Callable
 from etcray.member.feeds.event_ring import columns_of
 from etcray.protocol import member as api
 from etcray.transport.link import MemberUnreachableError
+from etcray_storage.mvcc.tables.events import in_range
 from tests.simulation.checker import Checker
 from tests.simulation.hosts import Hosts, MemberProcess, open_member
 from tests.simulation.scheduler import Process, World
 
 
 class Watcher:
-    """Watches all keys."""
+    """Watches all keys, or only some like a gateway that uses relays."""
 
-    def __init__(self, number: int, world: World, hosts: Hosts, checker: Checker) -> None:
+    def __init__(self, number: int, world: World, hosts: Hosts, checker: Checker, is_relayed: bool) -> None:
+        self._range = (b"k1", b"k3") if is_relayed else (b"\0", b"\0")
+        self._subscription = (number + 1, list(self._range)) if is_relayed else (0, None)
         self.name = f"watcher-{number}"
         self._world = world
         self._hosts = hosts
@@ -54,7 +57,7 @@ class Watcher:
             return None
 
     def _poll(self, process: MemberProcess) -> bool:
-        poll = api.encode(api.WatchPoll(self.position, False, 300, 0.5))
+        poll = api.encode(api.WatchPoll(self.position, False, 300, 0.5, *self._subscription))
         reply = self._call(process, lambda: open_member(process).watch(poll))
         if not isinstance(reply, api.WatchEvents) or reply.outcome is not api.Outcome.ANSWERED:
             return False
@@ -66,7 +69,7 @@ class Watcher:
 
     def _catch_up(self, process: MemberProcess, target: int) -> bool:
         first = self.position + 1
-        request = api.encode(api.HistoryRequest(b"\0", b"\0", first, target, False, 20, 1000))
+        request = api.encode(api.HistoryRequest(*self._range, first, target, False, 20, 1000))
         reply = self._call(process, lambda: open_member(process).history(request))
         if not isinstance(reply, api.HistoryReply) or reply.outcome is not api.Outcome.ANSWERED:
             return False
@@ -77,24 +80,20 @@ class Watcher:
         return True
 
     def _skip(self, through: int) -> None:
-        """The past is gone."""
+        """Move the position to this revision."""
         changes = self._checker.changes
         while self._next < len(changes) and changes[self._next].main <= through:
             self._next += 1
         self.position = max(self.position, through)
 
     def _take(self, revisions: list[int], keys: list[bytes], events: list[bytes], through: int) -> None:
-        due = self._checker.changes[self._next : self._next + len(revisions)]
-        truth = columns_of(due, False)
+        assert through >= self.position, f"{self.name} goes back from {self.position} to {through}"
+        first = self._next
+        self._skip(through)
+        changes = self._checker.changes[first : self._next]
+        truth = columns_of([one for one in changes if in_range(one.key, *self._range)], False)
         assert (revisions, keys, events) == (truth.revisions, truth.keys, truth.events), (
-            f"{self.name} at {self.position} got {list(zip(revisions, keys, strict=True))}, "
+            f"{self.name} up to {through} got {list(zip(revisions, keys, strict=True))}, "
             f"should be {list(zip(truth.revisions, truth.keys, strict=True))}"
         )
-        self._next += len(revisions)
         self.seen += len(revisions)
-        changes = self._checker.changes
-        assert self._next == len(changes) or changes[self._next].main > through, (
-            f"{self.name} was told that {through} is all, and {changes[self._next].main} is missing"
-        )
-        assert through >= self.position, f"{self.name} goes back from {self.position} to {through}"
-        self.position = through

@@ -1,4 +1,4 @@
-"""One round: load, run everything at once, restart, and compare."""
+"""One round: load, run everything at once, restart, compare, and delete."""
 
 from __future__ import annotations
 
@@ -56,6 +56,9 @@ class Round:
                 with suppress(CommandError):
                     served.stop()
                 served.check_members()
+        if program == OWN_PROGRAM:
+            printed = served.run("delete", "--data-dir=data", "--yes")
+            assert not list((directory / "data").iterdir()), f"`delete` has left own files: {printed}"
 
     def _load(self, world: World) -> None:
         with closing(User(world, "load")) as user, ThreadPoolExecutor(WRITES_AT_ONCE) as pool:

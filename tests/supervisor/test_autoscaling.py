@@ -27,10 +27,11 @@ class World:
     """Also fakes the life cycle: actors serve at once. The name of a node is its ID and address."""
 
     node = "head"
+    polls = True
 
     def __init__(self, monkeypatch, homes, *, scales=True, timeout=None, members_on=()):
         self.now, self.tasks, self.actors, self.requests = 0.0, set(), [], []
-        self.machines = Machines()
+        self.machines = Machines(None)
         self.add("head", autoscaler.HEAD_RESOURCE)
         spec = ClusterSpec(
             name="c",
@@ -43,9 +44,8 @@ class World:
             client_api=ClientApi(gateway_idle_seconds=timeout),
         )
         self.records = {one.name: one for one in records_of(spec)}
-        self.supervision = SimpleNamespace(states={})
         self.move(homes)
-        self._store = SpecStore(spec)
+        self._store = SpecStore(None, spec)
         self.autoscaling = Autoscaling(spec, self.machines, nothing)
         self._gateways = GatewayController(self, self._store, self.machines, nothing)
         self._busy_at = {}
@@ -67,6 +67,8 @@ class World:
         """Returns the machines that have a gateway then."""
         for _ in range(seconds):
             self.now += 1
+            for gateway in self.gateways.values() if self.polls else ():
+                gateway.state.answered("status", self.now)
             self.autoscaling.turn(self, self._store.spec)
             self.autoscaling.poll()
             self._gateways.turn(self.autoscaling.usage)
@@ -88,17 +90,14 @@ class World:
 
     def adopt(self, gateway):
         self.records[gateway.name] = gateway
-        self.supervision.states[gateway.name] = SimpleNamespace(phase=Phase.SERVING, problem="")
+        gateway.state.phase = Phase.SERVING
         gateway.counters = GatewayCounters(has_clients=False)
 
     def dismiss(self, name, seconds):
         del self.records[name]
 
-    def is_serving(self, _watched):
-        return True
-
-    def introduce_soon(self):
-        pass
+    def clock(self):
+        return self.now
 
 
 @pytest.mark.parametrize(
@@ -110,6 +109,17 @@ def test_by_default_only_an_autoscaler_costs_a_machine_its_gateway(monkeypatch, 
     world.add("a")
     assert world.run(1) == {"head", "a"}
     assert ("a" in world.run(LONG)) is stays
+
+
+def test_a_gateway_that_is_polled_rarely_is_stopped_only_after_its_next_poll(monkeypatch):
+    world = World(monkeypatch, ["head"])
+    world.add("idle")
+    world.add("used")
+    world.run(2)
+    world.polls = False
+    assert world.run(LONG) == {"head", "idle", "used"}
+    world.gateways["used"].counters, world.polls = GatewayCounters(has_clients=True), True
+    assert world.run(1) == {"head", "used"}
 
 
 def test_members_work_and_clients_each_keep_a_gateway(monkeypatch):

@@ -23,6 +23,7 @@ from etcray.supervisor.placement import disks
 from etcray.supervisor.placement.disks import DiskSearch
 from etcray.supervisor.placement.locating import SearchingError, locate
 from etcray.supervisor.records import ActorRecord, HistoryRecord, MemberRecord
+from etcray.supervisor.runtime import RayRuntime
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
 from etcray_storage.errors import QuarantinedError
@@ -50,6 +51,8 @@ class Ray:
         self.asked: list[str] = []
         monkeypatch.setattr(ray_runtime, "run_on", self._run_on)
         monkeypatch.setattr(ray_runtime, "living_nodes", lambda: self.nodes)
+        monkeypatch.setattr(ray_runtime, "own_node", lambda: "head")
+        self.runtime = RayRuntime({MemberRecord: lambda: SlowActor})
 
     def join(self, name: str, volume: str = "", hostname: str = "", address: str = "") -> None:
         where = {"NodeManagerHostname": hostname or name, "NodeManagerAddress": address or f"{name}.ip"}
@@ -69,7 +72,9 @@ class Ray:
         (path / "log" / "journal").touch()
         os.utime(path / "log" / "journal", (at, at))
 
-    def _run_on(self, node: str, function: Callable[[str], Any], directory: str) -> Any:
+    def _run_on(
+        self, node: str, function: Callable[[str], Any], directory: str, is_last: bool = False
+    ) -> Any:
         self.asked.append(node)
         future: Future[Any] = Future()
 
@@ -83,7 +88,14 @@ class Ray:
         return SimpleNamespace(future=lambda: future)
 
     def locate(self, record: ActorRecord | None = None, now: float = 0.0) -> str:
-        return locate(record or self.members[0], self.members, self.spec, self.nodes, "head", now)
+        return locate(
+            record or self.members[0],
+            self.members,
+            self.spec,
+            self.nodes,
+            self.runtime.inspect_directory,
+            now,
+        )
 
 
 @pytest.fixture
@@ -147,7 +159,7 @@ def test_a_node_that_never_answers_holds_up_a_search_only_so_long(ray):
 def test_a_large_ray_is_searched_in_batches(ray):
     names = [f"n{number}" for number in range(200)]
     ray.silent = dict.fromkeys(names)
-    search = DiskSearch("m1", "head", 0.0)
+    search = DiskSearch("m1", ray.runtime.inspect_directory, 0.0)
     assert not search.poll(names, 0.0).is_complete
     assert not search.poll(names, 1.0).is_complete
     assert len(ray.asked) == disks.TASKS_MAX
@@ -252,14 +264,13 @@ def test_the_keeper_passes_over_a_refused_clone_and_stores_where_the_original_op
         created.append((node, actor))
         return actor
 
-    monkeypatch.setattr(ray_runtime, "own_node", lambda: "head")
     monkeypatch.setattr(ray_runtime, "create_actor", create)
     monkeypatch.setattr(ray_runtime, "end_actor", lambda handle: None)
     for pause in ("LOOP_INTERVAL_SECONDS", "NODE_PAUSE_SECONDS"):
         monkeypatch.setattr(lifecycle_module, pause, 0.01)
     member = ray.members[0]
-    lifecycle = Lifecycle([member], {MemberRecord: lambda: SlowActor}, lambda: ray.spec, lambda result: None)
-    state = lifecycle.supervision.states["m1"]
+    lifecycle = Lifecycle(ray.runtime, [member], lambda: ray.spec)
+    state = member.state
 
     def until(is_true: Callable[[], object], what: str) -> None:
         wait_for(lambda: lifecycle.turn() or lifecycle.wait() or is_true() or None, what)
@@ -282,10 +293,23 @@ def test_the_keeper_passes_over_a_refused_clone_and_stores_where_the_original_op
     directory.mkdir()
     state_file.save(directory, ray.spec)
     member.is_drained = True
-    SpecStore(ray.spec).record([member])
+    SpecStore(ray.runtime, ray.spec).record([member])
     stored = state_file.load(directory, "test").members[0]
     assert (stored.pin.hostname, stored.minimum) == (
         "original",
         MinimumState(incarnation=2, term=4, index=30),
     )
     assert MemberRecord("test", stored, 0).is_drained, "a new supervisor waits for it, too"
+
+
+@pytest.mark.parametrize(("owner", "stays"), [(0, False), (None, False), (1, True)])
+def test_a_removed_members_directory_is_set_aside_unless_it_has_another_owner(
+    ray: Ray, owner: int | None, stays: bool
+) -> None:
+    removed = ray.spec.members[0]
+    path = Path(removed.data_directory)
+    DataDirectory.open(path, ray.spec.cluster_id, ray.spec.members[owner or 0].id, "test", "m1").close()
+    if owner is None:
+        (path / "identity.json").write_text("damaged")
+    ray.runtime.set_aside("head", removed).result()
+    assert [one.name for one in path.parent.iterdir()] == ["m1" if stays else "m1.removed-1"]

@@ -13,14 +13,13 @@ from etcray.config.settings import changes
 from etcray.errors import OptionsError
 from etcray.gateway import history_channel
 from etcray.gateway.api.sql import SqlApi
-from etcray.gateway.history_channel import RayHistoryChannel
+from etcray.gateway.history_copies import HistoryCopies
 from etcray.member.member import Member
 from etcray.operations.reconfiguring import reconfigured
 from etcray.protocol.history import CopyStatus, HistoryStatus, QueryReply, QueryRequest, encode
 from etcray.protocol.spec import HistorySpec, NodePin, Timing
-from etcray.supervisor import lifecycle as lifecycle_module
 from etcray.supervisor.history.controller import HistoryController
-from etcray.supervisor.lifecycle import CallResult, Lifecycle
+from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.records import members_of, records_of
 from etcray.supervisor.report import make_report
@@ -39,25 +38,28 @@ class Played:
     """Three members; the copies that `run` answer once a second."""
 
     def __init__(self, directory, monkeypatch, nodes=("n1", "n2", "n3")):
-        for name, value in {
-            "own_node": "head",
-            "find_actor": None,
-            "end_actor": None,
-            "wait_for": [],
-        }.items():
-            monkeypatch.setattr(lifecycle_module.ray_runtime, name, lambda *_, value=value: value)
+        runtime = SimpleNamespace(own_node="head", now=lambda: self.now)
+        for name in (
+            "find_actor",
+            "call",
+            "wait_for",
+            "kill_actor",
+            "forget_process",
+            "wait_for_exit",
+            "save_spec",
+        ):
+            setattr(runtime, name, lambda *_: None)
+        self.now, self.revision = 0.0, 10
         spec = make_spec(directory, 3, Timing())
         members = [msgspec.structs.replace(m, pin=pin(n)) for m, n in zip(spec.members, nodes, strict=True)]
         history = HistorySpec(directory=str(directory / A), pin=pin("n1"))
-        self.store = SpecStore(msgspec.structs.replace(spec, members=tuple(members), history=history))
-        self.lifecycle = Lifecycle(
-            records_of(self.store.spec), {}, lambda: self.store.spec, lambda result: None
+        self.store = SpecStore(
+            runtime, msgspec.structs.replace(spec, members=tuple(members), history=history)
         )
-        self.now, self.revision = self.lifecycle.clock(), 10
-        self.lifecycle.clock = lambda: self.now
+        self.lifecycle = Lifecycle(runtime, records_of(self.store.spec), lambda: self.store.spec)
         self.calls, self.answers = [], {}
-        self.lifecycle.call = lambda record, call, *arguments: self.calls.append((record.name, call))
-        self.machines = Machines()
+        self.lifecycle.call = lambda record, _discard, then: self.calls.append((record.name, then))
+        self.machines = Machines(runtime)
         self.machines.living = tuple({"NodeID": node} for node in nodes)
         self.histories = HistoryController(self.lifecycle, self.store, self.machines, lambda *_, **__: None)
         self._member_status = Member(spec, "m1").status()
@@ -65,20 +67,18 @@ class Played:
             self._open(member)
 
     def _open(self, record):
-        method = SimpleNamespace(remote=lambda: None)
         record.placed_on, record.gone_since, record.has_opened = record.pin.hostname, None, True
-        record.handle = SimpleNamespace(__ray_call__=method, discard=method, stop=method)
-        self.lifecycle.supervision.created(record.name, self.now)
-        self.lifecycle.supervision.opened(record.name, self.now)
+        record.state.created(self.now)
+        record.state.opened(self.now)
 
     def run(self, name, **answer):
-        if not self.lifecycle.is_serving(self.lifecycle.records[name]):
+        if not self.lifecycle.records[name].is_serving:
             self._open(self.lifecycle.records[name])
         self.answers[name] = answer
 
     def lose(self, name):
         self.answers.pop(name, None)
-        self.lifecycle.supervision.died(name, "its node is gone", self.now)
+        self.lifecycle.records[name].state.died("its node is gone", self.now)
         self.lifecycle.records[name].gone_since = self.now
 
     def configure(self, **settings):
@@ -94,19 +94,18 @@ class Played:
             for name, answer in self.answers.items():
                 self._answer(name, answer)
             self.histories.turn()
-            for name, call in self.calls:
-                self.histories.handle_result(CallResult(name, 1, call, None, None))
-                if call == "discard":
-                    del self.answers[name]
+            for name, then in self.calls:
+                then(None)
+                del self.answers[name]
             self.calls.clear()
-        report = make_report(self.lifecycle, self.store.spec, "", "")
+        report = make_report(self.lifecycle, self.store.spec, "", "", self.histories.roles)
         return self.histories.complete(msgspec.structs.replace(report, serving=True, ready=True))
 
     def _answer(self, name, answer):
         fields = {one.name: 0 for one in msgspec.structs.fields(HistoryStatus) if one.required}
         fields |= {"revision": self.revision, "problem": "", "damage": [], "copy": CopyStatus()}
         self.lifecycle.records[name].status = HistoryStatus(**fields | answer)
-        self.lifecycle.supervision.answered(name, self.now)
+        self.lifecycle.records[name].state.answered("status", self.now)
 
 
 def places(status):
@@ -244,17 +243,13 @@ def test_a_query_to_a_lost_machine_is_repeated_at_the_next_active_copy(monkeypat
             await asyncio.Event().wait()
 
         async def answer(*_):
-            return encode(QueryReply(rows=7))
+            return encode(encode(QueryReply(rows=7)))
 
-        def channel_to(call):
-            method = SimpleNamespace(remote=call)
-            return RayHistoryChannel(SimpleNamespace(__ray_call__=method, status=method), ConnectionError)
-
-        api, lost = SqlApi(None), channel_to(hang)
-        asking = asyncio.create_task(api._ask(lost, QueryRequest(query_id="q", sql="")))
+        copies = HistoryCopies(lambda call: asyncio.sleep(0, SimpleNamespace(call=call, close=lambda: None)))
+        copies.set_active(hang)
+        asking = asyncio.create_task(SqlApi(None)._ask(copies, QueryRequest(query_id="q", sql="")))
         await asked.wait()
-        api.channel = channel_to(answer)
-        lost.retire()
+        copies.set_active(answer)
         return await asyncio.wait_for(asking, 60)
 
     assert asyncio.run(run()).rows == 7

@@ -16,10 +16,13 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError
 from etcray.member.member import Member
 from etcray.protocol.member import encode
 from etcray.protocol.spec import GatewaySpec, HistorySpec, Timing
+from etcray.runtime import ray_runtime
+from etcray.supervisor import calls, polling
 from etcray.supervisor import lifecycle as lifecycle_module
 from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.records import GatewayRecord, HistoryRecord, MemberRecord
 from etcray.supervisor.report import make_report
+from etcray.supervisor.runtime import RayRuntime
 from etcray.supervisor.supervision import Phase
 from etcray_storage.errors import (
     DataDirectoryError,
@@ -77,14 +80,14 @@ class Played:
         self.closed = Member(self.spec, "m1").status()
         self.created: list[SlowActor] = []
         self.ended: list[Any] = []
-        monkeypatch.setattr(lifecycle_module.ray_runtime, "own_node", lambda: "here")
-        monkeypatch.setattr(lifecycle_module.ray_runtime, "create_actor", self._create)
-        monkeypatch.setattr(lifecycle_module.ray_runtime, "end_actor", self.ended.append)
-        monkeypatch.setattr(lifecycle_module, "STATUS_INTERVAL_SECONDS", 0.0)
+        monkeypatch.setattr(ray_runtime, "own_node", lambda: "here")
+        monkeypatch.setattr(ray_runtime, "create_actor", self._create)
+        monkeypatch.setattr(ray_runtime, "end_actor", self.ended.append)
+        monkeypatch.setattr(polling, "STATUS_INTERVAL_SECONDS", 0.0)
         monkeypatch.setattr(lifecycle_module, "LOOP_INTERVAL_SECONDS", 0.01)
-        self.records = MemberRecord("c", self.spec.members[0], 0)
-        classes = {MemberRecord: lambda: SlowActor}
-        self.lifecycle = Lifecycle([self.records], classes, lambda: self.spec, lambda result: None)
+        self.member = MemberRecord("c", self.spec.members[0], 0)
+        runtime = RayRuntime(dict.fromkeys((MemberRecord, HistoryRecord), lambda: SlowActor))
+        self.lifecycle = Lifecycle(runtime, [self.member], lambda: self.spec)
 
     def _create(self, *_: Any, **__: Any) -> SlowActor:
         self.created.append(SlowActor(encode(self.closed)))
@@ -100,10 +103,10 @@ class Played:
 
     @property
     def phase(self) -> Phase:
-        return self.lifecycle.supervision.states["m1"].phase
+        return self.lifecycle.records["m1"].state.phase
 
     def told(self) -> str:
-        (member,) = make_report(self.lifecycle, self.spec, "", "").members
+        (member,) = make_report(self.lifecycle, self.spec, "", "", {}).members
         return f"{member.phase}: {member.explanation}"
 
 
@@ -157,11 +160,12 @@ def test_a_call_that_failed_is_no_problem_any_more_once_it_came_through(played: 
     """What ended its process stays known."""
 
     def problem() -> str:
-        (member,) = make_report(played.lifecycle, played.spec, "", "").members
+        (member,) = make_report(played.lifecycle, played.spec, "", "", {}).members
         return member.problem
 
     def call(answer: Future[Any], is_told: Callable[[], bool]) -> None:
-        played.lifecycle.call(played.records, "copy", Method(lambda: answer))
+        played.created[-1].set_streams = Method(lambda: answer)
+        played.lifecycle.call(played.member, calls.SET_STREAMS)
         played.until(is_told, "its end")
 
     played.until(lambda: played.created, "an actor")
@@ -188,15 +192,14 @@ def test_only_damage_makes_a_member_one_to_be_replaced(
     played.until(lambda: played.created, "an actor")
     played.created[0].opens[0].set_exception(error)
     played.until(lambda: played.phase is Phase.REFUSED, "a refusal")
-    assert played.records.is_quarantined is is_lost
+    assert played.member.is_quarantined is is_lost
 
 
 @pytest.mark.parametrize("ending", ["opens", "cannot", "takes long"])
 def test_the_history_comes_up_behind_the_members_but_does_not_need_them(
     played: Played, monkeypatch: pytest.MonkeyPatch, ending: str
 ) -> None:
-    monkeypatch.setattr(lifecycle_module.ray_runtime, "find_actor", lambda name: None)
-    played.lifecycle._classes[HistoryRecord] = lambda: SlowActor
+    monkeypatch.setattr(ray_runtime, "find_actor", lambda name: None)
     played.lifecycle.adopt(HistoryRecord("c", HistorySpec(directory="/nowhere")))
     played.until(lambda: played.created, "a member")
     for _ in range(5):
@@ -214,15 +217,15 @@ def test_the_history_comes_up_behind_the_members_but_does_not_need_them(
 
 def test_an_unanswered_status_call_is_repeated_a_few_times(played: Played, monkeypatch) -> None:
     """Only sending reveals a dropped connection."""
-    monkeypatch.setattr(lifecycle_module, "STATUS_REPEAT_SECONDS", 0.0)
+    monkeypatch.setattr(polling, "STATUS_REPEAT_SECONDS", 0.0)
     played.until(lambda: played.created, "an actor")
-    calls: list[Future[bytes]] = []
-    played.created[0].status = Method(lambda: calls.append(Future()) or calls[-1])
-    played.until(lambda: len(calls) == lifecycle_module.STATUS_CALLS_MAX, "further calls")
+    asked: list[Future[bytes]] = []
+    played.created[0].status = Method(lambda: asked.append(Future()) or asked[-1])
+    played.until(lambda: len(asked) == polling.STATUS_CALLS_MAX, "further calls")
     played.lifecycle.turn()
-    assert len(calls) == lifecycle_module.STATUS_CALLS_MAX
-    calls[0].set_exception(ActorUnavailableError("the connection is lost", None))
-    played.until(lambda: len(calls) > lifecycle_module.STATUS_CALLS_MAX, "a call on a new connection")
+    assert len(asked) == polling.STATUS_CALLS_MAX
+    asked[0].set_exception(ActorUnavailableError("the connection is lost", None))
+    played.until(lambda: len(asked) > polling.STATUS_CALLS_MAX, "a call on a new connection")
 
 
 @pytest.mark.parametrize(
@@ -231,7 +234,7 @@ def test_an_unanswered_status_call_is_repeated_a_few_times(played: Played, monke
 def test_a_gateway_is_cut_off_when_a_leader_that_exists_does_not_answer_it(
     played: Played, leads_for: float, silence: float, is_cut_off: bool
 ) -> None:
-    member, lifecycle = played.records, played.lifecycle
+    member, lifecycle = played.member, played.lifecycle
     itself = member.spec.id
     listed = SimpleNamespace(
         id=itself, name="m1", is_learner=False, is_replica=False, peer_urls=(), client_urls=()
@@ -240,11 +243,10 @@ def test_a_gateway_is_cut_off_when_a_leader_that_exists_does_not_answer_it(
     member.status = msgspec.structs.replace(played.closed, members=(listed,), **leading)
     member.note_leadership(lifecycle.clock() - leads_for)
     member.note_leadership(lifecycle.clock())
-    gateway = GatewayRecord("c", GatewaySpec(index=1, host="127.0.0.1", port=1), has_history=False)
+    gateway = GatewayRecord("c", GatewaySpec(index=1, host="127.0.0.1", port=1))
     gateway.leader_silence_seconds = silence
     lifecycle.records[gateway.name] = gateway
-    lifecycle.supervision.adopt(gateway.name, 0.0)
-    lifecycle.supervision.created(gateway.name, 0.0)
-    lifecycle.supervision.opened(gateway.name, 0.0)
-    report = make_report(lifecycle, played.spec, "", "")
+    gateway.state.created(0.0)
+    gateway.state.opened(0.0)
+    report = make_report(lifecycle, played.spec, "", "", {})
     assert (report.serving, report.ready, report.gateways[0].is_cut_off) == (True, not is_cut_off, is_cut_off)

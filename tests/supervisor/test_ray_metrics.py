@@ -26,7 +26,7 @@ def test_counters_continue_over_a_restart_and_a_removed_actor_is_down():
         return SimpleNamespace(set=put, inc=add)
 
     exported = RayMetrics(SimpleNamespace(Gauge=metric, Counter=metric))
-    gateway = GatewayRecord("c", GatewaySpec(index=0, host="", port=1), has_history=False)
+    gateway = GatewayRecord("c", GatewaySpec(index=0, host="", port=1))
     common = {"name": "gateway0", "phase": "serving", "problem": "", "restarts": 0, "silent_seconds": 0}
     report = gateway.report(common | {"process_id": 1, "ray_node": ""}, {})
     status = SimpleNamespace(name="c", ready=True, actors=[report])

@@ -81,3 +81,14 @@ def test_another_process_with_the_same_id_does_not_pass_for_the_first() -> None:
     started = process_started(os.getpid())
     assert process_lives(os.getpid(), started)
     assert not process_lives(os.getpid(), started - 1)
+
+
+def test_the_soft_limit_of_open_files_is_raised_to_the_hard_one() -> None:
+    program = """
+from resource import RLIMIT_NOFILE, getrlimit, setrlimit
+from etcray.support.processes import raise_open_files_limit
+setrlimit(RLIMIT_NOFILE, (256, 1000))
+raise_open_files_limit()
+print(*getrlimit(RLIMIT_NOFILE))
+"""
+    assert subprocess.check_output([sys.executable, "-c", program]).split() == [b"1000", b"1000"]

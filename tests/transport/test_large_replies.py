@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from concurrent.futures import Future
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -12,9 +13,10 @@ import ray
 from ray.exceptions import GetTimeoutError, RayError
 
 from etcray.gateway import history_channel
-from etcray.gateway.history_channel import RayHistoryChannel
+from etcray.gateway.api.sql import HistoryUnreachableError
+from etcray.gateway.history_channel import LinkedHistory, OlderHistoryLink
 from etcray.history import actor as history_actor
-from etcray.history.replication.peer_link import PeerUnreachableError
+from etcray.history.replication.peers import PeerUnreachableError
 from etcray.member.actor import MemberActor
 from etcray.protocol.methods import Kind
 from etcray.transport import large_replies
@@ -84,7 +86,19 @@ def echoing_member():
 
 def echoing_history():
     replies = LargeReplies()
-    return SimpleNamespace(query=bytes, exchange=bytes, large_replies=replies, rest=replies.rest)
+    return SimpleNamespace(query=bytes, large_replies=replies, rest=replies.rest)
+
+
+def older_history(handle):
+    async def connect():
+        return OlderHistoryLink(handle, RayError)
+
+    return LinkedHistory(connect)
+
+
+async def query_older(handle, request):
+    with closing(older_history(handle)) as history:
+        return await history.query(request)
 
 
 async def call_async(address, kind, request):
@@ -104,10 +118,9 @@ def test_a_reply_of_a_member_arrives_whole_in_small_pieces(kind, size):
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_query_and_a_call_between_copies_of_the_history_travel_in_small_pieces(size):
+def test_a_query_to_the_history_of_an_earlier_release_travels_in_small_pieces(size):
     handle, data = Handle(echoing_history()), os.urandom(size)
-    assert asyncio.run(RayHistoryChannel(handle, RayError).query(data)) == data
-    assert history_actor._RayPeer(handle)(data, 1.0) == data
+    assert asyncio.run(query_older(handle, data)) == data
     assert handle.largest < RAY_LIMIT
 
 
@@ -123,7 +136,7 @@ def test_older_callers_and_older_actors_exchange_whole_replies():
     older_member = SimpleNamespace(call=lambda *pieces: joined(pieces)[1])
     assert RayAddress(Handle(older_member), "node").begin(Kind.READ, data).answer(1.0) == data
     older_history = Handle(SimpleNamespace(query=bytes))
-    assert asyncio.run(RayHistoryChannel(older_history, RayError).query(data)) == data
+    assert asyncio.run(query_older(older_history, data)) == data
 
 
 def test_a_wait_that_ends_between_two_pieces_is_resumed():
@@ -193,21 +206,22 @@ def test_a_gateway_goes_on_sending_to_the_history_while_a_query_runs(monkeypatch
     handle.is_paused = True
 
     async def run():
-        query = asyncio.create_task(RayHistoryChannel(handle, RayError).query(b"q"))
-        while len(handle.called) < 4:
-            await asyncio.sleep(0.001)
-        await asyncio.sleep(0.02)
-        query.cancel()
+        with closing(older_history(handle)) as history:
+            with pytest.raises(HistoryUnreachableError):
+                await history.query(b"q")
+            while history._silent_probes < 20:
+                await asyncio.sleep(0.001)
 
     asyncio.run(asyncio.wait_for(run(), 60))
     assert handle.called == ["__ray_call__", "status", "status", "status"]
 
 
-def test_a_copy_of_the_history_calls_a_silent_one_again_a_few_times():
+def test_a_copy_of_the_history_asks_a_silent_one_for_its_address_a_few_times(monkeypatch):
+    monkeypatch.setattr(history_actor, "own_node", lambda: "node")
     handle = Handle(None)
     handle.is_paused = True
-    peer = history_actor._RayPeer(handle)
+    peer = history_actor._Peer(None, handle)
     for _ in range(10):
         with pytest.raises(PeerUnreachableError):
             peer(b"", 0.0)
-    assert len(handle.called) == history_actor.UNANSWERED_CALLS_MAX
+    assert len(handle.called) == history_actor.ADDRESS_CALLS_MAX

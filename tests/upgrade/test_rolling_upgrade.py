@@ -16,6 +16,7 @@ import pytest
 import etcray
 import etcray_storage
 from etcray import Client
+from etcray_bench import failures
 from etcray_storage import versions
 from tests.waiting import wait_for
 
@@ -55,10 +56,10 @@ class Installation:
         return json.loads(self.etcray("status", "--json"))
 
 
-def check_out(directory):
-    archive = subprocess.run(["git", "archive", RELEASE, *PACKAGES], cwd=ROOT, capture_output=True)
+def check_out(directory, release=RELEASE):
+    archive = subprocess.run(["git", "archive", release, *PACKAGES], cwd=ROOT, capture_output=True)
     if archive.returncode:
-        pytest.skip(f"this checkout lacks commit {RELEASE}")
+        pytest.skip(f"this checkout lacks commit {release}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as tar:
         tar.extractall(directory, filter="data")
     return [directory / package for package in PACKAGES]
@@ -129,5 +130,35 @@ def test_a_released_cluster_is_upgraded_under_load(tmp_path):
             assert kv.sql("SELECT count(*) FROM history WHERE key_text = 'counter'").fetchall() == [
                 (load.rounds,)
             ]
+    finally:
+        machine.etcray("down")
+
+
+@pytest.mark.long("a second release")
+@pytest.mark.timeout(600)
+def test_sql_works_during_an_upgrade_and_after_a_rollback(tmp_path):
+    """At first only the gateway is upgraded, and the history of that release has no address."""
+    machine = Installation(tmp_path)
+    released = check_out(tmp_path / "released", "2d906fa4")
+    machine.install(*released)
+    machine.etcray(
+        "up", "--detach", "--nodes=1", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0"
+    )
+    try:
+        wait_for(lambda: machine.status()["history"]["phase"] == "serving", "the history")
+        before = machine.status()
+        with Client(before["endpoints"], timeout=60) as kv:
+            kv.put("key", "value")
+            machine.install_this_version()
+            failures.kill(before["gateways"][0]["process_id"])
+            assert kv.sql("SELECT value_text FROM history").fetchall() == [("value",)]
+            assert machine.status()["history"]["restarts"] == 0
+            machine.etcray("restart")
+            assert kv.sql("SELECT value_text FROM history").fetchall() == [("value",)]
+            assert machine.status()["history"]["restarts"] == 1
+            machine.install(*released)
+            machine.etcray("restart")
+            assert kv.sql("SELECT value_text FROM history").fetchall() == [("value",)]
+            assert machine.status()["history"]["restarts"] == 1, "as the restarted supervisor counts"
     finally:
         machine.etcray("down")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
@@ -11,6 +12,33 @@ from typing import Final
 
 END_SECONDS: Final = 8.0
 """The time limit for cleanup after an interrupt."""
+WAKE_SECONDS: Final = 0.1
+
+
+@contextmanager
+def _waking_main_thread() -> Iterator[None]:
+    """A signal that arrives just before the main thread blocks, or at another thread, does not wake it, so
+    its handler would never run. This sends the main thread a harmless signal a moment after each."""
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    is_over, main = threading.Event(), threading.get_ident()
+
+    def wake() -> None:
+        with open(reading, "rb", buffering=0) as arrived:
+            while number := arrived.read(1):
+                if number[0] != signal.SIGURG and not is_over.wait(WAKE_SECONDS):
+                    signal.pthread_kill(main, signal.SIGURG)
+
+    threading.Thread(target=wake, name="interrupts", daemon=True).start()
+    handler = signal.signal(signal.SIGURG, lambda number, frame: None)
+    before = signal.set_wakeup_fd(writing)
+    try:
+        yield
+    finally:
+        is_over.set()
+        signal.set_wakeup_fd(before)
+        signal.signal(signal.SIGURG, handler)
+        os.close(writing)
 
 
 @contextmanager
@@ -32,7 +60,8 @@ def until_interrupted() -> Iterator[None]:
     numbers = (signal.SIGINT, signal.SIGTERM)
     before = [signal.signal(number, interrupt) for number in numbers]
     try:
-        yield
+        with _waking_main_thread():
+            yield
     except KeyboardInterrupt:
         return
     except RuntimeError:

@@ -19,7 +19,7 @@ from etcray.cli.keys import commands as kv_commands
 from etcray.cli.keys import lease, lock, maps, queue
 from etcray.cli.operations import backup_commands, delete, member, recover
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Address, Answering, ConfigFile, Json, Running
+from etcray.cli.options import Address, Answering, ConfigFile, Json, Requirement, Running
 from etcray.cli.summaries import GROUPS
 from etcray.config.sources import WORDS, UpCommand
 from etcray.errors import ClusterError, OptionsError
@@ -118,12 +118,33 @@ def up(
 
 
 @app.command()
-def status(*, at: Running) -> None:
+def status(
+    endpoints: Annotated[
+        str | None,
+        typer.Option(
+            "--endpoints",
+            help="Ask these gateways instead of Ray. Comma-separated; not read from the environment.",
+            show_default=False,
+        ),
+    ] = None,
+    require: Annotated[
+        list[Requirement] | None,
+        typer.Option(
+            "--require", help="Exit with 4 if this is degraded or unknown. Repeatable.", show_default=False
+        ),
+    ] = None,
+    *,
+    at: Running,
+    login: Login,
+) -> None:
     """Show the members, gateways, history and supervisor of a cluster. Exits with 3 if it runs but does not
-    serve, with 1 if it is not found."""
-    from etcray.cli.cluster import clusters
+    serve, with 1 if it is not found.
 
-    clusters.status(at)
+    If Ray or the supervisor does not answer, a gateway is asked. The TLS and login options apply only then.
+    """
+    from etcray.cli.cluster import status as command
+
+    command.status(at, endpoints, require or (), login)
 
 
 @app.command("list")

@@ -45,6 +45,13 @@ class Consistency(StrEnum):
     SERIALIZABLE = "s"
 
 
+class Requirement(StrEnum):
+    """What `etcray status` can check beyond serving."""
+
+    HEALING = "healing"
+    BACKUPS = "backups"
+
+
 def duration_option(*names: str, help: str) -> Any:
     """An option for a `float` of seconds, which also takes Go durations as etcdctl does."""
 

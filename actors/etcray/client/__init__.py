@@ -33,6 +33,7 @@ Modules
     errors                     the exceptions, and which one a status code and message become
     sql, time_zone             queries over HTTP; local_sql: the history in a local DuckDB connection
     changes                    the change feed's position and queries
+    cache                      the copies of prefixes that a process keeps for its cached views
     watchers                   watcher counts
 
 grpcio is not used: it is not fork-safe, and its errors do not say whether a request was sent. Watch
@@ -40,9 +41,10 @@ fragmentation is not supported: the events of one revision arrive in one message
 """
 
 from etcray.client.aio.auth import AsyncAuth
+from etcray.client.aio.cached_view import AsyncCachedView
 from etcray.client.aio.change_feed import AsyncChanges
 from etcray.client.aio.client import AsyncClient, AsyncTxn
-from etcray.client.aio.containers import AsyncCounter, AsyncDict, AsyncDictWatch, AsyncState
+from etcray.client.aio.containers import AsyncCachedDict, AsyncCounter, AsyncDict, AsyncDictWatch, AsyncState
 from etcray.client.aio.lease import AsyncGrantedLease, AsyncSession
 from etcray.client.aio.lock import AsyncElection, AsyncLock
 from etcray.client.aio.queue import AsyncMessage, AsyncQueue
@@ -54,6 +56,7 @@ from etcray.client.core.requests import Delete, Nested, Put, Range
 from etcray.client.core.watching import WatchBatch, WatchEvent, WatchOptions
 from etcray.client.errors import (
     AccessDeniedError,
+    CacheTooLargeError,
     CompactedError,
     CorruptError,
     EtcrayError,
@@ -70,13 +73,15 @@ from etcray.client.errors import (
     NotLeaderError,
     PreconditionError,
     SqlError,
+    StaleCacheError,
     UnavailableError,
     WatchCancelledError,
 )
 from etcray.client.generated.auth import Auth
+from etcray.client.generated.cached_view import CachedView
 from etcray.client.generated.change_feed import Changes
 from etcray.client.generated.client import Client, Txn
-from etcray.client.generated.containers import Counter, Dict, DictWatch, State
+from etcray.client.generated.containers import CachedDict, Counter, Dict, DictWatch, State
 from etcray.client.generated.lease import GrantedLease, Session
 from etcray.client.generated.lock import Election, Lock
 from etcray.client.generated.queue import Message, Queue
@@ -103,6 +108,8 @@ __all__ = [
     "AccessDeniedError",
     "AsyncAuth",
     "AsyncBarrier",
+    "AsyncCachedDict",
+    "AsyncCachedView",
     "AsyncChanges",
     "AsyncClient",
     "AsyncCounter",
@@ -123,6 +130,9 @@ __all__ = [
     "AuthStatus",
     "Barrier",
     "BarrierBrokenError",
+    "CacheTooLargeError",
+    "CachedDict",
+    "CachedView",
     "Change",
     "Changes",
     "Client",
@@ -174,6 +184,7 @@ __all__ = [
     "Session",
     "SqlError",
     "SqlResult",
+    "StaleCacheError",
     "State",
     "StatusResult",
     "TimeToLiveResult",

@@ -34,6 +34,11 @@ class UnavailableError(EtcrayError):
         """False if the cause is the configuration, so that a retry will not help."""
 
 
+class StaleCacheError(UnavailableError):
+    """A cached view is older than its `max_staleness`, or could not be brought up to date within the client's
+    timeout. It recovers by itself."""
+
+
 class NotAnsweredError(EtcrayError):
     """A write was sent but got no response: it may have been applied, may be applied later, or never. Read
     the key before you retry, or use a transaction that is safe to repeat."""
@@ -92,6 +97,10 @@ class PreconditionError(EtcrayError):
 class ExhaustedError(EtcrayError):
     """The store is full or overloaded, and nothing was changed. Free space or retry later; the message says
     which."""
+
+
+class CacheTooLargeError(ExhaustedError):
+    """The keys of a cached view need more memory than its `max_bytes`."""
 
 
 class AccessDeniedError(EtcrayError):

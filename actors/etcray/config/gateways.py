@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import errno
 import re
+import secrets
 import socket
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -33,14 +34,17 @@ from etcray.protocol.spec import (
 )
 from etcray.supervisor.gateways.gateway_plan import (
     EVERY_IPV4,
-    GATEWAYS_MAX,
     LOOPBACK,
     compose_gateway,
     gateways_on,
     is_every_address,
 )
 from etcray.support.own_address import is_loopback
+from etcray_storage.limits import GATEWAYS_MAX
 
+FREE_PORTS: Final = range(20_000, 30_000)
+"""Where port 0 picks from. By default these lie between Ray's worker ports and the kernel's ephemeral ports,
+either of which Ray could take before the gateway has started."""
 PORT_DEFAULT: Final = 2379
 
 
@@ -182,17 +186,23 @@ def compose_gateways(
 
 
 def free_ports(count: int, host: str) -> list[int]:
-    """Distinct ports that are currently free. Raises OptionsError if this machine cannot bind `host`."""
-    with ExitStack() as probes:
-        found = []
-        for _ in range(count):
-            probe = probes.enter_context(socket.socket(_family(host), socket.SOCK_STREAM))
+    """The next free ports after a random one. Raises OptionsError if this machine cannot bind `host`."""
+    found: list[int] = []
+    first = secrets.choice(FREE_PORTS)
+    for port in chain(range(first, FREE_PORTS.stop), range(FREE_PORTS.start, first)):
+        if len(found) == count:
+            break
+        with socket.socket(_family(host), socket.SOCK_STREAM) as probe:
             try:
-                probe.bind((host, 0))
+                probe.bind((host, port))
             except OSError as error:
-                raise OptionsError(f"cannot listen on {host}: {error.strerror or error}") from error
-            found.append(int(probe.getsockname()[1]))
-        return found
+                if error.errno != errno.EADDRINUSE:
+                    raise OptionsError(f"cannot listen on {host}: {error.strerror or error}") from error
+            else:
+                found.append(port)
+    if len(found) < count:
+        raise OptionsError(f"too few ports from {FREE_PORTS[0]} to {FREE_PORTS[-1]} are free on {host}")
+    return found
 
 
 def check_extra_addresses(spec: ClusterSpec, here: Sequence[GatewaySpec]) -> None:

@@ -30,9 +30,9 @@ from etcray.protocol.spec import (
     Transport,
 )
 from etcray.protocol.tuning import DEFAULT_TUNING
-from etcray.supervisor.gateways.gateway_plan import GATEWAYS_MAX
 from etcray.support.job_paths import lasting
 from etcray.support.quantities import OFF, settled
+from etcray_storage.limits import GATEWAYS_MAX
 from etcray_storage.machine.members import REPLICAS_MAX
 
 HEARTBEAT_MS_MIN: Final = 10

@@ -19,7 +19,8 @@ import msgspec
 from ray.exceptions import RayError
 
 from etcray.errors import OptionsError
-from etcray.gateway.history_channel import RayHistoryChannel
+from etcray.gateway.history_channel import HistoryLink, OlderHistoryLink
+from etcray.gateway.history_copies import HistoryCopies
 from etcray.gateway.leader_contact import keep_contact
 from etcray.gateway.operations.feed import SupervisorUnreachableError
 from etcray.gateway.request_limits import LIMITS
@@ -34,12 +35,14 @@ from etcray.protocol.spec import (
     decode_spec,
     supervisor_actor_name,
 )
-from etcray.runtime import ray_runtime
+from etcray.runtime import gateway_records, ray_runtime
 from etcray.runtime.log_places import Everywhere
 from etcray.support.event_log import EventLog, beside, note_logged_errors, own_output
+from etcray.support.processes import raise_open_files_limit
 from etcray.support.release import VERSION
 from etcray.support.tls_files import TlsFileError
-from etcray.transport.link import Address, Links
+from etcray.transport.history_calls import ask_address
+from etcray.transport.link import Address, Links, MemberUnreachableError
 from etcray.transport.selection import transport_of
 from etcray_storage.errors import ListenError
 from etcray_storage.types import MemberId
@@ -62,6 +65,8 @@ class RaySupervisorChannel:
     def __init__(self, cluster: str) -> None:
         self._name = supervisor_actor_name(cluster)
         self._handle: Any = None
+        self._finding: asyncio.Future[Any] | None = None
+        """Shared by all callers, because a lookup blocks its thread while Ray's head is down."""
 
     async def status(self) -> bytes:
         return bytes(await self._call("status"))
@@ -74,13 +79,21 @@ class RaySupervisorChannel:
 
     async def _call(self, method: str, *arguments: bytes | float) -> Any:
         if self._handle is None:
-            self._handle = await asyncio.to_thread(ray_runtime.find_actor, self._name)
+            if self._finding is None or self._finding.done():
+                self._finding = asyncio.ensure_future(asyncio.to_thread(self._find))
+            self._handle = await asyncio.shield(self._finding)
         if self._handle is None:
             raise SupervisorUnreachableError("Ray has no such actor")
         try:
             return await getattr(self._handle, method).remote(*arguments)
         except RayError as error:
             raise SupervisorUnreachableError(str(error)) from error
+
+    def _find(self) -> Any:
+        try:
+            return ray_runtime.find_actor(self._name)
+        except RayError:  # the head did not answer
+            return None
 
 
 class GatewayActor:
@@ -90,12 +103,13 @@ class GatewayActor:
 
     def __init__(self, spec: bytes, index: int) -> None:
         os.umask(0o077)  # files are private to their owner
+        raise_open_files_limit()
         self._cluster: ClusterSpec = decode_spec(spec)
         self._spec: GatewaySpec = next(g for g in self._cluster.gateways if g.index == index)
         self._server: GatewayServer | None = None
         self._links = Links(transport_of(self._cluster).async_link)
         """The links to the members."""
-        self._history: RayHistoryChannel | None = None
+        self._history = HistoryCopies(self._link_to_history)
         self._log = EventLog(beside(cluster_directory(self._cluster), self._spec.name), self._spec.name)
         note_logged_errors(self._log.note)
         self._endpoint = ""
@@ -139,6 +153,7 @@ class GatewayActor:
             raise ListenError(
                 f"{error} (on {os.uname().nodename}: each machine with a gateway needs the file at this path)"
             ) from error
+        server.dispatcher.set_gateways(len(self._cluster.gateways), self._spec.index)
         server.metrics.cluster_name = self._cluster.name
         server.feed.supervisor = RaySupervisorChannel(self._cluster.name)
         server.feed.logs = Everywhere
@@ -155,7 +170,7 @@ class GatewayActor:
         if self._requests is not None:
             self._requests.start(lambda: server.sql.channel)
         if self._cluster.history is not None:
-            server.sql.is_kept, server.sql.channel = True, self._history
+            server.sql.is_kept, server.sql.channel = True, self._history.channel
         self._watch = asyncio.get_running_loop().create_task(self._end_with(server))
         self._opened_at = server.dispatcher.clock()
         server.dispatcher.start(keep_contact(server.dispatcher))
@@ -164,6 +179,8 @@ class GatewayActor:
         server.member_ports.host = "" if own.advertised else own.reached or own.host
         self._log.start(server.tell(self._log.note).look)
         self._log.note("opened", process=os.getpid(), endpoint=own.endpoint, output=own_output())
+        if own.pin is not None and (problem := gateway_records.write(self._cluster, own)):
+            self._log.note("trouble", reason=f"commands cannot find this gateway without Ray: {problem}")
         self._calm_collector()
         await self.set_client_urls(client_urls(self._cluster.gateways))
         return self._endpoint
@@ -173,6 +190,9 @@ class GatewayActor:
         if self._server is not None:
             self._server.context.endpoints = list(urls)
             self._server.context.place = urls.index(self._spec.url)
+            # Gateways may share an advertised URL. Their number at this one's start is the best guess then.
+            count = max(len(urls), len(self._cluster.gateways) if self._spec.advertised else 0)
+            self._server.dispatcher.set_gateways(count, self._spec.index)
 
     async def member_urls(self, members: Sequence[tuple[str, MemberId]]) -> dict[MemberId, list[str]]:
         """Return the client URLs of each member. This needs no authentication, because the caller runs in the
@@ -189,14 +209,26 @@ class GatewayActor:
 
     async def set_history(self, handle: Any) -> None:
         """Set the handle of the history's active copy, or None while there is none. Idempotent."""
-        if self._history is not None and (handle is None or handle != self._history.handle):
-            self._history.retire()
-            self._history = None
-        if handle is not None:
-            self._history = self._history or RayHistoryChannel(handle, RayError)
+        self._history.set_active(handle)
         if self._server is not None:
             self._server.sql.is_kept = True
-            self._server.sql.channel = self._history
+            self._server.sql.channel = self._history.channel
+
+    def set_history_copies(self, handles: dict[str, Any]) -> None:
+        """Set the handles of the usable copies, by name and best first. Idempotent. The supervisor calls
+        this through `call_if_present`, which Ray does not run on the event loop."""
+        assert self._watch is not None, "the gateway is not open"
+        self._watch.get_loop().call_soon_threadsafe(self._history.set_usable, handles)
+
+    async def _link_to_history(self, handle: Any) -> HistoryLink:
+        try:
+            found = await ask_address(handle, ray_runtime.own_node())
+        except RayError as error:
+            raise MemberUnreachableError(ray_runtime.problem_of(error)) from error
+        if found is None:
+            return OlderHistoryLink(handle, RayError)
+        link: HistoryLink = found.transport(self._cluster).async_link(found.id, found.address)
+        return link
 
     async def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""
@@ -236,6 +268,7 @@ class GatewayActor:
             await self._server.stop(STOP_GRACE_SECONDS)
         if self._requests is not None:
             await self._requests.stop()
+        self._history.close()
         self._links.close()
         self._log.note("closed")
         await asyncio.to_thread(self._log.close)

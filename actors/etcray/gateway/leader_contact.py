@@ -8,7 +8,8 @@ from typing import Final
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 
 QUIET_SECONDS: Final = 2.0
-"""After this long without a reply from the leader, the gateway polls it, with the same timeout."""
+"""After this long without a reply from the leader, the gateway polls it or its relay, with the same
+timeout."""
 POLL_SECONDS: Final = 0.5
 
 
@@ -18,9 +19,11 @@ async def keep_contact(dispatcher: Dispatcher) -> None:
     while True:
         await asyncio.sleep(POLL_SECONDS)
         if dispatcher.leader_silence >= QUIET_SECONDS:
-            await dispatcher.status_of(dispatcher.delivery.leader, QUIET_SECONDS)
+            delivery = dispatcher.delivery
+            await dispatcher.status_of(delivery.relay() or delivery.leader, QUIET_SECONDS)
         if dispatcher.leader_silence >= QUIET_SECONDS:
             await asyncio.gather(*(dispatcher.status_of(one, QUIET_SECONDS) for one in dispatcher.members))
+            await asyncio.sleep(dispatcher.delivery.relays.pause_seconds)
 
 
 async def describe_lost_contact(dispatcher: Dispatcher) -> str:

@@ -24,6 +24,7 @@ from etcray.gateway.member_ports import MemberPorts
 from etcray.gateway.metrics.pages import MetricsPages
 from etcray.gateway.operations.feed import Feed
 from etcray.gateway.operations.pages import ClusterPages
+from etcray.gateway.operations.status import StatusApi
 from etcray.gateway.postgres.server import PostgresServer
 from etcray.gateway.refusals import Refusals
 from etcray.gateway.routes import HttpRoutes
@@ -113,6 +114,9 @@ class GatewayServer:
         routes.add("POST", "/tree", TreeApi(self.context, listener).handle)
         routes.add("GET", "/watchers", WatchersApi(self.context, self.watches.hub).handle)
         routes.add("GET", "/cluster", cluster.show)
+        routes.add(
+            "GET", "/cluster/status", StatusApi(self.context, self.sql, self.feed, self.metrics).handle
+        )
         routes.add("POST", "/cluster/changes", cluster.change)
         self.member_ports = MemberPorts(self._router, self.context, self.metrics, traffic, self._tls)
         self.members = ClusterService(self.context, self.member_ports)

@@ -26,11 +26,18 @@ Copies
 ------
 On several nodes there are several actors, each with its own directory. Each follows the members by itself,
 so a failover copies nothing. The supervisor says which one is active, and where the others are.
+Neither SQL nor backups depend on it then: gateways query a standby if the active copy does not answer, and
+the Raft leader leases the active role to one copy at a time (`active_role`).
 
 A copy that is empty, or whose next rows the members have dropped, fetches another copy's parts (`copying`).
 Copies compare their records every few seconds, and before they first follow (`syncing`): so erasures and
 prunings reach one that was down, and a gap is repaired by a copy that does not have it. `peers` has their
-messages, and `peer_link` encrypts them.
+messages.
+
+Calls
+-----
+Gateways and other copies call over the cluster's transport, as they call members, so with client TLS queries,
+results and files are encrypted between machines. Only the supervisor and commands call the actor's methods.
 
 Corruption
 ----------
@@ -45,7 +52,9 @@ Leases and members have no history. Their tables show the leader's state when th
 Modules
 -------
     actor, service   the Ray shell, and the calls that it serves
+    listener         serves gateways and other copies on the cluster's transport
     opened           the store, threads and event log of an open copy
+    active_role      claims the lease without which no copy makes scheduled backups
     follower         decides what to request from which member; `following` has the threads that do it
     links            connects to the members
     cluster_reads    gets the read index, leases and members; `member_logs` gets entries for `raft_log()`

@@ -6,54 +6,70 @@ It is threaded, and each query holds a thread. The service is imported only in t
 from __future__ import annotations
 
 import os
-import time
-from dataclasses import dataclass, field
+import threading
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+import ray
+from ray.exceptions import RayError
+
 from etcray.protocol import history as api
 from etcray.protocol.erasing import decode_erase_request
-from etcray.protocol.spec import decode_spec
-from etcray.runtime.ray_runtime import problem_of
+from etcray.protocol.methods import Kind
+from etcray.protocol.spec import ClusterSpec, decode_spec
+from etcray.runtime.ray_runtime import own_address, own_node, problem_of
 from etcray.support.release import VERSION
-from etcray.transport.large_replies import Assembly, LargeReplies, call_in_pieces
-from etcray.transport.link import Address, Links
+from etcray.transport.history_calls import HistoryAddress, ask_address
+from etcray.transport.large_replies import Beginning, LargeReplies
+from etcray.transport.link import Address, Link, Links, MemberUnreachableError
+from etcray.transport.ray import RayAddress, joined, takes_pieces
 from etcray.transport.selection import transport_of
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
     from etcray.history.service import HistoryService
 
-UNANSWERED_CALLS_MAX: Final = 4
+ADDRESS_CALLS_MAX: Final = 4
+"""Unanswered requests for the address of one copy. Ray would queue them without bound, but only a further
+call reveals a dropped connection."""
 
 
-@dataclass
-class _RayPeer:
-    """A `peer_link.Exchange` with another history actor."""
+class _Peer:
+    """A `peers.PeerCall` to one process of another copy. Thread-safe."""
 
-    handle: Any
-    unanswered: list[Any] = field(default_factory=list, compare=False)
-    """Calls that timed out. Their number is limited, because Ray would queue them without bound. The limit
-    allows several, because only a further call reveals a connection that was dropped silently."""
+    def __init__(self, cluster: ClusterSpec, handle: Any) -> None:
+        self._cluster = cluster
+        self.handle: Final = handle
+        self._address = ask_address(handle, own_node())
+        self._timeouts = 0
+        self._link: Link | None = None
+        self._lock = threading.Lock()
 
-    def __call__(self, data: bytes, seconds: float) -> bytes:
-        import ray
+    def __call__(self, request: bytes, seconds: float) -> bytes:
+        from etcray.history.replication.peers import PeerUnreachableError
 
-        from etcray.history.replication.peer_link import PeerUnreachableError
-
-        deadline, assembly = time.monotonic() + seconds, Assembly()
-        self.unanswered = [call for call in self.unanswered if not ray.wait([call], timeout=0)[0]]
-        if len(self.unanswered) >= UNANSWERED_CALLS_MAX:
-            raise PeerUnreachableError("it has not answered its last calls")
         try:
-            call = call_in_pieces(self.handle, "exchange", data)
-            while (whole := assembly.add(ray.get(call, timeout=max(0, deadline - time.monotonic())))) is None:
-                call = assembly.fetch(self.handle)
-        except ray.exceptions.RayError as error:
-            if isinstance(error, ray.exceptions.GetTimeoutError):
-                self.unanswered.append(call)
-            raise PeerUnreachableError(problem_of(error)) from error
-        return whole
+            return (self._link or self._connect(seconds)).call(Kind.HISTORY_PEER, request, seconds)
+        except MemberUnreachableError as error:
+            raise PeerUnreachableError(str(error)) from error
+
+    def _connect(self, seconds: float) -> Link:
+        try:
+            found: HistoryAddress | None = ray.get(self._address, timeout=seconds)
+        except RayError as error:
+            self._timeouts = self._timeouts + 1 if isinstance(error, TimeoutError) else 0
+            if self._timeouts < ADDRESS_CALLS_MAX:
+                self._address = ask_address(self.handle, own_node())
+            raise MemberUnreachableError(problem_of(error)) from error
+        if found is None:
+            raise MemberUnreachableError("it runs an older version of etcray: run `etcray restart`")
+        with self._lock:
+            self._link = self._link or found.transport(self._cluster).link(found.id, found.address)
+            return self._link
+
+    def close(self) -> None:
+        if self._link is not None:
+            self._link.close()
 
 
 class HistoryActor:
@@ -69,14 +85,17 @@ class HistoryActor:
 
         os.umask(0o077)  # files are private to their owner
         configure_arrow()
+        from etcray.history.listener import HistoryListener
         from etcray.history.service import HistoryService
 
-        cluster = decode_spec(spec)
+        self._cluster = cluster = decode_spec(spec)
         self._service: HistoryService = HistoryService(cluster)
+        self._listener = HistoryListener(cluster, self._service, own_address())
+        self._peers: dict[str, _Peer] = {}
         self._links = Links(transport_of(cluster).link)
         """The links to the members."""
         self.large_replies = LargeReplies()
-        """For `call_in_pieces`."""
+        """Public, because gateways of earlier releases use it through `call_in_pieces`."""
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
         self._description = f"etcray {cluster.name}: {Path(cluster.history.directory).name}"
 
@@ -100,12 +119,31 @@ class HistoryActor:
 
     def set_peers(self, peers: dict[str, Any], is_active: bool, is_one_starting: bool) -> None:
         """Set the handles of the other running copies, by name, and whether this copy is active."""
-        exchanges = {name: _RayPeer(handle) for name, handle in peers.items()}
-        self._service.set_peers(exchanges, is_active=is_active, is_one_starting=is_one_starting)
+        before, self._peers = self._peers, {}
+        for name, handle in peers.items():
+            is_same = name in before and before[name].handle == handle
+            self._peers[name] = before.pop(name) if is_same else _Peer(self._cluster, handle)
+        self._service.set_peers(self._peers, is_active=is_active, is_one_starting=is_one_starting)
+        for gone in before.values():
+            gone.close()
 
-    def exchange(self, data: bytes) -> bytes:
-        """Answer a call from another copy of the history."""
-        return self._service.exchange(data)
+    def address(self, caller_node: str) -> HistoryAddress:
+        """Return where a caller on that Ray node reaches this copy. Raises ListenError."""
+        by_ray = RayAddress(ray.get_runtime_context().current_actor, own_node())
+        return self._listener.address(by_ray, is_remote=caller_node != own_node())
+
+    def call(self, *pieces: bytes) -> bytes | Beginning:
+        """Answer a call of the transport `ray`."""
+        return self.large_replies.offer(self._listener.ray_calls.answer(*joined(pieces)))
+
+    def probe(self, *pieces: bytes) -> bytes | Beginning:
+        """Answer a status call of the transport `ray`."""
+        return self.call(*pieces)
+
+    def exchange(self, *pieces: bytes) -> bytes | Beginning:
+        """Answer a ping of the transport `ray`. A copy of an earlier release sends its requests here, and
+        treats the empty reply as "not open"."""
+        return self.call(*pieces) if takes_pieces(pieces) else b""
 
     def rest(self, number: int, offset: int) -> bytes:
         """Return a further piece of a large reply."""
@@ -124,7 +162,7 @@ class HistoryActor:
         self._service.member_died(MemberId(member))
 
     def query(self, request: bytes) -> bytes:
-        """Take an encoded `api.QueryRequest`, and return an encoded `api.QueryReply`."""
+        """Run a query for a gateway of an earlier release. Only those call this and the next two methods."""
         return api.encode(self._service.query(api.decode_query_request(request)))
 
     def note_requests(self, note: bytes) -> None:
@@ -148,11 +186,13 @@ class HistoryActor:
         return api.encode(self._service.prune(keep_bytes))
 
     def status(self) -> bytes:
-        """An encoded `api.HistoryStatus`."""
+        """An encoded `api.HistoryStatus`. The supervisor polls this."""
+        self._service.hear_supervisor()
         self.large_replies.expire()
-        return api.encode(self._service.status())
+        return self._listener.calls.status()
 
     def stop(self) -> None:
         """Cancel running queries and close the store, for good. Idempotent."""
         self._service.finish_backups()
         self._service.close()
+        self._listener.close()

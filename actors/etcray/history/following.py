@@ -25,7 +25,13 @@ from etcray.history.follower import Follower, Step
 from etcray.history.links import MemberLinks
 from etcray.history.replication.copying import Copying
 from etcray.history.replication.peers import Peers
-from etcray.protocol.member import HistoryRowsReply, Outcome, decode_history_rows_reply, encode
+from etcray.protocol.member import (
+    HistoryRowsReply,
+    HistoryRowsRequest,
+    Outcome,
+    decode_history_rows_reply,
+    encode,
+)
 from etcray.protocol.methods import Kind
 from etcray.support.tick_clock import wall_ms
 from etcray.transport.link import MemberUnreachableError
@@ -181,12 +187,14 @@ class Following:
             if member != skipped:
                 self._tell_member(member)
 
+    def position_report(self) -> HistoryRowsRequest:
+        with self._moved:
+            return self._follower.position_report()
+
     def _tell_member(self, member: MemberId) -> bool:
         """Returns False if the member does not answer."""
-        with self._moved:
-            position = encode(self._follower.position_report())
         try:
-            self._links.call(member, Kind.HISTORY_ROWS, position, CALL_TIMEOUT_SECONDS)
+            self._links.call(member, Kind.HISTORY_ROWS, encode(self.position_report()), CALL_TIMEOUT_SECONDS)
         except MemberUnreachableError:
             return False
         return True

@@ -11,6 +11,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from etcray.history.active_role import ActiveRole
 from etcray.history.cluster_reads import ClusterReads
 from etcray.history.following import Following
 from etcray.history.links import MemberLinks
@@ -21,6 +22,7 @@ from etcray.history.replication.copying import Copying
 from etcray.history.replication.peers import Peers
 from etcray.protocol.history import RequestsNote
 from etcray.protocol.history_copies import copy_name, copy_number
+from etcray.protocol.member import HistoryRowsRequest
 from etcray.protocol.spec import ClusterSpec
 from etcray.support.event_log import FILE_NAME, EventLog, own_output
 from etcray.support.tick_clock import wall_ms
@@ -46,6 +48,7 @@ class Opened:
         links: MemberLinks,
         reads: ClusterReads,
         peers: Peers,
+        role: ActiveRole,
         on_failure: Callable[[BaseException], None],
     ) -> None:
         spec = cluster.history
@@ -79,11 +82,11 @@ class Opened:
         self.following.start()
         self.syncing.start()
         named = Origin(cluster.name, f"{cluster.cluster_id:x}")
-        self.backups = Backups(named, self.store, self.following, reads, None, on_failure)
+        self.backups = Backups(named, self.store, self.following, reads, role, on_failure)
         self._backup_told = self.backups.status
         self._attempts_told = 0
         self._well_at = time.monotonic()
-        self._is_in_trouble = False
+        self.is_in_trouble = False
         self._damage_count = 0
         """The damage reports that were already logged."""
         self.log.start(self._poll)
@@ -103,6 +106,13 @@ class Opened:
     @property
     def problem(self) -> str:
         return self.following.problem or self.following.forget_problem or self.syncing.problem
+
+    @property
+    def is_built(self) -> bool:
+        return not self.copying.doing
+
+    def position_report(self) -> HistoryRowsRequest:
+        return self.following.position_report()
 
     def note_requests(self, note: RequestsNote) -> None:
         """Raises OperatingError."""
@@ -133,8 +143,8 @@ class Opened:
         if not problem:
             self._well_at = now
         is_in_trouble = now - self._well_at > TROUBLE_SECONDS
-        if is_in_trouble and not self._is_in_trouble:
+        if is_in_trouble and not self.is_in_trouble:
             self.log.note("trouble", reason=problem)
-        elif self._is_in_trouble and not is_in_trouble:
+        elif self.is_in_trouble and not is_in_trouble:
             self.log.note("trouble_over", revision=self.following.position)
-        self._is_in_trouble = is_in_trouble
+        self.is_in_trouble = is_in_trouble

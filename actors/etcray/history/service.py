@@ -25,14 +25,14 @@ from typing import Final
 
 import msgspec
 
+from etcray.history.active_role import ActiveRole
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
 from etcray.history.links import MemberLinks
 from etcray.history.maintenance.erasing import erase_running, finish_erasures, follow_spec
 from etcray.history.maintenance.pruning import new_pruning, prune_running
 from etcray.history.member_logs import LogFetch
 from etcray.history.opened import Opened
-from etcray.history.replication.peer_link import Exchange, PeerServer
-from etcray.history.replication.peers import NoteRequests, Peers, decode_peer_request
+from etcray.history.replication.peers import NoteRequests, PeerCall, Peers, decode_peer_request
 from etcray.history.source import SourceThread
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import (
@@ -51,7 +51,6 @@ from etcray.protocol.history import (
 from etcray.protocol.spec import ClusterSpec
 from etcray.support.event_log import FILE_NAME, own_output
 from etcray.support.quantities import show_key
-from etcray.transport.direct.handshake import credentials_of
 from etcray.transport.link import Link
 from etcray_storage import urls
 from etcray_storage.files.disk_space import directory_bytes, free_bytes
@@ -91,14 +90,14 @@ class HistoryService:
         self._cluster = cluster
         self._spec = cluster.history
         self._directory = Path(cluster.history.directory)
-        authority, is_alone = credentials_of(cluster).authority, len(cluster.history_copies) <= 1
-        self._peers = Peers(authority, are_known=is_alone)
-        self._peer_server = PeerServer(authority, self._answer_peer)
+        is_alone = len(cluster.history_copies) <= 1
+        self._peers = Peers(are_known=is_alone)
         self._active_from = 0.0 if is_alone else None
         """When it may make scheduled backups; None while another copy does."""
         self._scheduling = threading.Lock()
         self._source: SourceThread | None = None
         self._links = MemberLinks()
+        self._role = ActiveRole(self._links, is_alone=is_alone)
         self._reads = ClusterReads(self._links, is_copy=bool(cluster.source.endpoints))
         self._opening = threading.Lock()
         self._opened: Opened | None = None
@@ -117,9 +116,11 @@ class HistoryService:
         """
         with self._opening:
             if self._opened is None:
-                self._opened = Opened(self._cluster, self._links, self._reads, self._peers, self._fail)
-                self._opened.following.set_members(self._links.members)
+                opened = Opened(self._cluster, self._links, self._reads, self._peers, self._role, self.fail)
+                self._opened = opened
+                opened.following.set_members(self._links.members)
                 self._apply_role()
+                self._role.start(opened, self._apply_role, self.fail)
 
     def set_links(self, links: Mapping[MemberId, Link]) -> None:
         """Set the links to the members. Called again whenever a member was restarted."""
@@ -139,30 +140,40 @@ class HistoryService:
         self._apply_role()
         follow_spec(opened.store, newer)
 
-    def set_peers(self, peers: Mapping[str, Exchange], *, is_active: bool, is_one_starting: bool) -> None:
-        """Set the other running copies, the best source first. Only the active copy makes scheduled
-        backups.
+    def set_peers(self, peers: Mapping[str, PeerCall], *, is_active: bool, is_one_starting: bool) -> None:
+        """Set the other running copies, the best source first, and whether the supervisor has chosen this one
+        to be active.
         """
         self._peers.set(peers, is_one_starting=is_one_starting)
-        if not is_active:
-            self._active_from = None
-        elif self._active_from is None:
-            self._active_from = time.monotonic() + TAKEOVER_SECONDS
+        self._role.choose(is_chosen=is_active, has_peers=bool(peers))
         self._apply_role()
         if (opened := self._opened) is not None:
             opened.syncing.wake()
 
+    def hear_supervisor(self) -> None:
+        """The supervisor still runs, so its choice of the active copy stands."""
+        self._role.hear_supervisor()
+
     def _apply_role(self) -> None:
         """Start or stop the work of the active copy: scheduled backups, and following a source."""
         with self._scheduling:
-            opened, active_from = self._opened, self._active_from
+            opened = self._opened
+            if not self._role.is_active:
+                self._active_from = None
+            elif self._active_from is None:
+                self._active_from = time.monotonic() + TAKEOVER_SECONDS
+                if opened is not None and not self._role.is_chosen:
+                    opened.log.note("history_active", who=self._directory.name)
+            active_from = self._active_from
             if opened is not None:
                 plan = None if active_from is None else self._spec.backups
                 opened.backups.set_plan(plan, active_from or 0.0)
-            follows = opened is not None and active_from is not None and bool(self._cluster.source.endpoints)
-            if follows and self._source is None:
-                self._source = SourceThread(self._cluster.source, self._links, self._reads, self._fail)
-            elif not follows and self._source is not None:
+            follows = active_from is not None and bool(self._cluster.source.endpoints)
+            if opened is not None and follows and self._source is None:
+                self._source = SourceThread(
+                    self._cluster.source, self._links, self._reads, self._role, self.fail, opened.log.note
+                )
+            elif (opened is None or not follows) and self._source is not None:
                 self._source.stop()
                 self._source = None
 
@@ -178,11 +189,8 @@ class HistoryService:
         source = self._source
         return None if source is None else source.status()
 
-    def exchange(self, data: bytes) -> bytes:
-        """Answer a call from another copy; see `peer_link`."""
-        return self._peer_server.exchange(data)
-
-    def _answer_peer(self, data: bytes) -> bytes:
+    def answer_peer(self, data: bytes) -> bytes:
+        """Answer a call of another copy. The reply is empty while this one is not open."""
         opened, request = self._opened, decode_peer_request(data)
         if opened is None:
             return b""
@@ -222,8 +230,13 @@ class HistoryService:
             for query_id in running:
                 self.cancel(query_id, opened)
             opened.close()
+            self._role.close()
 
-    def _fail(self, error: BaseException) -> None:
+    def warn(self, problem: str) -> None:
+        if (opened := self._opened) is not None:
+            opened.log.note("trouble", reason=problem)
+
+    def fail(self, error: BaseException) -> None:
         """Memory and disk may disagree now: exit, so that the next process checks the files."""
         text = "".join(traceback.format_exception(error))
         try:
@@ -436,7 +449,7 @@ class HistoryService:
             damage=store.damage,
             gaps=[(gap.first, gap.last) for gap in store.gaps],
             imports=[(gap.first, gap.last) for gap in store.imports],
-            backup=opened.backups.status if self._spec.backups and self._active_from is not None else None,
+            backup=opened.backups.report() if self._spec.backups and self._active_from is not None else None,
             follow=self._source_status(),
             copy=CopyStatus(
                 building=opened.copying.doing,

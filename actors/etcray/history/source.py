@@ -17,6 +17,7 @@ import msgspec
 
 from etcray.client import Client, KeyValue
 from etcray.client.results import key_value
+from etcray.history.active_role import NO_LEASE, ActiveRole
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
 from etcray.history.links import MemberLinks
 from etcray.mirror.follower import CopyUnavailableError, Follower
@@ -25,6 +26,7 @@ from etcray.protocol.history import SourceStatus
 from etcray.protocol.member import Outcome, decode_propose_reply
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import SourceSpec
+from etcray.support.event_log import Note
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import (
     INTERNAL_SESSION,
@@ -44,7 +46,10 @@ CALL_SECONDS: Final = 10.0
 class MemberCopy:
     """A `mirror.follower.Copy` in this cluster's members."""
 
-    def __init__(self, links: MemberLinks, reads: ClusterReads, is_cancelled: Callable[[], bool]) -> None:
+    def __init__(
+        self, links: MemberLinks, reads: ClusterReads, role: ActiveRole, is_cancelled: Callable[[], bool]
+    ) -> None:
+        self._role = role
         self._links = links
         self._reads = reads
         self._is_cancelled = is_cancelled
@@ -52,6 +57,8 @@ class MemberCopy:
 
     def apply(self, command: SourceChanges) -> SourceState:
         """Tries each member once. A command that is applied twice changes nothing the second time."""
+        if not self._role.wait_until_entitled(time.monotonic() + CALL_SECONDS, self._is_cancelled):
+            raise CopyUnavailableError(NO_LEASE)
         kinds, request = bytes([CommandKind.SOURCE_CHANGES]), msgspec.msgpack.encode(command)
         batch = encode_batch(Batch(INTERNAL_SESSION, secrets.randbits(62), 0, kinds, [request]))
         for member in sorted(self._links.members, key=lambda one: one != self._leader):
@@ -111,12 +118,15 @@ class SourceThread:
         source: SourceSpec,
         links: MemberLinks,
         reads: ClusterReads,
+        role: ActiveRole,
         on_failure: Callable[[BaseException], None],
+        note: Note,
     ) -> None:
+        self._note = note
         self._stopping = threading.Event()
         self._on_failure = on_failure
-        copy = MemberCopy(links, reads, self._stopping.is_set)
-        self._follower = Follower(source.endpoints, partial(connect, source), copy)
+        copy = MemberCopy(links, reads, role, self._stopping.is_set)
+        self._follower = Follower(source.endpoints, partial(connect, source), copy, self._report)
         threading.Thread(target=self._run, name="source", daemon=True).start()
 
     def status(self) -> SourceStatus:
@@ -126,6 +136,10 @@ class SourceThread:
         """Does not wait for a call to the source: the thread uses none of the history's files."""
         self._stopping.set()
         self._follower.stop()
+
+    def _report(self, status: SourceStatus) -> None:
+        reason = {"reason": status.problem} if status.problem else {}
+        self._note(f"source_{status.state}", revision=status.revision, **reason)
 
     def _run(self) -> None:
         try:

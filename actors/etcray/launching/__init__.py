@@ -7,5 +7,6 @@ one. `restoring` and `auto_restore` build a cluster from a snapshot or a backup.
 on the head for a `ray://` address.
 
 Afterwards, `readiness` decides how long to wait for the cluster to serve, and `systemd` notifies systemd.
-`finding` locates a running cluster, and `survivors` detects members that outlived their Ray head.
+`finding` locates a running cluster, and `survivors` detects members that outlived their Ray head, by
+`probing` their gateways.
 """

@@ -9,6 +9,7 @@ Storage modules are imported inside the functions, because they load DuckDB and 
 
 from __future__ import annotations
 
+import shlex
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -20,7 +21,7 @@ from etcray.config.restore_options import BackupMoment, RestoreOptions
 from etcray.errors import ClusterError, NodeError, OptionsError
 from etcray.launching import restoring
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
-from etcray.runtime import ray_runtime, state_file
+from etcray.runtime import ray_runtime, spec_secrets, state_file
 from etcray.supervisor.placement.matching import pin_of
 from etcray.support.job_paths import lasting_location
 from etcray.support.quantities import show_time
@@ -110,10 +111,12 @@ def check_disks(spec: ClusterSpec, directory: Path, tell: Tell) -> None:
             generations.check_not_superseded(f"{spec.cluster_id:x}")
             _warn_of_other_owner(generations, spec, tell)
     except SupersededError as error:
+        where = f"--name {spec.name} --data-dir {shlex.quote(str(directory.parent))}"
         raise OptionsError(
-            f"the data in {directory} is out of date: {error}. To restore that cluster, first remove "
-            "this data with `etcray delete`. To start the old one, leave out --auto-restore and give another "
-            "--backup-dir"
+            f"the data in {directory} is out of date: {error}. To restore that cluster, first remove this "
+            f"data with `etcray delete {where}`, adding --address on a Ray cluster. Writes that this data "
+            "has and its backups lacked are lost then. To start the old one, leave out --auto-restore and "
+            "give another --backup-dir"
         ) from error
     except DataDirectoryError as error:
         tell(f"warning: cannot check that no restored cluster has superseded this one: {error}")
@@ -167,6 +170,13 @@ def restore(
     if not nodes or home == pin_of(nodes[0]):
         return _restore_here(spec, directory, accept_data_loss, tell)
     node = next(one["NodeID"] for one in nodes if pin_of(one) == home)
+    with spec_secrets.offering(spec):
+        return _restore_on(node, spec, directory, accept_data_loss, tell)
+
+
+def _restore_on(
+    node: str, spec: ClusterSpec, directory: Path, accept_data_loss: bool, tell: Tell
+) -> ClusterSpec:
     task = ray_runtime.run_on(node, _restore_in_task, spec, directory, accept_data_loss, is_last=True)
     try:
         while not (done := ray_runtime.outcomes({"": task}, TELL_SECONDS)):

@@ -345,7 +345,7 @@ def _start(
         *gateway_notes(spec),
         *client_tls.notes(spec, options.client_tls),
         *client_auth.notes(spec),
-        *ray_protection.notes(session),
+        *ray_protection.notes(session, has_client_tls=spec.client_tls is not None),
     ):
         tell(line)
     tell(f"starting {members}, {gateways}{history_too}")

@@ -23,6 +23,12 @@ OTHER_MEMBERS_SECONDS: Final = 5.0
 """Once a quorum serves, members that are starting for the first time are waited for this long. They are
 usually a moment behind, and the caller expects to find all of them."""
 
+FOLLOW_SECONDS: Final = 30.0
+"""Once a cluster with `--follow` serves, its copying is waited for this long."""
+RETRYING_SECONDS: Final = 15.0
+"""That wait ends early if the attempts have failed for this long. One may take 10 s, and until it ends the
+status has the problem of the one before."""
+
 _RANKS: Final = {Phase.OPENING: 1, Phase.SERVING: 2}
 
 Mark = tuple[int, ...]
@@ -37,7 +43,9 @@ class Waiting:
         self._name = name
         self._limit = limit_seconds
         self._began = self._moved_at = now
-        self._serving_since = inf
+        self._serving_since = self._retrying_since = inf
+        self.warning = ""
+        """Set when the wait is over, if the cluster does not follow its source."""
         self._furthest: dict[str, Mark] = {}
         self._missing = "its supervisor has not answered yet"
 
@@ -49,7 +57,9 @@ class Waiting:
                 self._serving_since = min(self._serving_since, now)
                 is_late = self._limit is not None and now >= self._began + self._limit
                 has_waited = now >= self._serving_since + OTHER_MEMBERS_SECONDS
-                return is_late or has_waited or not any(map(_is_about_to_serve, status.members))
+                has_members = has_waited or not any(map(_is_about_to_serve, status.members))
+                awaits_source = self._awaits_source(status, now)
+                return is_late or (has_members and not awaits_source)
             if problem := hopeless(status):
                 raise NotReadyError(problem)
             self._missing = describe_missing(status)
@@ -64,6 +74,20 @@ class Waiting:
                 f"{self._missing}. Its data is unchanged: fix the cause and start it again"
             )
         return False
+
+    def _awaits_source(self, status: ClusterStatus, now: float) -> bool:
+        follow = status.history.follow if status.history is not None else None
+        state, problem = (follow.state, follow.problem) if follow is not None else ("", "")
+        if not status.follows or state in ("copying", "following"):
+            self.warning = ""
+            return False
+        self._retrying_since = min(self._retrying_since, now) if state == "retrying" else inf
+        why = problem or ("it has not answered yet" if state else "the history has not started yet")
+        self.warning = f"warning: not following {status.follows}: {why}"
+        if state == "diverged":
+            return False
+        self.warning += ". etcray keeps trying, and `etcray status` shows the state"
+        return now < min(self._serving_since + FOLLOW_SECONDS, self._retrying_since + RETRYING_SECONDS)
 
     def _has_moved(self, status: ClusterStatus) -> bool:
         further = {

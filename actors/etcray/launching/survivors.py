@@ -1,58 +1,76 @@
-"""Detects members that still serve although Ray no longer knows their cluster.
+"""Detects members that still serve although Ray's head is down, or no longer knows their cluster.
 
 A head that restarts without GCS fault tolerance forms a new Ray cluster. The old workers, with their members
 and gateways, keep running until the new head rejects them. They are found at the gateways' last known
-endpoints, and recognised by the member IDs in their metrics, which need no authentication.
+endpoints, and recognised by the member IDs in their metrics, which need no authentication. A gateway on
+this machine is also found by its record.
 """
 
 from __future__ import annotations
 
-import http.client
-import re
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from etcray.client.core import sockets
-from etcray.client.core.tls import Tls, TlsOptions
+from etcray.client.core.tls import TlsOptions
 from etcray.errors import ClusterRunningError, RayError
-from etcray.protocol.spec import ClusterSpec, member_actor_name
-from etcray.runtime import ray_runtime, run_file, state_file
+from etcray.launching.probing import Probe, probe_all
+from etcray.protocol.spec import ClientTls, ClusterSpec, member_actor_name
+from etcray.runtime import gateway_records, ray_runtime, run_file, state_file
 from etcray.support.job_paths import is_cached
 from etcray_storage.errors import DataDirectoryError
 
-CONNECT_SECONDS: Final = 2.0
-ANSWER_SECONDS: Final = 8.0
-"""A gateway waits up to 5 s for a member."""
-ENDPOINTS_MAX: Final = 64
-ANSWER_BYTES_MAX: Final = 1 << 20
-
 
 class Survivors(NamedTuple):
-    """The parts of a cluster that still run without a supervisor."""
+    """The gateways of a cluster that answer without Ray."""
 
     name: str
-    endpoints: tuple[str, ...]
-    members: tuple[str, ...]
-    """The names of the members that answer."""
-    has_quorum: bool
-    """A linearizable read succeeds."""
+    probes: tuple[Probe, ...]
+    tls: TlsOptions = TlsOptions()
+    """The cluster's own files, with which a client verifies these gateways and is admitted by them."""
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        return tuple(probe.endpoint for probe in self.probes)
+
+    @property
+    def members(self) -> tuple[str, ...]:
+        """The names of the members that answer."""
+        return tuple(sorted({name for probe in self.probes for name in probe.members}))
+
+    @property
+    def has_quorum(self) -> bool:
+        return any(probe.has_quorum for probe in self.probes)
+
+    @property
+    def state(self) -> str:
+        if self.has_quorum:
+            return "still serves"
+        if any(probe.has_leader for probe in self.probes):
+            return "has a leader, but does not serve"
+        return "has no quorum, but still answers" if self.members else "does not serve"
+
+    def describe(self, state: str) -> str:
+        cluster = f"cluster {self.name}" if self.name else "the cluster"
+        members = ", ".join(self.members) or "no member"
+        return f"{cluster} {state} at {','.join(self.endpoints)} with {members}"
 
     @property
     def summary(self) -> str:
-        state = "still serves" if self.has_quorum else "has no quorum, but still answers"
         return (
-            f"cluster {self.name} {state} at {','.join(self.endpoints)} with {', '.join(self.members)}. Its "
-            "supervisor was not found in Ray, as after a restart of the head, so nothing is replaced"
+            f"{self.describe(self.state)}. Its supervisor was not found in Ray, as when the head is down or "
+            "was restarted, so nothing is replaced"
         )
 
 
-ADVICE: Final = (
-    "Restart Ray on those machines (`ray stop`, then `ray start --address`), and run `etcray up` again. The "
-    "members keep their data"
+_RESTART: Final = (
+    "Ray on those machines (`ray stop`, then `ray start --address`), and run `etcray up` again. The members "
+    "keep their data"
 )
+ADVICE: Final = f"Restart {_RESTART}"
+ADVICE_IF_LOST: Final = f"If the head has lost its state, restart {_RESTART}"
 
 
 def check(spec: ClusterSpec, endpoints: Iterable[str], tell: Callable[[str], None]) -> None:
@@ -76,62 +94,52 @@ def named_in_errors(stored: ClusterSpec | None, endpoints: Iterable[str]) -> Ite
         raise RayError(f"{error}. Meanwhile {left.summary}") from error
 
 
-def of_name(name: str) -> Survivors | None:
-    """Finds a cluster's survivors through this machine's run record, or else the default data directory."""
+def of_name(name: str, cert: str | None = None, key: str | None = None) -> Survivors | None:
+    """Finds a cluster's survivors through this machine's gateways, its run record, or else the default data
+    directory. `cert` and `key` replace the cluster's own client certificate."""
     record = run_file.read(name)
-    directory = Path("etcray-data", name).absolute() if record is None else Path(record.data_directory)
+    local = [gateway for gateway in gateway_records.living() if gateway.name == name]
+    recorded = [one.data_directory for one in (*local, record) if one is not None]
+    directory = Path(recorded[0]) if recorded else Path("etcray-data", name).absolute()
+    endpoints = [gateway.endpoint for gateway in local]
     with suppress(DataDirectoryError):
-        if not is_cached(directory) and (spec := state_file.load(directory, name)) is not None:
-            return find(spec, () if record is None else record.endpoints)
-    return None
+        spec = None if is_cached(directory) else state_file.load(directory, name)
+        known = [*endpoints, *(() if record is None else record.endpoints)]
+        if spec is not None and (left := find(spec, known, cert, key)) is not None:
+            return left
+    if not local:
+        return None
+    tls = _own_files(local[0].client_tls, "", cert, key)
+    return _answering(name, endpoints, tls, lambda probe: not probe.problem)
 
 
-def find(spec: ClusterSpec, endpoints: Iterable[str] = ()) -> Survivors | None:
+def find(
+    spec: ClusterSpec, endpoints: Iterable[str] = (), cert: str | None = None, key: str | None = None
+) -> Survivors | None:
     """Probes `endpoints` and the stored gateways. Returns None if no member of this cluster answers."""
     if all(member.pin is None for member in spec.members):
         return None  # it ran in a Ray of its own
     scheme = "" if spec.client_tls is None else sockets.SECURE
-    known = list(dict.fromkeys([*(scheme + one.address for one in spec.gateways), *endpoints]))[
-        :ENDPOINTS_MAX
-    ]
-    with ThreadPoolExecutor(max(1, len(known))) as pool:
-        answers = dict(zip(known, pool.map(lambda endpoint: _ask(spec, endpoint), known), strict=True))
-    found = {endpoint: answer for endpoint, answer in answers.items() if answer[0]}
-    if not found:
-        return None
-    members = sorted({name for names, _ in found.values() for name in names})
-    return Survivors(spec.name, tuple(found), tuple(members), any(quorum for _, quorum in found.values()))
+    known = [*endpoints, *(scheme + one.address for one in spec.gateways)]
+    tls = _own_files(spec.client_tls, "" if spec.authority is None else spec.authority.cert, cert, key)
+    ids = {f"{member.id:x}" for member in spec.members}
+    return _answering(spec.name, known, tls, lambda one: bool(one.members and ids.intersection(one.listed)))
 
 
-def _ask(spec: ClusterSpec, endpoint: str) -> tuple[list[str], bool]:
-    """The members of this cluster that answer through an endpoint, and whether they have a quorum."""
-    targets = _get(spec, endpoint, "/metrics/targets") or ""
-    listed = dict(re.findall(r'/metrics/members/([0-9a-f]+)",\s*"instance":\s*"([^"]*)"', targets))
-    if listed.keys().isdisjoint(f"{member.id:x}" for member in spec.members):
-        return [], False
-    names = [name for member, name in listed.items() if _get(spec, endpoint, f"/metrics/members/{member}")]
-    return names, _get(spec, endpoint, "/readyz/linearizable_read") is not None
+def _answering(
+    name: str, endpoints: list[str], tls: TlsOptions, is_own: Callable[[Probe], bool]
+) -> Survivors | None:
+    """The servers' certificates are not verified, because a probe sends nothing secret."""
+    unverified = tls._replace(server_cert=None, insecure_skip_tls_verify=True)
+    probes = tuple(filter(is_own, probe_all(endpoints, unverified)))
+    return Survivors(name, probes, tls) if probes else None
 
 
-def _get(spec: ClusterSpec, endpoint: str, path: str) -> str | None:
-    """The response body, or None unless the status is 200. The server's certificate is not verified, because
-    nothing secret is sent."""
-    tls, cert, key = spec.client_tls, None, None
-    if tls is not None and tls.asks_for_certificates:
+def _own_files(tls: ClientTls | None, authority: str, cert: str | None, key: str | None) -> TlsOptions:
+    """Pins the cluster's CA if that issues the gateways' certificates, and else this machine's
+    certificate."""
+    if tls is None:
+        return TlsOptions()
+    if cert is None and tls.asks_for_certificates:
         cert, key = tls.client_cert_file or tls.cert_file, tls.client_key_file or tls.key_file
-    with suppress(OSError, ValueError, http.client.HTTPException):
-        host, port = sockets.host_and_port(endpoint)
-        context = Tls(TlsOptions(None, cert, key, True)).context(endpoint, "http/1.1")
-        connection = (
-            http.client.HTTPConnection(host, port, timeout=CONNECT_SECONDS)
-            if context is None
-            else http.client.HTTPSConnection(host, port, timeout=CONNECT_SECONDS, context=context)
-        )
-        with closing(connection):
-            connection.connect()
-            connection.sock.settimeout(ANSWER_SECONDS)
-            connection.request("GET", path)
-            with connection.getresponse() as response:
-                if response.status == http.client.OK:
-                    return response.read(ANSWER_BYTES_MAX).decode(errors="replace")
-    return None
+    return TlsOptions(cert=cert, key=key, server_cert=(authority if tls.is_made else "") or tls.cert_file)

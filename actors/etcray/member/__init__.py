@@ -7,7 +7,7 @@ Guarantees:
 - Nothing is applied before it is durable *here*, so the tables on disk never run ahead of the log.
 - If the disk fails or the state machine hits a broken invariant, the process exits instead of responding. A
   member whose files are damaged, lost or rolled back is quarantined and never votes with them again.
-- Any other error in a call that only reads fails that call, and is logged as `request_failed`.
+- Any other error in a call fails that call, and is logged as `request_failed`.
 - Messages from a removed member are ignored, and it is told of its removal when it next sends one.
 
 From the outside in: `actor` is the Ray shell, `member` has the methods that transports call, and `opened`
@@ -15,6 +15,7 @@ creates the parts and their threads. The two main parts are `replica` (consensus
 `storage` (tables, log and disk space), which `recovery` opens. `counts` and `event_notes` report on them.
 
     consensus/    the path of a put, from the gateway's call to its answer; start here
+    relay/        merges the calls of many gateways into few calls to the leader
     reads/        responses whose values are on disk, or too large for one reply
     leases/       lease expiry and renewal; auth token lifetimes
     feeds/        events for watchers; revisions and log entries for the history
@@ -29,6 +30,7 @@ interleave with the first.
     applier            applies the entries that were not applied inline
     Raft timer         elections and heartbeats
     lease thread       proposes lease expiries and checkpoints
+    relay threads      send merged calls to the leader; only in a cluster with many gateways
     flusher            short periodic jobs: flushes, free space, alarms, event logs
     maintainer         long jobs: table rewrites, checkpoints, snapshots, scrubbing
 
@@ -45,9 +47,9 @@ Shared state, and what guards it:
     settings, free bytes         replaced as a whole
     counters for metrics         nothing: an update may be lost
 
-Lock order: the applier's turn, the flush lock, the driver's mutex, then a peer's lock or the applier's queue
-lock. `Applier.state` comes after the flush lock and before the lease lock; neither of those two is ever held
-together with the driver's mutex. The event ring's lock is the innermost.
+Lock order: the applier's turn, the flush lock, the driver's mutex, then a peer's lock, a relay's lock or the
+applier's queue lock. `Applier.state` comes after the flush lock and before the lease lock; neither of those
+two is ever held together with the driver's mutex. The event ring's lock is the innermost.
 
 Timeouts use `etcray.support.tick_clock`, which counts a pause of the whole machine as one tick, so a pause
 causes no election. Safety never depends on it. The supervisor places members, and the transport authenticates

@@ -19,7 +19,7 @@ import ray
 
 from etcray.protocol import member as api
 from etcray.protocol.spec import decode_spec
-from etcray.support.processes import avoid_oom_killer
+from etcray.support.processes import avoid_oom_killer, raise_open_files_limit
 from etcray.support.release import VERSION
 from etcray.transport.large_replies import Beginning, LargeReplies
 from etcray.transport.link import Address
@@ -53,6 +53,7 @@ class MemberActor:
 
         os.umask(0o077)  # only the owner may read this process's files
         avoid_oom_killer()
+        raise_open_files_limit()
         configure_arrow()
         from etcray.member.member import Member
 

@@ -106,6 +106,7 @@ class Member:
             Kind.STREAM_CHUNK: self.receive_stream_chunk,
             Kind.HISTORY: _encoded(self.history),
             Kind.STATUS: lambda _empty: api.encode(self.status()),
+            Kind.TERM: lambda _empty: api.encode(self.term()),
             Kind.TRANSFER_LEADERSHIP: _encoded(self.transfer_leadership),
             Kind.HASH_KV: _encoded(self.hash_kv),
             Kind.DEFRAGMENT: _encoded(self.defragment),
@@ -114,11 +115,16 @@ class Member:
             Kind.LOG_ENTRIES: _encoded(self.log_entries),
             Kind.PIECE: _encoded(self.piece),
         }
+        calls = opened.replica.calls
         self.waiting_calls = {
-            Kind.PROPOSE: partial(opened.replica.calls.propose, settles=True),
+            Kind.PROPOSE: partial(self._later, partial(calls.propose, settles=True)),
             Kind.READ: self.read_later,
+            Kind.CHECKED_READ: self.checked_read_later,
             Kind.KEEP_ALIVE: self.keep_alive_later,
             Kind.WATCH: self.watch_later,
+            Kind.RELAY: self.relay_later,
+            Kind.PROPOSE_MERGED: partial(self._later, calls.propose_merged),
+            Kind.READ_INDEX: partial(self._later, calls.read_index),
         }
         self._last_opened = opened
         """Outlasts `close`, for the transport's calls that are still in flight then."""
@@ -186,6 +192,11 @@ class Member:
                 opened.request_failed(e)
             raise
 
+    def _later(self, call: Callable[[bytes], Steps[Any]], request: bytes) -> Steps[Any]:
+        """Run a waiting call with the error handling of `_in_use`."""
+        with self._in_use():
+            return (yield from call(request))
+
     def answer(self, kind: int, request: bytes) -> bytes:
         """Serve a call that arrived through Ray, on the calling thread. Raises MemberUnreachableError."""
         server = self._server
@@ -233,6 +244,14 @@ class Member:
         with self._in_use() as opened:
             return (yield from opened.replica.calls.read(encoded_request))
 
+    def checked_read_later(self, encoded_read: bytes) -> Steps[ReadReply]:
+        """Answer reads whose gateway confirms the leadership; see `api.CheckedRead`."""
+        with self._in_use() as opened:
+            return (yield from opened.replica.calls.checked_read(encoded_read))
+
+    def term(self) -> int:
+        return self._require_open().driver.term()
+
     def watch_later(self, encoded_poll: bytes) -> Steps[api.WatchEvents]:
         """Wait for the next events; see `watching`."""
         with self._in_use() as opened:
@@ -242,6 +261,11 @@ class Member:
         """Renew leases and auth tokens."""
         with self._in_use() as opened:
             return (yield from opened.replica.calls.keep_alive(encoded_request))
+
+    def relay_later(self, encoded_request: bytes) -> Steps[ProposeReply | ReadReply | api.KeepAliveReply]:
+        """Merge a gateway's call with those of others, and answer it; see `relay`."""
+        with self._in_use() as opened:
+            return (yield from opened.relay.serve(encoded_request))
 
     def piece(self, encoded_request: bytes) -> api.PieceReply:
         """Return a piece of a large answer; see `held_answers`."""

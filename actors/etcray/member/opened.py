@@ -22,14 +22,16 @@ from etcray.member.feeds.row_feed import RowFeed
 from etcray.member.feeds.watching import WatchServer
 from etcray.member.maintenance.flusher import Flusher, Maintainer
 from etcray.member.recovery import RecoveredMember, enforce_minimum, founders_of, open_directory, recover
+from etcray.member.relay.relay import Relay
 from etcray.member.replica import Dependencies, Replica
 from etcray.member.snapshots.backups import Backups
 from etcray.member.snapshots.installer import SnapshotInstaller
 from etcray.member.snapshots.sender import SnapshotSender
 from etcray.member.storage import MemberStorage
 from etcray.protocol.member import MemberStatus, PeerView
-from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport
+from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport, waiting_polls_max
 from etcray.raft.config import RaftConfig
+from etcray.raft.ready import SoftState
 from etcray.support.tick_clock import TickClock, wall_ms
 from etcray.support.waiters import Waiter, run
 from etcray_storage import versions
@@ -129,7 +131,11 @@ class OpenMember:
             storage, replica.fence, driver, self.maintainer, self._notes.snapshot_refused
         )
         storage.measure_space()
-        self.watching = WatchServer(member, storage, applier, driver, replica.calls.held)
+        election_seconds = cluster.timing.election_seconds
+        self.relay: Relay = Relay(replica, self.links, self.clock, election_seconds, self.request_failed)
+        self.watching = WatchServer(
+            member, storage, applier, driver, replica.calls.held, waiting_polls_max(cluster)
+        )
         self.row_feed: RowFeed = RowFeed(member, storage, applier, driver, self.clock)
         backups = self.directory.path / "backups"
         self.backups = Backups(member, storage, driver, founders_of(cluster), backups, self.clock)
@@ -167,7 +173,7 @@ class OpenMember:
             hold_back=lambda messages: self.installer.hold_back_unready(messages),
             on_failure=self.fail,
             on_request_failed=self.request_failed,
-            on_leader=self._leader_log.note,
+            on_leader=self._leader_changed,
             on_slow_apply=self._notes.slow_apply,
             throttle=lambda: self.storage.flush_if_behind(),
             on_state=self._notes.compare,
@@ -185,6 +191,10 @@ class OpenMember:
             recovered.machine,
             dependencies,
         )
+
+    def _leader_changed(self, before: SoftState, now: SoftState) -> None:
+        self._leader_log.note(before, now)
+        self.relay.leader_changed()
 
     @property
     def applier(self) -> Applier:
@@ -307,6 +317,7 @@ class OpenMember:
     def close(self) -> None:
         """Leave consensus, flush everything applied, and close all files."""
         self.backups.close()
+        self.relay.close()
         self.replica.leases.close()
         self.replica.close()
         self.maintainer.close()  # a snapshot that is being installed still needs the writer

@@ -88,9 +88,16 @@ class Follower:
     """`run` blocks its thread until `stop`. `status` and `stop` may be called from any thread.
 
     `connect` may raise OSError or ValueError for its files. It is called for each session, so renewed
-    certificates and passwords are picked up."""
+    certificates and passwords are picked up. `report` is called when the state or the problem changes."""
 
-    def __init__(self, endpoints: str, connect: Callable[[], Client], copy: Copy) -> None:
+    def __init__(
+        self,
+        endpoints: str,
+        connect: Callable[[], Client],
+        copy: Copy,
+        report: Callable[[SourceStatus], None],
+    ) -> None:
+        self._report = report
         self._endpoints = endpoints
         self._connect = connect
         self._copy = copy
@@ -132,16 +139,21 @@ class Follower:
             try:
                 self._session()
             except (_RestartError, CompactedError) as reason:
-                self._phase, self._problem = "connecting", str(reason)
+                self._enter("connecting", str(reason))
             except (CommandFailedError, CopyUnavailableError, EtcrayError, OSError, ValueError) as error:
-                self._phase, self._problem = "retrying", str(error)
+                self._enter("retrying", str(error))
             self._stopping.wait(RETRY_SECONDS if self._phase == "retrying" else POLL_SECONDS)
+
+    def _enter(self, phase: str, problem: str) -> None:
+        if (phase, problem) != (self._phase, self._problem):
+            self._phase, self._problem = phase, problem
+            self._report(self.status())
 
     def _session(self) -> None:
         self._state = self._copy.apply(SourceChanges())
         self._position = self._state.revision
         if self._state.divergence:
-            self._phase, self._problem = "diverged", f"{self._state.divergence}. {_START_ANEW}"
+            self._enter("diverged", f"{self._state.divergence}. {_START_ANEW}")
             return
         with self._connect() as client:
             source = Store(client, "source", "the source", outage_seconds=0)
@@ -209,7 +221,7 @@ class Follower:
         if goal > self._newest:
             raise DivergedError(f"its revision went back from {goal} to {self._newest}")
         goal = self._newest if self._copies_newest else goal
-        self._phase, self._problem = "copying", ""
+        self._enter("copying", "")
         pairs = self._until_stopped(plan.side_by_side(self._copy.pairs(), source.pairs(goal)))
         try:
             with sorted_by_revision(plan.exact_changes(pairs, self._position, goal)) as changes:
@@ -252,7 +264,7 @@ class Follower:
                 if now >= polled_at + POLL_SECONDS and seen >= self._position:
                     polled_at = now
                     self._poll(source)
-                    self._phase, self._problem = "following", ""
+                    self._enter("following", "")
                 if now >= checked_at + COMPACTION_SECONDS and seen >= self._position:
                     checked_at = now
                     self._repeat_compaction(source)

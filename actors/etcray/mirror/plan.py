@@ -9,7 +9,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from etcray.client.results import KeyValue
-from etcray_storage.limits import KIB, REQUEST_BYTES_MAX
+from etcray_storage.limits import KIB, MIB, REQUEST_BYTES_MAX
 from etcray_storage.lineage import IMPORT_MARKER
 
 MARKER: Final = IMPORT_MARKER
@@ -20,7 +20,10 @@ TXN_CHANGES_MAX: Final = 64 * 64 - 1
 transactions of 64 operations each. One operation is reserved for the marker."""
 TXN_BYTES_MAX: Final = REQUEST_BYTES_MAX - KIB
 DELETIONS_PER_REVISION: Final = 1_024
-"""A copy cannot know when a key was deleted, so it spreads deletions over the first revisions."""
+"""A migration cannot know when a key was deleted, so it spreads deletions over the first revisions."""
+LOST_DELETION_BYTES_MAX: Final = 8 * MIB
+"""A follower records the deletions that it missed at the revision after the gap, as the history does. A
+revision is one log entry, so those beyond this size go to the revisions just before it."""
 _FRAMING_BYTES: Final = 48
 
 Pair = tuple[KeyValue | None, KeyValue | None]
@@ -186,15 +189,16 @@ def exact(pair: KeyValue) -> Change:
 def exact_changes(pairs: Iterable[Pair], start: int, goal: int) -> Iterator[Change]:
     """Like `changes_for`, for a target that takes revisions and versions as given. Raises DivergedError for a
     difference that no revision after `start` explains."""
-    deletions = 0
+    deleted_bytes = 0
     for old, new in pairs:
         if old == new or (old is not None and old.key == MARKER):
             continue
         if new is not None and new.mod_revision > start:
             yield exact(new)
         elif new is None and old is not None and goal > start:
-            yield Change(min(start + 1 + deletions // DELETIONS_PER_REVISION, goal), old.key)
-            deletions += 1
+            deletion = Change(max(goal - deleted_bytes // LOST_DELETION_BYTES_MAX, start + 1), old.key)
+            deleted_bytes += deletion.size
+            yield deletion
         else:
             key = next(pair.key for pair in (old, new) if pair is not None)
             raise DivergedError(f"key {key[:128].decode(errors='replace')!r} differs at revision {start}")

@@ -22,9 +22,10 @@ def delete(
     *,
     cluster_id: str | None = None,
     only_replaced: bool = False,
-) -> bool:
+) -> list[str] | None:
     """Deletes on every node of the Ray at `address`, or else on this machine. `confirm` is called with a
-    description of the data. Returns whether anything was deleted.
+    description of the data. Returns the paths among it that were kept because etcray did not write them, or
+    None if nothing was deleted.
 
     Raises ClusterError or DataDirectoryError."""
     with ExitStack() as held:
@@ -67,15 +68,18 @@ def delete(
         if doomed and not only_replaced:
             lines += _missed_hosts(directory, chosen[0])
         if not doomed or not confirm(lines):
-            return False
-        inventory.delete(directory, doomed, nodes)
+            return None
+        kept = inventory.delete(directory, doomed, nodes)
+        if running is not None and supervisor is not None:
+            told = supervisor.__ray_call__.remote(ray_runtime.call_if_present("scan_again"))
+            ray_runtime.wait_for([told], ray_runtime.STATUS_SECONDS)
         if is_last and not unanswered:
             inventory.delete_remains(directory, nodes)
             if (record := run_file.read(directory.name)) is not None and record.data_directory == str(
                 directory
             ):
                 run_file.remove(directory.name)
-        return True
+        return kept
 
 
 def _running_in(directory: Path, supervisor: Any) -> ClusterSpec | None:

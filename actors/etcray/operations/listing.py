@@ -11,7 +11,7 @@ from etcray.errors import OptionsError, RayError
 from etcray.launching import finding, survivors
 from etcray.protocol.spec import supervisor_actor_name
 from etcray.protocol.status import ClusterStatus, decode_status
-from etcray.runtime import ray_connection, ray_runtime, run_file
+from etcray.runtime import gateway_records, ray_connection, ray_runtime, run_file
 
 DEFAULT_NAME: Final = "default"
 ANSWER_SECONDS: Final = 5.0
@@ -44,7 +44,10 @@ def clusters(address: str | None, warn: Callable[[str], None]) -> list[Listed]:
             silent = Listed(name=name, state="no answer", ray_address=ray)
             found[name, ray] = _listed(decode_status(answer), ray) if isinstance(answer, bytes) else silent
     known = {name for name, _ in found}
-    for record in run_file.read_all() if address is None else ():
+    records: list[run_file.RunRecord | gateway_records.GatewayRecord] = []
+    if address is None:
+        records = [*gateway_records.living(), *run_file.read_all()]
+    for record in {record.name: record for record in records}.values():
         if record.name not in known and (listed := _outside_ray(record)) is not None:
             found[record.name, ""] = listed
     return [found[key] for key in sorted(found)]
@@ -62,7 +65,7 @@ def _listed(status: ClusterStatus, ray: str) -> Listed:
     )
 
 
-def _outside_ray(record: run_file.RunRecord) -> Listed | None:
+def _outside_ray(record: run_file.RunRecord | gateway_records.GatewayRecord) -> Listed | None:
     if (left := survivors.of_name(record.name)) is not None:
         return Listed(
             name=record.name,
@@ -71,7 +74,7 @@ def _outside_ray(record: run_file.RunRecord) -> Listed | None:
             endpoints=left.endpoints,
             data_directory=record.data_directory,
         )
-    if not record.launcher_lives:
+    if not isinstance(record, run_file.RunRecord) or not record.launcher_lives:
         return None
     state = "no answer" if record.endpoints else "starting"
     return Listed(name=record.name, state=state, data_directory=record.data_directory)
@@ -85,6 +88,8 @@ def only_name(address: str | None) -> str:
     if DEFAULT_NAME not in names:
         for _ in _joined(address, lambda warning: None, with_own=False):
             names.update(finding.names())
+    if not names and address is None:
+        names = {gateway.name for gateway in gateway_records.living()}
     if not names and len(records) == 1:
         return records[0].name  # its members may have outlived Ray; if not, the error says how to start it
     if len(names) > 1 and DEFAULT_NAME not in names:

@@ -97,6 +97,8 @@ class BackupStatus(msgspec.Struct, frozen=True):
     """Why the last attempt failed; empty if it succeeded."""
     warning: str = ""
     """Damage that the newest backup found in its directory."""
+    is_overdue: bool = False
+    """The newest backup is older than the schedule allows, for example because an upload hangs."""
 
 
 class PruneReply(msgspec.Struct, frozen=True, kw_only=True):

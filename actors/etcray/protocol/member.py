@@ -7,7 +7,9 @@ from typing import Final
 
 import msgspec
 
+from etcray.protocol.active_lease import ActiveClaim, Verdict
 from etcray.protocol.counts import MemberCounts
+from etcray.protocol.methods import Kind
 from etcray_storage import versions
 from etcray_storage.commands import BatchAnswer, By
 from etcray_storage.machine.members import ListedMember as ClusterMember
@@ -78,6 +80,21 @@ class ReadReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stages: Stages | None = None
     """This and `held` are as in `ProposeReply`."""
     held: dict[int, int] | None = None
+    quorum: tuple[MemberId, ...] = ()
+    """From the leader: the nearest followers that form a quorum with it, for the next `CheckedRead`."""
+
+
+class CheckedRead(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A linearizable read whose gateway confirms the leadership itself, which saves a round trip.
+
+    The gateway asks `followers` for their terms at the same time, and uses the reply only if none is above
+    `term`. Then no later leader was elected before the reads began, which is what a ReadIndex round shows.
+    A member that does not lead in `term` with these followers as its quorum runs such a round instead."""
+
+    term: Term
+    followers: tuple[MemberId, ...]
+    request: bytes
+    """An encoded `ReadRequest`."""
 
 
 def call_of_batch(session: int, sequence: int) -> int:
@@ -146,6 +163,28 @@ class KeepAliveReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The valid tokens of the request, each with its remaining lifetime in seconds."""
 
 
+class RelayRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A gateway's call to a relay. The reply has the type of the leader's reply to the same request."""
+
+    kind: Kind
+    """PROPOSE, READ or KEEP_ALIVE."""
+    call: int
+    """As in `ReadRequest`."""
+    request: bytes
+
+
+class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A relay asks the leader which entry it must have applied before it answers its waiting reads."""
+
+    member: MemberId
+    """The relay, to which the leader also sends its commit index."""
+
+
+class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    outcome: Outcome
+    index: Index = Index(0)
+
+
 class WatchPoll(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A gateway's long poll for all events after a revision.
 
@@ -159,6 +198,13 @@ class WatchPoll(msgspec.Struct, frozen=True, array_like=True, gc=False):
     bytes_max: int
     wait_seconds: float
     """How long to wait for an event before returning an empty reply."""
+    gateway: int = 0
+    """A random ID, if the gateway uses relays. The poll then ends an earlier one with the same ID, and waits
+    even while the member knows no leader."""
+    bounds: list[bytes] | None = None
+    """The keys whose events are needed, as in `key_ranges`; None for all. An older member ignores it."""
+    due_revision: int = 0
+    """If positive, the member replies as soon as it has applied this revision, even without events."""
 
 
 class WatchEvents(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -184,6 +230,10 @@ class WatchEvents(msgspec.Struct, frozen=True, array_like=True, gc=False):
     poll asked for them."""
     auth_changes: int = 0
     """Changes whenever users or roles change, or authentication is enabled or disabled."""
+    leader: MemberId = NOBODY
+    """The leader as far as this member knows."""
+    could_wait: bool = True
+    """False if the member had no thread for another waiting poll. The gateway then pauses between polls."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -332,6 +382,8 @@ class HistoryRowsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False)
     These rows are the base: what a compaction at that revision leaves."""
     copy: int = 0
     """The number of the requesting copy."""
+    claim: ActiveClaim | None = None
+    """Only in a request for no rows."""
 
 
 class HistoryRowsReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -358,6 +410,8 @@ class HistoryRowsReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     are no rows."""
     is_open: bool = False
     """Whether authentication was disabled at `revision`, so that every key was readable by all."""
+    verdict: Verdict = Verdict.UNKNOWN
+    """The answer to the request's claim."""
 
 
 QUOTA_ENOUGH_PERCENT: Final = 90
@@ -444,10 +498,17 @@ encode = msgspec.msgpack.Encoder().encode
 decode_propose_reply = msgspec.msgpack.Decoder(ProposeReply).decode
 decode_read_request = msgspec.msgpack.Decoder(ReadRequest).decode
 decode_read_reply = msgspec.msgpack.Decoder(ReadReply).decode
+decode_checked_read = msgspec.msgpack.Decoder(CheckedRead).decode
+decode_term = msgspec.msgpack.Decoder(int).decode
 decode_piece_request = msgspec.msgpack.Decoder(PieceRequest).decode
 decode_piece_reply = msgspec.msgpack.Decoder(PieceReply).decode
 decode_keep_alive_request = msgspec.msgpack.Decoder(KeepAliveRequest).decode
 decode_keep_alive_reply = msgspec.msgpack.Decoder(KeepAliveReply).decode
+decode_relay_request = msgspec.msgpack.Decoder(RelayRequest).decode
+decode_merged_batches = msgspec.msgpack.Decoder(list[bytes]).decode
+decode_merged_replies = msgspec.msgpack.Decoder(list[ProposeReply]).decode
+decode_read_index_request = msgspec.msgpack.Decoder(ReadIndexRequest).decode
+decode_read_index_reply = msgspec.msgpack.Decoder(ReadIndexReply).decode
 decode_watch_poll = msgspec.msgpack.Decoder(WatchPoll).decode
 decode_watch_events = msgspec.msgpack.Decoder(WatchEvents).decode
 decode_history_request = msgspec.msgpack.Decoder(HistoryRequest).decode

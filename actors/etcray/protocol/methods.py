@@ -35,5 +35,18 @@ class Kind(IntEnum):
     LOG_ENTRIES = 29
     PIECE = 30
     """SNAPSHOT_CHUNK to PIECE are member calls; see `Member.calls` and `Member.waiting_calls`."""
+    QUERY = 32
+    CANCEL_QUERY = 33
+    NOTE_REQUESTS = 34
+    HISTORY_PEER = 35
+    """QUERY to HISTORY_PEER, STATUS and PIECE are the calls of the history; see `history.listener`."""
     STREAM_CHUNK = 31
     """A chunk of a snapshot stream; SNAPSHOT_CHUNK is a chunk of a snapshot file."""
+    RELAY = 40
+    """A gateway's call to a member that merges it with others; see `etcray.member.relay`."""
+    PROPOSE_MERGED = 41
+    READ_INDEX = 42
+    """These two are a relay's calls to the leader."""
+    CHECKED_READ = 43
+    TERM = 44
+    """A gateway's read at the leader, and its parallel question to a follower; see `api.CheckedRead`."""

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
 
-from etcray.protocol.history import SourceStatus
+from etcray.protocol.history import BackupStatus, SourceStatus
 from etcray.protocol.spec import ClientTls
 from etcray.protocol.tuning import Tuning
 from etcray_storage.progress import Progress
@@ -139,12 +139,19 @@ class HistoryReport(ActorReport, frozen=True, kw_only=True):
     """Damage that the newest scheduled backup found in its directory."""
     backup_problem: str = ""
     """Why the last backup attempt failed."""
+    backup_is_overdue: bool = False
     redact: tuple[str, ...] = ()
     """Prefixes whose values it does not store."""
     imports: Sequence[tuple[int, int]] = ()
     """Revisions that were copied from another cluster without their states, as ranges like `gaps`."""
     follow: SourceStatus | None = None
     """How far the cluster is behind its source. Set only with `--follow`, and only for the active copy."""
+
+    @property
+    def backup(self) -> BackupStatus | None:
+        """The fields about scheduled backups; None without a schedule."""
+        fields = {name: getattr(self, f"backup_{name}") for name in BackupStatus.__struct_fields__}
+        return BackupStatus(**fields) if self.backup_directory else None
 
 
 class SupervisorReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -218,6 +225,18 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """No copy can answer queries or make backups. The first seconds of a start do not count."""
     history_warning: str = ""
     """Set if fewer history copies are complete than wanted."""
+    ray_warning: str = ""
+    """Set while Ray's head does not answer the supervisor, which then cannot restart or replace actors."""
+    leftovers: tuple[str, ...] = ()
+    """Data on the nodes that the cluster does not use, each with the command that deals with it."""
+    follows: str = ""
+    """The endpoints of `--follow`. If set, the cluster is a read-only copy."""
+
+    @property
+    def warnings(self) -> list[str]:
+        """All warnings, the most urgent first."""
+        own = self.ray_warning, self.quorum_warning, self.history_warning, self.warning
+        return [warning for warning in (*own, *self.leftovers) if warning]
 
     @property
     def histories(self) -> list[HistoryReport]:
@@ -255,6 +274,18 @@ def as_json(status: ClusterStatus) -> dict[str, Any]:
     for actor, report in zip(shown, status.actors, strict=False):
         actor["explanation"] = report.explanation
     return content
+
+
+def from_json(content: Mapping[str, Any]) -> ClusterStatus:
+    """The inverse of `as_json`."""
+
+    def with_numbers(fields: Mapping[str, Any], *names: str) -> dict[str, Any]:
+        return {**fields, **{name: int(fields[name] or "0", 16) for name in names}}
+
+    plain = with_numbers(content, "cluster_id", "leader")
+    plain["members"] = [with_numbers(member, "id", "leader") for member in content["members"]]
+    plain["alarms"] = [with_numbers(alarm, "member") for alarm in content["alarms"]]
+    return msgspec.convert(plain, ClusterStatus)
 
 
 def nearest_first(status: ClusterStatus, host: str) -> list[str]:

@@ -36,6 +36,9 @@ READ_BATCH_REQUESTS_MAX: Final = 2_048
 READ_BATCHES_IN_FLIGHT_MAX: Final = 4
 """Read batches of each kind that one gateway may have in flight."""
 
+RELAY_ABOVE_GATEWAYS: Final = 8
+"""A cluster with more gateways uses its followers as relays; see `etcray.gateway.dispatch.relays`."""
+
 
 class Durability(StrEnum):
     """Where a write is when it is acknowledged."""
@@ -54,6 +57,7 @@ KNOBS: Final[Mapping[str, tuple[int, int]]] = {
     "gateway_read_batch_requests": (1, limits.READS_PENDING_MAX),
     "appends_in_flight": (1, limits.OUTBOX_MESSAGES_MAX // 2),
     "append_bytes": (1, limits.APPENDS_IN_FLIGHT_BYTES_MAX),
+    "relay_above_gateways": (0, limits.GATEWAYS_MAX),
 }
 """The minimum and maximum of each numeric field of `Tuning`, derived from the limits that depend on it."""
 
@@ -69,6 +73,7 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     gateway_read_batch_requests: int = READ_BATCH_REQUESTS_MAX
     appends_in_flight: int = limits.APPENDS_IN_FLIGHT_MAX
     append_bytes: int = limits.APPEND_BYTES_MAX
+    relay_above_gateways: int = RELAY_ABOVE_GATEWAYS
 
     def __post_init__(self) -> None:
         """Raises ValueError, so that an invalid stored value is refused like any damaged file."""

@@ -33,6 +33,7 @@ Modules
     transfer.py     leadership transfer; removal of a leader           thesis 3.10, 4.2.2
     progress.py     the leader's view of one peer: probe, replicate, snapshot
     read_index.py   ReadIndex confirmation rounds                      thesis 6.4
+                    (a gateway may confirm a read itself: `Raft.checked_read_index`)
     log.py          log bounds, the newest entries in memory, delayed write completions
     quorum.py       quorum arithmetic; config.py: timeouts; errors.py: rejections
 

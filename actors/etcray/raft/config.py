@@ -33,6 +33,9 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     append_delay_s: float = 0.0
     """How long an entry may be held back from followers that are not preferred, and how long a preferred
     follower may take to respond. 0 sends every entry to all followers immediately. See preferred.py."""
+    commit_delay_s: float = 0.01
+    """How long a follower that serves watchers may lack the commit index. Under load the next append brings
+    it earlier, so that it needs no message of its own."""
     append_bytes_max: int = limits.APPEND_BYTES_MAX
     appends_in_flight_max: int = limits.APPENDS_IN_FLIGHT_MAX
     appends_in_flight_bytes_max: int = limits.APPENDS_IN_FLIGHT_BYTES_MAX

@@ -101,6 +101,7 @@ def _acknowledge(state: State, leader: MemberId, match: Index, read_sequence: in
         hint_index=Index(0),
         hint_term=Term(0),
         read_sequence=read_sequence,
+        wants_commit=state.now < state.wants_commit_until,
     )
     if match <= state.log.stable_index and not state.is_change_unsaved():
         state.send(response)

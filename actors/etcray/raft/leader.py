@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from math import inf
 
-from etcray.raft import preferred, transfer
+from etcray.raft import preferred, quorum, transfer
 from etcray.raft.errors import DropReason, ProposalDroppedError
 from etcray.raft.messages import AppendRequest, AppendResponse
 from etcray.raft.progress import Progress, ProgressState
@@ -55,7 +55,10 @@ def _append(state: State, data: bytes, kind: EntryKind) -> Index:
     return index
 
 
-def read_index(state: State, leading: Leadership) -> int:
+def read_index(state: State, leading: Leadership, reader: MemberId) -> int:
+    progress = leading.progress.get(reader)
+    if progress is not None and progress.known_commit < state.commit:
+        progress.heartbeat_due, progress.commit_due_at = True, state.now
     state.last_read_token += 1
     token = state.last_read_token
     if state.commit >= leading.first_index:
@@ -64,6 +67,16 @@ def read_index(state: State, leading: Leadership) -> int:
         leading.reads.begin_early(token)
     leading.flush_due = True
     return token
+
+
+def checked_read_index(
+    state: State, leading: Leadership, term: Term, followers: tuple[MemberId, ...]
+) -> Index | None:
+    voters = state.membership.voters
+    checked = sum([voter == state.member or voter in followers for voter in voters])
+    if state.term != term or state.commit < leading.first_index or checked < quorum.majority(len(voters)):
+        return None
+    return state.commit
 
 
 # --- sending ----------------------------------------------------------------------------------
@@ -141,6 +154,7 @@ def _send_append(
     if entries or progress.read_sequence_sent < leading.reads.sequence:
         progress.start_timing(state.now, entries[-1].index if entries else 0, leading.reads.sequence)
     progress.heartbeat_due = False
+    progress.commit_due_at = inf
     progress.read_sequence_sent = leading.reads.sequence
     if leading.voter_progress:
         # This term was durable here before others voted for it. The leader's own entries need not be durable
@@ -161,6 +175,7 @@ def handle_append_response(state: State, leading: Leadership, message: AppendRes
         return  # The sender is not a member, or acknowledges an entry that this leader never had.
     progress.heard(state.now, state.config.append_delay_s, preferred.SLOW_PEER_SECONDS)
     progress.known_commit = max(progress.known_commit, message.commit)
+    progress.wants_commit = message.wants_commit
     _note_read_echo(state, leading, progress, message.read_sequence)
     if message.rejected:
         _handle_rejection(state, leading, progress, message)
@@ -205,6 +220,9 @@ def maybe_commit(state: State, leading: Leadership) -> None:
     if index <= state.commit or index < leading.first_index:
         return
     state.commit_to(Index(index))
+    for progress in leading.progress.values():
+        if progress.wants_commit and progress.state is ProgressState.REPLICATE:
+            progress.commit_due_at = min(progress.commit_due_at, state.now + state.config.commit_delay_s)
     uncommitted = leading.uncommitted
     while uncommitted and uncommitted[0][0] <= index:
         leading.uncommitted_bytes -= uncommitted.popleft()[1]
@@ -243,6 +261,8 @@ def tick(state: State, leading: Leadership) -> None:
     for peer, progress in leading.progress.items():
         if progress.state is ProgressState.SNAPSHOT and state.now >= progress.snapshot_deadline:
             progress.become_probe(Index(progress.match_index + 1))
+        if state.now >= progress.commit_due_at:
+            progress.heartbeat_due = True
         if state.now >= progress.sent_at + config.heartbeat_s:
             progress.heartbeat_due = True
             progress.probe_sent = False
@@ -252,12 +272,11 @@ def tick(state: State, leading: Leadership) -> None:
 
 
 def next_deadline(state: State, leading: Leadership) -> float:
-    """When the next heartbeat, delayed append, quorum check or transfer timeout is due; infinite without
-    peers."""
+    """When the next heartbeat, commit index, delayed append, quorum check or transfer timeout is due;
+    infinite without peers."""
     deadline = inf
     for progress in leading.progress.values():
-        deadline = min(deadline, progress.sent_at)
-    deadline += state.config.heartbeat_s
+        deadline = min(deadline, progress.sent_at + state.config.heartbeat_s, progress.commit_due_at)
     if state.config.append_delay_s:
         lacks_since = min((progress.lacks_since for progress in leading.progress.values()), default=inf)
         deadline = min(deadline, lacks_since + state.config.append_delay_s)

@@ -82,6 +82,8 @@ class AppendResponse(_Header, frozen=True, array_like=True, gc=False, tag="appen
     """In a rejection, the term of the conflicting entry; 0 if the log is too short."""
     read_sequence: int
     """Echoed from the request."""
+    wants_commit: bool = False
+    """The sender serves watchers, and asks to be told of each commit within `commit_delay_s`."""
 
 
 class InstallSnapshotRequest(_Header, frozen=True, array_like=True, gc=False, tag="snapshot?"):

@@ -12,6 +12,9 @@ immediately. So a slow, paused or dead follower costs one delay, not one for eac
 followers, only the nearest quorum and those about as near are preferred, so that a follower in another region
 does not slow down a quorum in the leader's region.
 
+A follower that is due to be told of a commit goes first, so that the entry and the commit index share a
+message.
+
 None of this affects safety: Raft allows any message to be delayed.
 """
 
@@ -23,6 +26,7 @@ from typing import Final
 from etcray.raft import quorum
 from etcray.raft.progress import Progress, ProgressState
 from etcray.raft.state import Leadership, State
+from etcray_storage.types import MemberId
 
 BEHIND_MAX: Final = 8
 """Maximum number of entries that a peer may lack while it waits for its turn."""
@@ -50,13 +54,25 @@ def choose(state: State, leading: Leadership) -> None:
     free = [each for each in preferred if not has_all(state, leading, each)]
     missing -= len(preferred) - len(free)
     if missing > 0:
-        free.sort(key=lambda progress: progress.next_index)
+        free.sort(key=lambda progress: (progress.commit_due_at, progress.next_index))
         for progress in free[:missing]:
             progress.is_next = True
             missing -= 1
     if missing > 0:
         for progress in peers:
             progress.is_next = True
+
+
+def nearest_quorum(state: State, leading: Leadership) -> tuple[MemberId, ...]:
+    """The nearest followers that are not slow and form a quorum with the leader; empty if there are none."""
+    voters = state.membership.voters
+    needed = quorum.majority(len(voters)) - 1
+    usable = [
+        (progress.round_trip_s, peer)
+        for peer, progress in leading.progress.items()
+        if peer in voters and progress.state is ProgressState.REPLICATE and state.now >= progress.slow_until
+    ]
+    return tuple([peer for _, peer in sorted(usable)[:needed]]) if len(usable) >= needed else ()
 
 
 def has_all(state: State, leading: Leadership, progress: Progress) -> bool:

@@ -35,6 +35,7 @@ class Progress:
         "_timed_index",
         "_timed_sequence",
         "asked_at",
+        "commit_due_at",
         "heard_at",
         "heartbeat_due",
         "is_next",
@@ -50,6 +51,7 @@ class Progress:
         "slow_until",
         "snapshot_deadline",
         "state",
+        "wants_commit",
     )
 
     def __init__(self, last_index: Index, now: float) -> None:
@@ -61,6 +63,9 @@ class Progress:
         """The next entry to send; > match_index."""
         self.known_commit = Index(0)
         """The peer knows that everything up to here is committed."""
+        self.wants_commit = False
+        self.commit_due_at = inf
+        """When the commit index has to be sent to the peer, unless an append carries it earlier."""
         self.sent_at = now
         self.heard_at = now
         """When the peer last responded. A new leader gives every peer one election timeout to respond."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from etcray.raft import election, follower, leader, membership, transfer
+from etcray.raft import election, follower, leader, membership, preferred, transfer
 from etcray.raft.config import RaftConfig
 from etcray.raft.errors import DropReason, NotLeaderError, ProposalDroppedError
 from etcray.raft.log import LogReader
@@ -173,10 +173,25 @@ class Raft:
             membership.check_proposal(self.state, leading)
         return leader.propose(self.state, leading, data, kind)
 
-    def read_index(self, now: float) -> int:
-        """Begin a linearizable read; the token comes back in `Ready.read_states` or `reads_lost`.
+    def read_index(self, now: float, reader: MemberId = NOBODY) -> int:
+        """Begin a linearizable read; the token comes back in `Ready.read_states` or `reads_lost`. If a
+        follower will answer the read, pass it as `reader`: it is sent the commit index at once.
         Raises NotLeaderError."""
-        return leader.read_index(self.state, self._leading(now))
+        return leader.read_index(self.state, self._leading(now), reader)
+
+    def checked_read_index(self, now: float, term: Term, followers: tuple[MemberId, ...]) -> Index | None:
+        """The index for a read whose caller checks that these followers have no term above `term`. None if
+        that would not confirm this leader: use `read_index` then. Raises NotLeaderError."""
+        return leader.checked_read_index(self.state, self._leading(now), term, followers)
+
+    def nearest_quorum(self) -> tuple[MemberId, ...]:
+        """The followers to check for `checked_read_index`; empty unless this member leads."""
+        leading = self.state.leading
+        return () if leading is None else preferred.nearest_quorum(self.state, leading)
+
+    def want_commit(self, until: float) -> None:
+        """Until this time, ask the leader to report each commit without waiting for the next heartbeat."""
+        self.state.wants_commit_until = until
 
     def transfer_leadership(self, to: MemberId, now: float) -> None:
         """Start a leadership transfer to another voter (thesis 3.10). It has succeeded when the soft state

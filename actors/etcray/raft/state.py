@@ -114,6 +114,8 @@ class State:
         self.campaign_wanted_at = Index(0)
         """The last index of a `TimeoutNow` that waits for a membership change to be applied; otherwise 0."""
         self.last_read_token = 0
+        self.wants_commit_until = 0.0
+        """Until this time, acknowledgements set `wants_commit`."""
 
         self.handed_hard_state = hard_state
         self.messages: list[Message] = []

@@ -26,6 +26,24 @@ ANSWER_SECONDS: Final = 60.0
 HERE: Final = ""
 """Stands for the node of this process, which needs no Ray."""
 
+OWN_FOLDERS: Final = r"log|tables|incoming|outgoing|backups|parts|requests|spill|spill/\d+"
+"""Folders in a member's or history's directory, which may also hold files of the user."""
+OWN_PATHS: Final = "|".join(
+    (
+        r"(identity\.json|QUARANTINE|log/tip)(\.tmp)?|LOCK|BALLAST|last-failure\.txt",
+        r"cluster\.json(\.damaged)?|\.cluster\.json\.\d+|(events|leader)\.log(\.\d+)?",
+        r"log/(room|log-\d{12}\.journal|(log-\d{12}|spare)\.duckdb(\.(wal|checkpoint|recovery|tmp))*)",
+        r"tables/mvcc-(\d{8}\.duckdb|[a-z]+\.(building|work))(\.(wal|checkpoint|recovery|tmp))*",
+        r"incoming/incoming-[0-9a-f]+\.part|(outgoing|backups)/snapshot-\d+-\d+\.tar|backups/db",
+        r"(outgoing|backups)/mvcc-[a-z]+\.work",
+        r"(manifest|prunings)\.json(\.new)?|tail-\d{8}\.rows|backup-staging-[0-9a-f]{8}",
+        r"parts/\d{8}-((\d+|base)-\d+\.(parquet|new)|\d+\.keys)|spill/\d+/duckdb_temp_[^/]*",
+        r"requests/(tail\.(arrow|new)|\d{10}\.(parquet|new))",
+    )
+)
+"""What etcray and DuckDB write there. Nothing else is deleted; a folder that matches is deleted whole."""
+KEPT_LISTED_MAX: Final = 20
+
 Nodes = Mapping[str, str]
 """The name of each machine, by the ID of one of its Ray nodes or by `HERE`."""
 
@@ -50,17 +68,23 @@ def machines(nodes: Sequence[Mapping[str, Any]]) -> dict[str, str]:
 
 def take(directory: Path, nodes: Iterable[str]) -> Inventory:
     found = Inventory([], {})
-    for node, answer in _run(_scanner(), {node: (str(directory),) for node in nodes}).items():
+    for node, answer in _run(scanner(), {node: (str(directory),) for node in nodes}).items():
         if isinstance(answer, Exception):
             found.unanswered[node] = _problem(answer)
             continue
         rows, problem = answer
         if problem:
             found.unanswered[node] = problem
-        for path, cluster_id, record, written_ms in rows:
-            record = record and Record(*record)
-            found.entries.append(Entry(node, path, cluster_id, record, written_ms, ".removed-" in path))
+        found.entries.extend(entries_of(node, rows))
     return found
+
+
+def entries_of(node: str, rows: Iterable[tuple[Any, ...]]) -> list[Entry]:
+    """Convert the rows that `scanner` found on a node."""
+    return [
+        Entry(node, path, cluster_id, record and Record(*record), written_ms, ".removed-" in path)
+        for path, cluster_id, record, written_ms in rows
+    ]
 
 
 def set_aside(directory: Path, cluster: Found, nodes: Nodes) -> None:
@@ -76,9 +100,11 @@ def bring_back(directory: Path, cluster: Found, nodes: Nodes) -> None:
     _change(directory, moves, nodes)
 
 
-def delete(directory: Path, entries: Iterable[Entry], nodes: Nodes) -> None:
-    """Raises DataDirectoryError. Nothing is deleted if one of the directories is in use."""
-    _change(directory, [(entry, None) for entry in entries], nodes)
+def delete(directory: Path, entries: Iterable[Entry], nodes: Nodes) -> list[str]:
+    """Returns the paths in these directories that were kept, because etcray did not write them.
+
+    Raises DataDirectoryError. Nothing is deleted if one of the directories is in use."""
+    return _change(directory, [(entry, None) for entry in entries], nodes)
 
 
 def delete_remains(directory: Path, nodes: Nodes) -> None:
@@ -88,12 +114,15 @@ def delete_remains(directory: Path, nodes: Nodes) -> None:
     def sweep(directory: str) -> None:
         import contextlib
         import pathlib
+        import re
 
         root = pathlib.Path(directory)
-        files = ("up.log", "supervisor.log*", "gateway*.log*", "launch.lock", "cluster.json.damaged")
-        for pattern in (*files, ".tls/cert.pem", ".tls/key.pem"):
-            for path in root.glob(pattern):
-                path.unlink(missing_ok=True)
+        own = r"(up|supervisor|gateway(\d+|-[0-9a-f.:]+))\.log(\.\d+)?|launch\.lock|cluster\.json\.damaged"
+        files = [path for path in root.glob("*") if re.fullmatch(own, path.name)]
+        if (root / ".tls/names").is_file():  # written before the certificate, and only by etcray
+            files += [root / ".tls" / name for name in ("cert.pem", "key.pem", "names")]
+        for path in files:
+            path.unlink(missing_ok=True)
         for path in (root / ".tls", root):
             with contextlib.suppress(OSError):
                 path.rmdir()
@@ -145,27 +174,47 @@ def _check(answers: Mapping[str, Any], nodes: Nodes) -> None:
             raise DataDirectoryError(f"on {nodes[node]}: {_problem(answer)}")
 
 
-def _change(directory: Path, moves: Sequence[tuple[Entry, str | None]], nodes: Nodes) -> None:
+def _change(directory: Path, moves: Sequence[tuple[Entry, str | None]], nodes: Nodes) -> list[str]:
     """Checks all nodes, then changes one at a time, because they may share a file system."""
     by_node: dict[str, list[tuple[str, str | None]]] = {}
     # Entries with a record go last, so that an interrupted change leaves the cluster recognisable.
     for entry, target in sorted(moves, key=lambda move: move[0].record is not None):
         by_node.setdefault(entry.node, []).append((entry.path, target))
     _check(_run(_mover(), {node: (str(directory), own, True) for node, own in by_node.items()}), nodes)
+    kept = []
     for node, own in by_node.items():
-        _check(_run(_mover(), {node: (str(directory), own, False)}), nodes)
+        _check(answers := _run(_mover(), {node: (str(directory), own, False)}), nodes)
+        kept += [f"{path} on {nodes[node]}" for path in answers[node]]
+    return kept
 
 
-def _mover() -> Callable[[str, list[tuple[str, str | None]], bool], None]:
-    def move(directory: str, moves: list[tuple[str, str | None]], is_dry_run: bool) -> None:
-        """A target of None deletes."""
+def _mover() -> Callable[[str, list[tuple[str, str | None]], bool], list[str]]:
+    own_paths, own_folders, kept_max = OWN_PATHS, OWN_FOLDERS, KEPT_LISTED_MAX
+
+    def move(directory: str, moves: list[tuple[str, str | None]], is_dry_run: bool) -> list[str]:
+        """A target of None deletes. Returns the first foreign paths that were kept."""
         import contextlib
         import fcntl
         import os
         import pathlib
+        import re
         import shutil
 
-        root = pathlib.Path(directory)
+        root, kept = pathlib.Path(directory), []
+
+        def empty(folder: pathlib.Path, prefix: str) -> None:
+            # Files that identify the cluster go last, so that a deletion can be resumed.
+            last = ("cluster.json", "identity.json", "manifest.json")
+            for part in sorted(folder.iterdir(), key=lambda one: (one.name in last, one)):
+                if re.fullmatch(own_paths, prefix + part.name):
+                    shutil.rmtree(part) if part.is_dir() and not part.is_symlink() else part.unlink()
+                elif re.fullmatch(own_folders, prefix + part.name) and part.is_dir():
+                    empty(part, f"{prefix}{part.name}/")
+                else:
+                    kept.append(str(part))
+            with contextlib.suppress(OSError):  # not empty, a mount point, or a symbolic link
+                folder.rmdir()
+
         for name, target in moves:
             path = root / name
             if not path.exists():
@@ -187,12 +236,7 @@ def _mover() -> Callable[[str, list[tuple[str, str | None]], bool], None]:
                     new.parent.mkdir(mode=0o700, exist_ok=True)
                     path.rename(new)
                 elif path.is_dir():
-                    # Files that identify the cluster go last, so that a deletion can be resumed.
-                    last = ("cluster.json", "identity.json", "manifest.json")
-                    for part in sorted(path.iterdir(), key=lambda one: one.name in last):
-                        shutil.rmtree(part) if part.is_dir() and not part.is_symlink() else part.unlink()
-                    with contextlib.suppress(OSError):  # a mount point, or a symbolic link
-                        path.rmdir()
+                    empty(path, "")
                 else:
                     path.unlink()
             for parent in {root, path.parent, (root / (target or name)).parent}:
@@ -203,11 +247,14 @@ def _mover() -> Callable[[str, list[tuple[str, str | None]], bool], None]:
                     os.close(descriptor)
             if path.parent != root and not any(path.parent.iterdir()):
                 path.parent.rmdir()
+        return kept[:kept_max]
 
     return move
 
 
-def _scanner() -> Callable[[str], tuple[list[tuple[Any, ...]], str]]:
+def scanner() -> Callable[[str], tuple[list[tuple[Any, ...]], str]]:
+    """A function that lists a cluster's directory on a node; see `entries_of`."""
+
     def scan(directory: str) -> tuple[list[tuple[Any, ...]], str]:
         """The fields of each `Entry`, and what could not be read."""
         import contextlib

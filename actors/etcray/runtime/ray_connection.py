@@ -40,6 +40,9 @@ OBJECT_STORE_BYTES: Final = 200 * 1024 * 1024
 
 CLIENT_SCHEME: Final = "ray://"
 REACH_SECONDS: Final = 5.0
+ANSWER_SECONDS: Final = 15.0
+"""How long a Ray that has accepted a connection may take to send its first byte."""
+_HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 CALLS_SECONDS: Final = 5.0
 """How long to wait for other threads' calls before disconnecting."""
 VITAL_PROCESSES: Final = ("raylet", "gcs_server")
@@ -390,12 +393,17 @@ def _check_version() -> None:
 
 
 def _check_reachable(address: str) -> None:
-    """Fail fast if nothing listens at the address; Ray would retry for minutes. Raises RayError."""
+    """Fail fast if nothing listens at the address, or a frozen process does; Ray would wait for minutes.
+    Raises RayError."""
     host, _, port = address.removeprefix(CLIENT_SCHEME).rpartition(":")
     if not port.isdecimal():
         return
     try:
-        socket.create_connection((host.strip("[]"), int(port)), timeout=REACH_SECONDS).close()
+        connection = socket.create_connection((host.strip("[]"), int(port)), timeout=REACH_SECONDS)
+        with connection, suppress(ConnectionError):  # a server with TLS answers by closing the connection
+            connection.settimeout(ANSWER_SECONDS)
+            connection.sendall(_HTTP2_PREFACE)
+            connection.recv(1)
     except OSError as error:
         raise RayError(f"no Ray answers at {address}: {error.strerror or error}") from error
 

@@ -10,18 +10,22 @@ from etcray.runtime.ray_connection import RaySession
 from etcray.support.own_address import is_loopback
 
 
-def notes(session: RaySession) -> Iterator[str]:
+def notes(session: RaySession, *, has_client_tls: bool = False) -> Iterator[str]:
     """A warning if other hosts can reach an unsecured Ray. Only while connected: Ray admits only processes
     with its own security settings, so this process's settings are Ray's."""
     if session.is_own or is_loopback(session.address.rpartition(":")[0].strip("[]")):
         return
-    if found := exposure(asks_for_token=ray_private.has_token_authentication(), is_encrypted=_is_encrypted()):
+    has_token = ray_private.has_token_authentication()
+    if found := exposure(
+        asks_for_token=has_token, is_encrypted=_is_encrypted(), has_client_tls=has_client_tls
+    ):
         yield f"warning: {found}"
 
 
-def exposure(*, asks_for_token: bool, is_encrypted: bool) -> str:
+def exposure(*, asks_for_token: bool, is_encrypted: bool, has_client_tls: bool = False) -> str:
     """Describe what is unsecured. Empty if Ray has both token authentication and TLS."""
-    unencrypted = "SQL queries, their results and the cluster's keys are sent unencrypted"
+    exposed = "settings, status and event logs" if has_client_tls else "keys, values and SQL results"
+    unencrypted = f"the cluster's {exposed} are sent unencrypted"
     if not asks_for_token:
         also = "" if is_encrypted else f"; and {unencrypted}"
         return (

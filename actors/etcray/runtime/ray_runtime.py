@@ -14,6 +14,7 @@ from typing import Any, Final
 from etcray.protocol.spec import RAY_NAMESPACE
 from etcray.protocol.status import ClusterStatus, decode_status
 from etcray.runtime import actor_settings, ray_private
+from etcray.runtime.actor_classes import portable
 from etcray.runtime.client_handles import with_positional_arguments
 from etcray.support.processes import wait_until_gone
 from etcray.support.release import UNNUMBERED
@@ -168,6 +169,14 @@ def own_node() -> str:
     return str(ray.get_runtime_context().get_node_id())
 
 
+def own_actor_name() -> str:
+    """Empty outside a named actor."""
+    import ray
+
+    context = ray.get_runtime_context()
+    return "" if is_client() or not context.get_actor_id() else context.get_actor_name() or ""
+
+
 def own_address() -> str:
     """The IP address of this process's Ray node."""
     import ray
@@ -233,7 +242,9 @@ def create_actor(
     usual = {"max_restarts": 0, "max_task_retries": 0, "scheduling_strategy": on_node(node)}
     decorator: Any = ray.remote  # its annotations lack several options
     remote = decorator(num_cpus=0, enable_task_events=False, **usual | _in_environment_on(node) | options)
-    configured = remote(actor_class).options(name=name, namespace=RAY_NAMESPACE, lifetime="detached")
+    configured = remote(portable(actor_class)).options(
+        name=name, namespace=RAY_NAMESPACE, lifetime="detached"
+    )
     return configured.remote(*arguments)
 
 

@@ -12,6 +12,7 @@ from the file's location.
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,7 +20,7 @@ import msgspec
 
 from etcray.errors import ClusterRunningError
 from etcray.protocol.history_copies import copy_number
-from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, derive_cluster_id, with_old_defaults
+from etcray.protocol.spec import HISTORY_NAME, NAME, ClusterSpec, derive_cluster_id, with_old_defaults
 from etcray.runtime.identity import Entry, Open, Record, decide
 from etcray.runtime.run_file import for_owner
 from etcray_storage.errors import DataDirectoryError
@@ -38,6 +39,8 @@ ASIDE: Final = ".removed-"
 """Marks the directory name of a removed member."""
 OTHER_CLUSTER: Final = f"cluster{ASIDE}"
 """Followed by a cluster ID: the directory in which that cluster's data is set aside."""
+DATA_FILES: Final = (FILE_NAME, "identity.json", "log/log-*", "tables/mvcc-*", "manifest.json", "tail-*.rows")
+"""Patterns of which any one marks a directory as a member's or a history's."""
 
 
 class DamagedFileError(DataDirectoryError):
@@ -266,15 +269,24 @@ def _refuse_orphans(directory: Path) -> None:
     if not directory.is_dir():
         return
     refuse_etcds(directory)
-    found = [path for path in directory.iterdir() if path.is_dir() and path.name != RESTORING]
-    orphans = sorted(
-        path.name for path in found if not path.name.startswith(OTHER_CLUSTER) and any(path.iterdir())
-    )
+    orphans = sorted(path.name for path in directory.iterdir() if _has_data(path))
     if orphans:
         raise DataDirectoryError(
             f"{directory} has data ({', '.join(orphans[:3])}) but no {FILE_NAME}. "
             "Restore that file from a copy, or choose another --data-dir"
         )
+
+
+def _has_data(path: Path) -> bool:
+    """Whether this is, or may be, the directory of a member or of a history copy. Others, such as generated
+    certificates, `lost+found` or the user's own, say nothing about an earlier cluster."""
+    if not NAME.fullmatch(path.name.partition(ASIDE)[0]) or path.name.startswith(OTHER_CLUSTER):
+        return False
+    if not path.is_dir():
+        return False
+    has_default_name = re.fullmatch(rf"(member|{HISTORY_NAME})\d*", path.name)
+    patterns = ("*",) if has_default_name else DATA_FILES
+    return not os.access(path, os.R_OK | os.X_OK) or any(any(path.glob(one)) for one in patterns)
 
 
 def refuse_etcds(directory: Path) -> None:

@@ -17,20 +17,26 @@ Guarantees
 
 Modules
 -------
-    actor          the Ray shell: one control-loop thread, and incoming calls
-    supervision    pure: the life-cycle state machine of an actor
-    lifecycle      runs that life cycle: create, open, connect, poll, clean up
-    records        what is known about each actor, with a class for each kind
+    actor          the Ray actor: runs the control loop on a thread, and serves calls
+    control_loop   the parts below, and the order of their turns
+    runtime        the loop's only way to Ray, processes, disks and time; the simulation replaces it
+    calls          the actor methods that the supervisor calls, with typed results
+    records        one record for each actor; `supervision` is its life-cycle state machine
+    lifecycle      creates, opens, polls and restarts the actors; the only writer of their records
     facts          pure: the observed state from which membership and placement are decided
     minimum_state  pure: what a member's directory must hold, so that a clone cannot vote twice
-    settings       changes of quotas, compaction, retention and backups at run time
-    spec_store     stores the cluster's spec and its copies; `book` runs inside members for that
-    report         what `etcray status` shows; `ray_metrics` exports the main metrics through Ray
-
-    membership/    adds, removes, replaces and moves members
-    placement/     decides on which Ray node each actor runs, and requests nodes from the autoscaler
-    gateways/      keeps a gateway on each machine of a joined Ray cluster that is not idle
+    polling        decides which actors are asked for their status, and how often
+    spec_store     the only writer of the spec; `book` reads and writes its copies inside the members
+    push           the only way in which addresses, settings and the spec reach running actors
+    pacing         pure: limits the rate of routine calls to gateways, whatever their number
+    membership/    adds, replaces, moves and removes members
     history/       keeps the history's copies, and one of them active
+    gateways/      keeps a gateway on each machine that is in use
+    placement/     chooses nodes, finds disks, and requests nodes from the autoscaler
+    settings       changes quotas, compaction, retention and backups at run time
+    leftovers      finds other clusters' data and replaced members' directories on the nodes
+    links          finds broken links between running members
+    report         builds the status; `ray_metrics` exports its main values through Ray
 
 Responsibilities
 ----------------

@@ -1,50 +1,49 @@
-"""Keeps actors alive: creates, opens, connects and polls them, and cleans up after them. `supervision`
-decides when, and `placement.locating` where.
+"""Creates, opens, polls and restarts the actors, and is the only writer of their records. `supervision`
+decides when an actor is created, `placement.locating` where, and `polling` when it is polled.
 
-Everything runs on one thread, which never waits for a call: results come back as `CallResult` through a
-queue. A result from an earlier generation of an actor is dropped.
+Calls do not block the control loop: their results are queued, and handled by `wait`. Results from an earlier
+generation of an actor are dropped.
 
 When a member dies:
 1. Its pidfd becomes readable and wakes the loop. (On another node, a status call fails.) The other members
    and the gateways are notified, so that they need not wait for a timeout if it was the leader.
 2. The actor is killed in Ray too, which frees its name and makes calls to it fail at once.
-3. A new actor of that name is created on the node that has the directory, and `open` is called.
-4. Once it has opened, it gets the addresses of all members, and all other actors get its address.
-If the old process has not exited yet, the new one fails on the directory's lock, and is retried.
+3. A new actor of that name is created on the node that has the directory, and told to open.
+4. When it has opened, `push` sends the members' addresses to all actors.
+If the old process has not ended yet, the directory's lock refuses the new one, which is then tried again.
 """
 
 from __future__ import annotations
 
 import queue
-import time
 import traceback
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable
+from concurrent.futures import Future
+from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from etcray.protocol.spec import ClusterSpec, GatewaySpec, Transport
 from etcray.protocol.tuning import Durability
-from etcray.runtime import ray_runtime
 from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
-from etcray.supervisor.gateways.gateway_plan import urls_in_member_order
+from etcray.supervisor import calls
+from etcray.supervisor.calls import CallError, Location, Method
 from etcray.supervisor.minimum_state import raised
+from etcray.supervisor.pacing import Pace
 from etcray.supervisor.placement.locating import SearchingError, locate
 from etcray.supervisor.placement.matching import pin_of
+from etcray.supervisor.polling import STATUS_INTERVAL_SECONDS, Polls
 from etcray.supervisor.records import (
-    ActorFactory,
     ActorRecord,
     GatewayRecord,
     HistoryRecord,
-    Known,
     MemberRecord,
     member_id_of,
     members_of,
 )
-from etcray.supervisor.supervision import REFUSED_PAUSE_SECONDS, ActorState, Phase, Supervision
-from etcray.support.event_log import Note, nothing, output_of
-from etcray.support.processes import ProcessWatch, wait_until_gone
-from etcray.support.tick_clock import TickClock
+from etcray.supervisor.runtime import Runtime
+from etcray.supervisor.supervision import REFUSED_PAUSE_SECONDS, Phase
+from etcray.support.event_log import Note, nothing
 from etcray_storage.errors import (
     DataDirectoryInUseError,
     OperatingError,
@@ -53,42 +52,23 @@ from etcray_storage.errors import (
 )
 from etcray_storage.types import NOBODY
 
-STATUS_INTERVAL_SECONDS: Final = 0.5
-"""The time between two status calls to one actor."""
-
-STATUS_REPEAT_SECONDS: Final = 2.0
-STATUS_CALLS_MAX: Final = 8
-"""An unanswered status call is repeated at this interval, up to this many calls in flight. Only sending
-reveals a connection that was dropped silently."""
-
 LOOP_INTERVAL_SECONDS: Final = 0.25
-"""The loop runs at least this often, even if nothing wakes it."""
+"""The longest sleep of the control loop."""
 
 NAME_PAUSE_SECONDS: Final = 0.05
 SEARCH_PAUSE_SECONDS: Final = 0.1
 NODE_PAUSE_SECONDS: Final = 1.0
-"""The pauses before the next attempt to create an actor whose name is not free yet, whose directory is being
-searched for, or whose node is missing."""
+"""The pauses before another attempt to create an actor whose name is taken, whose directory is being searched
+for, or whose node is away."""
 
 HISTORY_DELAY_SECONDS: Final = 20.0
-"""After the supervisor starts, the history waits up to this long for members and gateways to open, because
-its processes would compete with them for CPU."""
+"""The history's start waits at most this long for the members and gateways, with which it would compete for
+CPU."""
 
 STOP_CALL_SECONDS: Final = 15.0
 """A member that takes longer to stop is killed. That is safe: its log has everything that it acknowledged."""
 
-Classes = dict[type[ActorRecord], ActorFactory]
-
-
-@dataclass(frozen=True, slots=True)
-class CallResult:
-    """The result of a call to an actor: its answer or its error."""
-
-    name: str
-    generation: int
-    call: str
-    answer: Any
-    error: BaseException | None
+T = TypeVar("T")
 
 
 def _sockets_of(record: ActorRecord) -> object:
@@ -96,292 +76,329 @@ def _sockets_of(record: ActorRecord) -> object:
 
 
 class Lifecycle:
-    """Runs the life cycle of all supervised actors. Only `wake` is thread-safe."""
+    """Used only by the control loop."""
 
     def __init__(
         self,
-        record: Iterable[ActorRecord],
-        classes: Classes,
+        runtime: Runtime,
+        records: Iterable[ActorRecord],
         cluster: Callable[[], ClusterSpec],
-        on_result: Callable[[CallResult], None],
+        on_opened: Callable[[], None] = lambda: None,
         note: Note = nothing,
     ) -> None:
-        """`cluster` returns the current spec. `on_result` receives each call's result after the lifecycle has
-        handled it, including those of "open" and of the controllers' calls."""
-        self.records: dict[str, ActorRecord] = {one.name: one for one in record}
-        self.clock = TickClock(time.monotonic, 2 * LOOP_INTERVAL_SECONDS)
-        """The clock for all of the supervisor's timeouts. It skips process pauses: see `tick_clock`."""
-        self.supervision = Supervision(self.records, self.clock())
-        self._history_at = self.clock() + HISTORY_DELAY_SECONDS
-        self.node: Final = ray_runtime.own_node()
+        """`cluster` returns the current spec. `on_opened` is called whenever a member has opened."""
+        self.records: dict[str, ActorRecord] = {one.name: one for one in records}
+        self.clock: Final = runtime.now
+        self.node: Final = runtime.own_node
         self.node_name = ""
-        """The name or address of the supervisor's node, for display."""
-        self._classes = classes
+        self.addresses_version = 0
+        """Incremented when a member has a new address, or was dismissed."""
+        self._runtime = runtime
         self._cluster = cluster
-        self._on_result = on_result
+        self._on_opened = on_opened
         self._note = note
-        self._processes = ProcessWatch()
-        self._results: queue.SimpleQueue[CallResult] = queue.SimpleQueue()
-        self._introduction = 0
-        """Incremented whenever the addresses that actors need have changed. An actor whose last introduction
-        has a lower number gets another."""
+        self._history_at = self.clock() + HISTORY_DELAY_SECONDS
+        self._gateway_starts, self._polls = Pace(), Polls()
+        self._live_nodes: list[dict[str, Any]] | None = None
+        """Fetched at most once in a turn."""
+        self._results: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        """Handlers of finished calls. Every kind of call limits how many of it are in flight."""
+        for record in self.records.values():
+            record.state.since = self.clock()
 
-    # --- the actors ---------------------------------------------------------------------------
+    def serving(self) -> list[ActorRecord]:
+        return [one for one in self.records.values() if one.is_serving]
 
-    def find_living(self) -> None:
-        """Take over the actors that an earlier supervisor created. Each is checked by a call to `open`, which
-        returns at once if the actor is already open."""
-        own = (node for node in ray_runtime.living_nodes() if node["NodeID"] == self.node)
+    def gateways(self) -> list[GatewaySpec]:
+        """The gateways to advertise. One that never opened is left out if there are others, because another
+        program may have its port."""
+        gateways = [one for one in self.records.values() if isinstance(one, GatewayRecord)]
+        able = [one for one in gateways if one.has_opened or not one.state.problem]
+        return [one.spec for one in able or gateways]
+
+    # --- requests of the controllers ----------------------------------------------------------
+
+    def take_over(self) -> None:
+        """Adopt the actors that an earlier supervisor created. `open` returns at once in an open actor."""
+        own = (node for node in self._runtime.live_nodes() if node["NodeID"] == self.node)
         self.node_name = next((pin_of(node).name for node in own), "")
         for record in self.records.values():
             self._take_over(record)
 
     def _take_over(self, record: ActorRecord) -> None:
-        handle = ray_runtime.find_actor(record.ray_name)
+        handle = self._runtime.find_actor(record.ray_name)
         if handle is not None:
             record.handle = handle
             self._begin(record)
 
-    def adopt(self, record: ActorRecord) -> None:
-        """Supervise one more actor. Unless it exists already, it is created in the next turn."""
+    def adopt(self, record: ActorRecord, node: str = "", live_nodes: Iterable[dict[str, Any]] = ()) -> None:
+        """Supervise one more actor. It is created in the next turn, on `node` if that is given."""
+        if node and record.pin is not None:
+            record.move_to(node, record.pin, (str(one["NodeID"]) for one in live_nodes))
         self.records[record.name] = record
-        self.supervision.adopt(record.name, self.clock())
+        record.state.since = self.clock()
         self._take_over(record)
 
     def dismiss(self, name: str, seconds: float = 2.0) -> None:
-        """Stop supervising an actor, and kill it after up to `seconds` for closing its files."""
+        """Stop an actor, and end its supervision."""
+        self._runtime.forget_process(name)
         record = self.records.pop(name)
-        self.supervision.dismiss(name)
-        self._processes.forget(name)
         self.stop([record], seconds)
+        if isinstance(record, MemberRecord):
+            self.addresses_version += 1
+
+    def set_aside(self, member: MemberRecord, live_nodes: Collection[str]) -> None:
+        """Rename the directory of a dismissed member, if its node is alive."""
+
+        def note_failure(future: Future[Any]) -> None:
+            if (error := future.exception()) is not None:
+                self._note("trouble", reason=f"files of {member.name} remain: {problem_of(error)}")
+
+        node = self.node if member.pin is None else member.placed_on or member.ray_node
+        if node == self.node or node in live_nodes:
+            self._runtime.set_aside(node, member.spec).add_done_callback(note_failure)
 
     def stop(self, group: list[ActorRecord], seconds: float = STOP_CALL_SECONDS) -> None:
-        """Stop these actors cleanly and in parallel, then end their processes."""
-        living = [record for record in group if record.handle is not None]
-        ray_runtime.wait_for([record.handle.stop.remote() for record in living], seconds)
+        """Give the actors `seconds` to stop cleanly, all at once, and then kill them."""
+        runtime, living = self._runtime, [record for record in group if record.handle is not None]
+        runtime.wait_for([runtime.call(record.handle, calls.STOP) for record in living], seconds)
         for record in living:
-            ray_runtime.end_actor(record.handle)
-        wait_until_gone([w.process_id for w in living if w.process_id and w.is_placed_on(self.node)], 5.0)
-        for record in living:
+            runtime.kill_actor(record.handle)
             record.handle = None
+        runtime.wait_for_exit([r.process_id for r in living if r.process_id and r.is_placed_on(self.node)])
 
-    def serving(self) -> list[ActorRecord]:
-        """The actors that have opened and are not known to be dead."""
-        states = self.supervision.states
-        return [one for name, one in self.records.items() if states[name].phase is Phase.SERVING]
+    def note_drains(self, live_nodes: Collection[str], draining: Collection[str]) -> None:
+        """A member whose node has ended keeps its mark."""
+        for member in members_of(self.records):
+            if member.placed_on in live_nodes:
+                member.is_drained = member.placed_on in draining
 
-    def is_serving(self, record: ActorRecord) -> bool:
-        return self.supervision.states[record.name].phase is Phase.SERVING
+    def set_doubted(self, names: Collection[str]) -> None:
+        """These members do not start empty, whatever the spec says."""
+        for member in members_of(self.records):
+            member.is_in_doubt = member.name in names
 
-    def gateways(self) -> list[GatewaySpec]:
-        """The gateways to advertise to clients. A gateway that has failed and never opened is left out,
-        because another program may have its port. If that would leave none, all are returned."""
-        gateways = [one for one in self.records.values() if isinstance(one, GatewayRecord)]
-        able = [one for one in gateways if one.has_opened or not self.supervision.states[one.name].problem]
-        return [one.spec for one in able or gateways]
+    def repeat_search(self, record: ActorRecord, repeats: bool) -> None:
+        """Choose whether nodes are asked more than once for the actor's missing directory."""
+        if record.search is not None:
+            record.search.repeats = repeats
+
+    def refresh(self, record: ActorRecord, then: Callable[[], None]) -> None:
+        """Fetch the actor's status out of turn. `then` is called even if that fails."""
+
+        def on_result(result: bytes | CallError) -> None:
+            self._store_status(record, result)
+            then()
+
+        self.call(record, calls.STATUS, then=on_result)
+
+    def call(
+        self,
+        record: ActorRecord,
+        method: Method[T],
+        *arguments: Any,
+        then: Callable[[T | CallError], None] = lambda _result: None,
+        is_urgent: bool = True,
+    ) -> None:
+        """Call an actor. `then` gets the result on the control loop, unless the actor was dismissed or was
+        found dead before. Unless the call `is_urgent` or fails, its result waits for the next turn."""
+        generation = record.state.generation
+
+        def handle(future: Future[Any]) -> None:
+            if self.records.get(record.name) is not record or not record.state.is_current(generation):
+                return
+            if (error := future.exception()) is None:
+                record.state.answered(method.name, self.clock())
+                then(method.decode(future.result()))
+                return
+            failed = CallError(failure_of(error), problem_of(error), error)
+            if failed.kind is Failure.DEAD:
+                self._on_death(record, failed.problem)
+            elif failed.kind is Failure.UNAVAILABLE:
+                record.state.failed(method.name, failed.problem)
+            elif method is not calls.OPEN:
+                record.state.failed(method.name, f"{method.name}: {failed.problem}")
+            then(failed)
+
+        def on_done(future: Future[Any]) -> None:
+            self._results.put(partial(handle, future))
+            if is_urgent or future.exception() is not None:
+                self._runtime.wake()
+
+        self._runtime.call(record.handle, method, *arguments).add_done_callback(on_done)
 
     # --- the loop -----------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Create, introduce and poll the actors that are due. Never blocks."""
-        now = self.clock()
-        for state in self.supervision.due(now):
-            if isinstance(self.records[state.name], HistoryRecord) and self._are_others_starting(now):
-                self.supervision.postponed(state.name, "", now + LOOP_INTERVAL_SECONDS)
-            else:
-                self._create(state)
-        self._introduce(now)
-        for name, record in self.records.items():
+        """Create, open and poll the actors that are due."""
+        now, self._live_nodes = self.clock(), None
+        self._follow_spec()
+        self._create_due(now)
+        for record in self.records.values():
+            if record.locate_again_at <= now:
+                self._locate(record)
             if record.open_again_at <= now:
                 self._open(record)
-            self._ask(name, record, now)
+        for record in self._polls.due(self.records, now):
+            self._poll(record, now)
 
     def wait(self) -> None:
-        """Block until there is work, then handle process exits and call results."""
-        next_due = self.supervision.next_due()
-        pause = LOOP_INTERVAL_SECONDS
-        if next_due is not None:
-            pause = min(pause, next_due - self.clock())
-        for name in self._processes.wait(pause):
+        """Sleep until there is something to do, and handle the deaths and results that have arrived."""
+        now = self.clock()
+        pauses = [one.state.due - now for one in self.records.values() if not one.state.is_alive]
+        for name in self._runtime.wait(min([LOOP_INTERVAL_SECONDS, *pauses])):
             self._on_death(self.records[name], f"process {self.records[name].process_id} ended")
         while not self._results.empty():
-            self._handle_result(self._results.get())
+            self._results.get()()
 
-    def wake(self) -> None:
-        """End a `wait` early. May be called from any thread."""
-        self._processes.wake()
+    def _follow_spec(self) -> None:
+        cluster = self._cluster()
+        members = {member.name: member for member in cluster.members}
+        for record in self.records.values():
+            if isinstance(record, MemberRecord):
+                record.spec = members.get(record.name, record.spec)
+            elif isinstance(record, HistoryRecord):
+                record.spec = cluster.history or record.spec
+
+    def _create_due(self, now: float) -> None:
+        due = [one for one in self.records.values() if not one.state.is_alive and one.state.due <= now]
+        gateways = (one for one in due if isinstance(one, GatewayRecord))
+        paced = self._gateway_starts.take(gateways, now, lambda one: one.created_at)
+        for record in due:
+            if (isinstance(record, GatewayRecord) and record not in paced) or (
+                isinstance(record, HistoryRecord) and self._are_others_starting(now)
+            ):
+                record.state.due = now + LOOP_INTERVAL_SECONDS
+            else:
+                self._create(record)
 
     def _are_others_starting(self, now: float) -> bool:
-        """Whether a member or gateway is still in its first start, without an error, and the history's start
-        delay has not run out."""
+        """Whether a member or a gateway is in its first start, without a problem so far."""
         return now < self._history_at and any(
-            state.phase in (Phase.WAITING, Phase.OPENING) and state.generation < 2 and not state.problem
-            for name, state in self.supervision.states.items()
-            if not isinstance(self.records[name], HistoryRecord)
+            one.state.phase in (Phase.WAITING, Phase.OPENING)
+            and one.state.generation < 2
+            and not one.state.problem
+            for one in self.records.values()
+            if not isinstance(one, HistoryRecord)
         )
 
-    def _create(self, state: ActorState) -> None:
-        record = self.records[state.name]
-        now = self.clock()
+    def _create(self, record: ActorRecord) -> None:
+        state, now = record.state, self.clock()
+        record.created_at = now
         try:
             record.handle = self._new_actor(record)
         except ValueError as error:
-            # Ray frees a killed actor's name only when the GCS has processed the kill, which may be a moment
-            # later.
-            self.supervision.postponed(state.name, str(error), now + NAME_PAUSE_SECONDS)
-            return
+            # The name of a killed actor is free only once the GCS has processed its death.
+            state.postponed(str(error), now + NAME_PAUSE_SECONDS)
         except SearchingError:
-            self.supervision.postponed(state.name, state.problem, now + SEARCH_PAUSE_SECONDS)
-            return
+            state.postponed(state.problem, now + SEARCH_PAUSE_SECONDS)
         except LookupError as error:
-            self.supervision.postponed(state.name, str(error), now + NODE_PAUSE_SECONDS)
-            return
+            state.postponed(str(error), now + NODE_PAUSE_SECONDS)
         except OperatingError as error:
             self._refused(record, error)
-            return
         except Exception as error:
             self._note("internal_error", who=record.name, reason=traceback.format_exc())
-            self.supervision.refused(state.name, f"{type(error).__name__}: {error}", now)
-            return
-        self._begin(record)
+            state.refused(f"{type(error).__name__}: {error}", now)
+        else:
+            self._begin(record)
 
     def _new_actor(self, record: ActorRecord) -> Any:
-        """Raises ValueError if Ray still has an actor of that name, LookupError if the actor's node is
-        missing, and QuarantinedError if its directory is gone."""
-        cluster = self._cluster()
-        node = self._place(record)
-        if node == self.node:
-            record.check(cluster)
-        return ray_runtime.create_actor(
-            self._classes[type(record)](),
-            record.arguments(cluster),
-            name=record.ray_name,
-            node=node,
-            options=record.options,
-        )
-
-    def _place(self, record: ActorRecord) -> str:
-        """The ID of the Ray node on which the actor must run. Raises LookupError."""
-        if record.pin is None:
-            return self.node
-        nodes = ray_runtime.living_nodes()
-        return locate(record, self.records.values(), self._cluster(), nodes, self.node, self.clock())
+        """Raises ValueError if Ray still has an actor of that name, LookupError if there is no node for it
+        yet, and QuarantinedError if its directory is gone."""
+        runtime, cluster, node = self._runtime, self._cluster(), self.node
+        if record.pin is not None:
+            if self._live_nodes is None:
+                self._live_nodes = runtime.live_nodes()
+            nodes, others = self._live_nodes, self.records.values()
+            node = locate(record, others, cluster, nodes, runtime.inspect_directory, self.clock())
+        if node == self.node and isinstance(record, MemberRecord) and record.needs_directory(cluster):
+            runtime.check_directory(record.spec)
+        return runtime.create_actor(record, cluster, node)
 
     def _begin(self, record: ActorRecord) -> None:
-        """Start a new generation for an actor that was created or taken over, and open it."""
         record.forget_process()
         record.ray_node = ""
-        self.supervision.created(record.name, self.clock())
+        record.state.created(self.clock())
+        self._locate(record)
         self._open(record)
 
+    def _locate(self, record: ActorRecord) -> None:
+        record.locate_again_at = inf
+        self.call(record, calls.LOCATE, then=partial(self._on_location, record))
+
     def _open(self, record: ActorRecord) -> None:
-        """Ask the actor where it runs, and call `open`. A repeated `open` returns when the first has
-        finished."""
+        """Safe to repeat: an actor that is still opening answers when it has finished."""
         record.open_again_at = inf
-        if not record.process_id:
-            self.call(record, "locate", record.handle.__ray_call__, ray_runtime.locator())
-        self.call(record, "open", record.handle.open)
+        self.call(record, calls.OPEN, then=partial(self._on_open, record))
 
-    def introduce_soon(self) -> None:
-        """Schedule new introductions, because an actor or an address has changed."""
-        self._introduction += 1
+    def _poll(self, record: ActorRecord, now: float) -> None:
+        record.asked_at = now
+        record.status_calls += 1
+        if record.unanswered_since is None:
+            record.unanswered_since = now
+        # With the transport `ray`, only a call in flight reveals a remote member's death.
+        is_member = isinstance(record, MemberRecord)
+        is_remote_member = is_member and not record.is_placed_on(self.node)
+        waits = is_remote_member and record.is_serving and self._cluster().transport is Transport.RAY
+        arguments = [STATUS_INTERVAL_SECONDS] if waits else []
+        then = partial(self._on_status, record)
+        self.call(record, calls.STATUS, *arguments, then=then, is_urgent=is_member)
 
-    def _introduce(self, now: float) -> None:
-        """After each change, send every serving actor the addresses of the members and the history. An actor
-        has at most one introduction in flight.
+    # --- results ------------------------------------------------------------------------------
 
-        A member that opens later triggers another round, so it is not left out.
-        """
-        serving = self.serving()
-        untold = [
-            record
-            for record in serving
-            if record.introduced < self._introduction
-            and not record.introductions_awaited
-            and record.introduce_after <= now
-        ]
-        if not untold:
+    def _on_location(self, record: ActorRecord, result: Location | CallError) -> None:
+        if isinstance(result, CallError):
+            record.locate_again_at = self.clock() + LOOP_INTERVAL_SECONDS
             return
-        addresses = {int(m.spec.id): m.address(self._cluster().transport) for m in members_of(self.records)}
-        members = {member: address for member, address in addresses.items() if address is not None}
-        history = next(
-            (w.handle for w in serving if isinstance(w, HistoryRecord) and w.role == "active"), None
-        )
-        pinned = [member for member in members_of(self.records) if member.pin is not None]
-        incarnations = {int(member.spec.id): member.minimum.incarnation for member in pinned}
-        urls = urls_in_member_order(self.gateways(), {member.name: member.pin for member in pinned})
-        known = Known(members, history, urls, incarnations)
-        for record in untold:
-            record.introduced = self._introduction
-            introductions = record.introductions(known)
-            record.introductions_awaited = len(introductions)
-            for method, told in introductions:
-                self.call(record, "introduce", method, told)
+        record.process_id, record.ray_node, record.version = result
+        record.placed_on = record.ray_node
+        if record.is_placed_on(self.node) and not self._runtime.watch_process(record.name, record.process_id):
+            self._on_death(record, f"process {record.process_id} ended")
 
-    def _ask(self, name: str, record: ActorRecord, now: float) -> None:
-        interval = STATUS_REPEAT_SECONDS if record.status_calls else STATUS_INTERVAL_SECONDS
-        is_time = now - record.asked_at >= interval
-        phase = self.supervision.states[name].phase
-        answers = phase is Phase.SERVING or (phase is Phase.OPENING and record.reports_progress)
-        if answers and is_time and record.status_calls < STATUS_CALLS_MAX:
-            record.asked_at = now
-            record.status_calls += 1
-            # With the transport `ray`, only a call in flight reveals a remote member's death.
-            is_remote_member = member_id_of(record) != NOBODY and not record.is_placed_on(self.node)
-            waits = is_remote_member and phase is Phase.SERVING and self._cluster().transport is Transport.RAY
-            self.call(record, "status", record.handle.status, *([STATUS_INTERVAL_SECONDS] if waits else []))
-
-    def call(self, record: ActorRecord, call: str, method: Any, *arguments: Any) -> None:
-        """Call an actor; the outcome comes back as a `CallResult`."""
-        name = record.name
-        generation = self.supervision.states[name].generation
-
-        def on_end(future: Any) -> None:
-            error = future.exception()
-            answer = None if error is not None else future.result()
-            self._results.put(CallResult(name, generation, call, answer, error))
-            self._processes.wake()
-
-        method.remote(*arguments).future().add_done_callback(on_end)
-
-    # --- results --------------------------------------------------------------------------------
-
-    def _handle_result(self, result: CallResult) -> None:
-        if not self.supervision.is_current(result.name, result.generation):
+    def _on_open(self, record: ActorRecord, result: Any) -> None:
+        if isinstance(result, CallError):
+            self._on_open_error(record, result)
             return
-        record = self.records[result.name]
-        if result.call == "status":
-            record.status_calls -= 1
-        elif result.call == "introduce":
-            record.introductions_awaited -= 1
-        if result.error is None:
-            self.supervision.succeeded(result.name, result.call)
-        if result.error is not None:
-            self._on_error(result, record, result.error)
-        elif result.call == "locate":
-            record.process_id, record.ray_node, record.version = result.answer
-            record.placed_on = record.ray_node
-            is_here = record.is_placed_on(self.node)
-            if is_here and not self._processes.watch(result.name, record.process_id):
-                self._on_death(record, f"process {record.process_id} ended")
-        elif result.call == "open":
-            record.opened(result.answer)
-            self._settle(record)
-            self.supervision.opened(result.name, self.clock())
-            self.introduce_soon()
-        else:
-            if result.call == "status":
-                self._answered(record, result.answer)
-            self.supervision.answered(result.name, self.clock())
-        self._on_result(result)
-
-    def _settle(self, record: ActorRecord) -> None:
-        """Record the machine on which the actor has opened, which may be a new one."""
+        record.opened(result)
         if record.home is not None and record.pin is not None and record.pin != record.home:
             self._note("found", who=record.name, node=record.pin.name, before=record.home.name)
         record.has_opened = record.is_at_home = True
         record.home, record.search = record.pin, None
         self._raise_minimums(record)
+        record.state.opened(self.clock())
+        if isinstance(record, MemberRecord):
+            self.addresses_version += 1
+            self._on_opened()
+
+    def _on_open_error(self, record: ActorRecord, failed: CallError) -> None:
+        if failed.kind is Failure.UNAVAILABLE:  # the actor may still be opening
+            record.open_again_at = self.clock() + LOOP_INTERVAL_SECONDS
+        elif failed.kind is Failure.RAISED:
+            cause = getattr(failed.error, "cause", failed.error)
+            is_transient = isinstance(failed.error, DataDirectoryInUseError | StorageBusyError)
+            if isinstance(failed.error, OperatingError) and not is_transient:
+                self._refused(record, cause)
+            else:
+                problem = f"{type(cause).__name__}: {cause}"
+                self._note("died", who=record.name, reason=problem)
+                record.state.died(problem, self.clock())
+            self._clean_up(record)
+
+    def _on_status(self, record: ActorRecord, result: bytes | CallError) -> None:
+        if record.state.is_alive:  # a death has reset the count
+            record.status_calls -= 1
+        self._store_status(record, result)
+
+    def _store_status(self, record: ActorRecord, result: bytes | CallError) -> None:
+        if isinstance(result, CallError):
+            return
+        before, record.unanswered_since = _sockets_of(record), None
+        record.answered(result)
+        self._raise_minimums(record)
+        if isinstance(record, MemberRecord):
+            record.note_leadership(self.clock())
+        if _sockets_of(record) != before:
+            self.addresses_version += 1  # it now also listens for other hosts
 
     def _raise_minimums(self, source: ActorRecord) -> None:
         if isinstance(source, MemberRecord) and source.status is not None and source.pin is not None:
@@ -389,76 +406,34 @@ class Lifecycle:
             for member in members_of(self.records):
                 member.minimum = raised(member.minimum, member.spec.id, source.status, is_synced=is_synced)
 
-    def _answered(self, record: ActorRecord, status: Any) -> None:
-        before = _sockets_of(record)
-        record.answered(status)
-        self._raise_minimums(record)
-        if isinstance(record, MemberRecord):
-            record.note_leadership(self.clock())
-        if _sockets_of(record) != before:
-            self.introduce_soon()  # it now also listens for other hosts
-
-    def _on_error(self, result: CallResult, record: ActorRecord, error: BaseException) -> None:
-        problem = problem_of(error)
-        failure = failure_of(error)
-        if failure is Failure.DEAD:
-            self._on_death(record, problem)
-        elif failure is Failure.RAISED and result.call == "open":
-            cause = getattr(error, "cause", error)
-            passes = isinstance(error, DataDirectoryInUseError | StorageBusyError)
-            if isinstance(error, OperatingError) and not passes:
-                self._refused(record, cause)
-            else:
-                problem = f"{type(cause).__name__}: {cause}"
-                self._note("died", who=record.name, reason=problem)
-                self.supervision.died(result.name, problem, self.clock())
-            self._clean_up(record)
-        elif result.call == "open":
-            # The actor is unavailable, perhaps only briefly, and may still be opening.
-            self.supervision.failed(result.name, result.call, problem)
-            record.open_again_at = self.clock() + LOOP_INTERVAL_SECONDS
-        else:
-            said = problem if failure is Failure.UNAVAILABLE else f"{result.call}: {problem}"
-            self.supervision.failed(result.name, result.call, said)
-            if result.call == "introduce":
-                record.introduced = 0
-                record.introduce_after = self.clock() + LOOP_INTERVAL_SECONDS
-
     def _refused(self, record: ActorRecord, error: BaseException) -> None:
-        """Handle an actor that cannot open. A member with a damaged or lost disk is quarantined, for the
-        membership controller to replace. A bad copy on another machine says nothing about the original, so
-        the search continues."""
+        """Handle an actor that cannot open. A member with a damaged disk is marked for replacement. A bad
+        copy on another machine says nothing about the original, so the search for that continues."""
         problem, now = f"{type(error).__name__}: {error}", self.clock()
         is_copy = not record.is_at_home
         if isinstance(record, MemberRecord) and isinstance(error, StorageCorruptError) and not is_copy:
             record.is_quarantined = True
-        if isinstance(record, GatewayRecord):
-            self.introduce_soon()  # so that the other gateways stop advertising it
-        if problem != self.supervision.states[record.name].problem:  # log it once, not on every retry
+        if problem != record.state.problem:  # log it once, not on every retry
             self._note("cannot_open", who=record.name, reason=problem)
-        self.supervision.refused(record.name, problem, now)
+        record.state.refused(problem, now)
         if record.search is not None:
             record.search.refuse(record.placed_on, str(error), now + REFUSED_PAUSE_SECONDS)
         record.ray_node = record.placed_on
         record.placed_on, record.pin, record.is_at_home = "", record.home, True
         if is_copy:
-            self.supervision.postponed(record.name, problem, now)
+            record.state.postponed(problem, now)
 
     def _on_death(self, record: ActorRecord, problem: str) -> None:
-        self.supervision.died(record.name, problem, self.clock())
-        member = member_id_of(record)
-        if member != NOBODY:
-            # Notify the others first: if it was the leader, members can elect a new one and gateways can look
-            # for it before their calls to it have failed.
+        record.state.died(problem, self.clock())
+        if (member := member_id_of(record)) != NOBODY:
+            # Sent first: if it was the leader, the election starts before any timeout.
             for other in self.serving():
-                self.call(other, "tell", other.handle.member_died, member)
-        if record.is_let_go:
-            self.introduce_soon()
-        output = output_of(record.process_id) if record.is_placed_on(self.node) else ""
+                self.call(other, calls.MEMBER_DIED, member)
+        output = self._runtime.output_of(record.process_id) if record.is_placed_on(self.node) else ""
         self._note("died", who=record.name, reason=problem, output=output, process=record.process_id)
         self._clean_up(record)
 
     def _clean_up(self, record: ActorRecord) -> None:
-        self._processes.forget(record.name)
-        ray_runtime.end_actor(record.handle)
+        self._runtime.forget_process(record.name)
+        self._runtime.kill_actor(record.handle)
         record.forget_process()

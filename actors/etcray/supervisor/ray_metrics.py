@@ -62,11 +62,11 @@ class RayMetrics:
         self._exported: dict[Series, int] = {}
         self._exported_at = -inf
 
-    def turn(self, status: ClusterStatus, record: Iterable[ActorRecord], now: float) -> None:
+    def turn(self, status: ClusterStatus, records: Iterable[ActorRecord], now: float) -> None:
         if now < self._exported_at + EXPORT_SECONDS:
             return
         self._exported_at = now
-        values = samples(status, record)
+        values = samples(status, records)
         # Older versions of Ray keep the last value of a gauge, which would show a removed actor as serving.
         gone = {series: 0 for series in self._exported.keys() - values.keys() if series.metric in GAUGES}
         for series, value in (gone | values).items():
@@ -79,9 +79,9 @@ class RayMetrics:
         self._exported = values
 
 
-def samples(status: ClusterStatus, record: Iterable[ActorRecord]) -> dict[Series, int]:
+def samples(status: ClusterStatus, records: Iterable[ActorRecord]) -> dict[Series, int]:
     """The current values; for a counter, its total."""
-    by_name = {one.name: one for one in record}
+    by_name = {one.name: one for one in records}
     values = {Series("etcray_ready", "supervisor", "supervisor"): int(status.ready)}
     for report in status.actors:
         actor = by_name.get(report.name)

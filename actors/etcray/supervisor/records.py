@@ -1,13 +1,11 @@
 """The supervisor's record of each actor, with a subclass for each kind: member, gateway and history copy.
 
-`lifecycle` maintains the records, itself or through `placement.locating`. The controllers mostly read them.
-"""
+Only `lifecycle` writes to a record, itself or through `placement.locating`. The controllers read them."""
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
 from math import inf
 from typing import Any, ClassVar, Final
 
@@ -31,24 +29,24 @@ from etcray.protocol.spec import (
     gateway_actor_name,
     history_actor_name,
     member_actor_name,
+    waiting_polls_max,
 )
 from etcray.protocol.status import ActorReport, GatewayReport, HistoryReport, MemberReport
-from etcray.runtime.ray_runtime import call_if_present
 from etcray.supervisor.placement.disks import Copy, DiskSearch
-from etcray.supervisor.placement.matching import check_directory
+from etcray.supervisor.supervision import ActorState, Phase
 from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
 from etcray_storage import urls
-from etcray_storage.limits import WATCH_POLLS_MAX
 from etcray_storage.progress import Progress
 from etcray_storage.types import NOBODY, MemberId, Term
 
 MEMBER_CONCURRENCY: Final = 16
 """Threads for the supervisor's calls, some of which wait, and for gateways that ask for the status."""
 
-MEMBER_THREADS: Final = {"peers": 8, "requests": 64 + WATCH_POLLS_MAX}
-"""Concurrency groups of the transport `ray`, for Raft messages and for calls from gateways and the history. A
-call holds its thread until it is answered; further calls queue in Ray."""
+PEER_THREADS: Final = 8
+REQUEST_THREADS: Final = 64
+"""On the transport `ray`: the threads for Raft messages, and for calls from gateways and the history beside
+their watch polls. A call holds its thread until it is answered; further calls queue in Ray."""
 
 HISTORY_CONCURRENCY: Final = 48
 """Each query holds a thread, up to the limit of the query pool; the other threads serve all other calls."""
@@ -57,35 +55,16 @@ ActorFactory = Callable[[], type[Any]]
 """Returns an actor's class. The import is slow, so it is left to the supervisor's process."""
 
 
-@dataclass(frozen=True, slots=True)
-class Known:
-    """The addresses and incarnations that an introduction gives to an actor."""
-
-    members: dict[int, Address]
-    """By member ID."""
-    history: Any
-    """The handle of the active copy; None while there is none."""
-    client_urls: tuple[str, ...]
-    """The URLs that gateways advertise to clients."""
-    incarnations: dict[int, int] = field(default_factory=dict)
-    """By member ID. Messages from earlier incarnations must be ignored."""
-
-
 class ActorRecord(ABC):
     """Everything that the supervisor knows about one actor."""
-
-    options: ClassVar[dict[str, Any]] = {}
-    """Ray's actor options for this kind."""
 
     reports_progress: ClassVar[bool] = False
     """Whether the actor's status is also polled while it opens."""
 
-    is_let_go: ClassVar[bool] = False
-    """Whether its death triggers an introduction at once, so that the others stop using its handle."""
-
     def __init__(self, name: str, ray_name: str, pin: NodePin | None, place: int) -> None:
         self.name: Final = name
         self.ray_name: Final = ray_name
+        self.state: Final = ActorState()
         self.pin = pin
         """The machine where the actor runs, or last ran. None: on the supervisor's node."""
         self.home = pin
@@ -110,20 +89,24 @@ class ActorRecord(ABC):
         self.handle: Any = None
         self.process_id = 0
         self.ray_node = ""
+        self.created_at = -inf
+        """The last attempt to create the actor."""
         self.asked_at = 0.0
         self.status_calls = 0
         """Status calls in flight."""
+        self.unanswered_since: float | None = None
+        """When the first status call after the last answer was made."""
         self.version = ""
         self.has_opened = False
         """Whether the actor has opened since this supervisor started."""
-        self.introduced = 0
-        """The number of the last introduction that was sent to the actor."""
-        self.introductions_awaited = 0
-        """Unanswered calls of the last introduction. No other introduction is sent meanwhile: a paused
-        process could run both in either order when it resumes, and end up with the older one."""
-        self.introduce_after = 0.0
+        self.locate_again_at = inf
         self.open_again_at = inf
-        """When to repeat an `open` call whose request or reply was lost."""
+        """When to repeat a `locate` or an `open` call whose request or reply was lost."""
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the actor has opened, and is not known to be dead."""
+        return self.state.phase is Phase.SERVING
 
     def is_placed_on(self, node: str) -> bool:
         return self.ray_node == node
@@ -140,20 +123,22 @@ class ActorRecord(ABC):
     def forget_process(self) -> None:
         """Clear what was known about a process that has ended."""
         self.process_id, self.status_calls, self.version = 0, 0, ""
-        self.introduced, self.introductions_awaited, self.introduce_after = 0, 0, 0.0
-        self.open_again_at = inf
+        self.unanswered_since = None
+        self.locate_again_at = self.open_again_at = inf
 
-    def check(self, cluster: ClusterSpec) -> None:  # noqa: B027
-        """Raise OperatingError if the actor could not open on this machine. Called before it is created
-        here."""
+    def silent_seconds(self, now: float) -> float:
+        """For how long the actor has owed an answer. One that waits for its next poll is not silent."""
+        if not self.is_serving:
+            return self.state.silent_seconds(now)
+        return 0.0 if self.unanswered_since is None else now - self.unanswered_since
+
+    def options(self, cluster: ClusterSpec) -> dict[str, Any]:
+        """Ray's options for the actor."""
+        return {}
 
     @abstractmethod
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
         """The arguments of the actor's constructor."""
-
-    def introductions(self, known: Known) -> list[tuple[Any, Any]]:
-        """The calls of an introduction, as pairs of method and argument."""
-        return [(self.handle.set_streams, known.members)]
 
     @abstractmethod
     def opened(self, answer: Any) -> None:
@@ -171,10 +156,6 @@ class ActorRecord(ABC):
 class MemberRecord(ActorRecord):
     """A member, which runs on the node that has its directory."""
 
-    options: ClassVar[dict[str, Any]] = {
-        "max_concurrency": MEMBER_CONCURRENCY,
-        "concurrency_groups": MEMBER_THREADS,
-    }
     reports_progress: ClassVar[bool] = True
 
     def __init__(self, cluster: str, spec: MemberSpec, place: int) -> None:
@@ -192,6 +173,10 @@ class MemberRecord(ActorRecord):
         """See `minimum_state`."""
         self.leadership = (Term(0), inf)
         """The last term in which the member reported that it leads, and when it first did."""
+        self.is_in_doubt = False
+        """The spec lets the member start empty, but it may have opened since; see `SpecStore.doubted`."""
+        self.index_for_copy = 0
+        """Raises `minimum` for a start on another machine. Not stored: its statuses may be outdated."""
 
     def accepts(self, copy: Copy, cluster: ClusterSpec) -> bool:
         is_own = copy.owner == (f"{cluster.cluster_id:x}", f"{self.spec.id:x}")
@@ -201,29 +186,34 @@ class MemberRecord(ActorRecord):
         super().forget_process()
         self.status = self.opening = None
 
-    def check(self, cluster: ClusterSpec) -> None:
-        if self._is_formed(cluster) and not self.spec.joining:
-            check_directory(self.spec)
+    @property
+    def has_had_directory(self) -> bool:
+        """The spec may not say so yet, if an earlier supervisor was lost just after the member opened."""
+        return self.has_opened or not self.spec.joining or self.minimum.index > 0 or self.is_in_doubt
+
+    def needs_directory(self, cluster: ClusterSpec) -> bool:
+        """Whether the member has had a directory, and so must not start with an empty one."""
+        return self._is_formed(cluster) and self.has_had_directory
 
     def _is_formed(self, cluster: ClusterSpec) -> bool:
-        return cluster.formed or self.has_opened
+        return cluster.formed or self.has_opened or self.is_in_doubt
+
+    def options(self, cluster: ClusterSpec) -> dict[str, Any]:
+        polls = waiting_polls_max(cluster) if cluster.transport is Transport.RAY else 0
+        threads = {"peers": PEER_THREADS, "requests": REQUEST_THREADS + polls}
+        return {"max_concurrency": MEMBER_CONCURRENCY, "concurrency_groups": threads}
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
+        joining = not self.has_had_directory
+        minimum = msgspec.structs.replace(self.minimum, index=max(self.minimum.index, self.index_for_copy))
         members = tuple(
-            msgspec.structs.replace(one, pin=self.pin, minimum=self.minimum)
+            msgspec.structs.replace(one, pin=self.pin, minimum=minimum, joining=joining)
             if one.id == self.spec.id
             else one
             for one in cluster.members
         )
         known = msgspec.structs.replace(cluster, members=members, formed=self._is_formed(cluster))
         return encode_spec(known), self.name
-
-    def introductions(self, known: Known) -> list[tuple[Any, Any]]:
-        fence, incarnations = call_if_present("fence"), known.incarnations
-        fencing = (
-            [(self.handle.__ray_call__, lambda actor: fence(actor, incarnations))] if incarnations else []
-        )
-        return [*fencing, *super().introductions(known)]
 
     def address(self, transport: Transport) -> Address | None:
         """The member's address; None until it has opened."""
@@ -235,15 +225,15 @@ class MemberRecord(ActorRecord):
 
     def opened(self, answer: Any) -> None:
         self.status = decode_status(answer)
-        self.is_quarantined = False
+        self.is_quarantined = self.is_in_doubt = False
 
     def answered(self, status: bytes) -> None:
         """Replies can arrive out of order, so an older status never replaces a newer one."""
-        heard = decode_status(status)
+        reply = decode_status(status)
         if self.status is None:
-            self.opening = heard.opening
-        elif heard.role != "closed" and heard.applied_index >= self.status.applied_index:
-            self.status = heard
+            self.opening = reply.opening
+        elif reply.role != "closed" and reply.applied_index >= self.status.applied_index:
+            self.status = reply
 
     def note_leadership(self, now: float) -> None:
         if (
@@ -255,21 +245,20 @@ class MemberRecord(ActorRecord):
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> MemberReport:
         """The caller adds the fields that come from the replicated member list."""
-        told = {"opening": self.opening} | _matching_fields(MemberReport, self.spec, self.status) | common
+        fields = {"opening": self.opening} | _matching_fields(MemberReport, self.spec, self.status) | common
         peers = self.status.counts.peers if self.status and self.status.counts else []
         unreachable = _describe_unreachable({peer.member: peer.problem for peer in peers}, names)
-        return MemberReport(**told, quarantined=self.is_quarantined, unreachable=unreachable)
+        return MemberReport(**fields, quarantined=self.is_quarantined, unreachable=unreachable)
 
 
 class GatewayRecord(ActorRecord):
     """A gateway, which runs on the machine of its listen address."""
 
-    def __init__(self, cluster: str, spec: GatewaySpec, *, has_history: bool) -> None:
+    def __init__(self, cluster: str, spec: GatewaySpec, *, is_first: bool = True) -> None:
         super().__init__(spec.name, gateway_actor_name(cluster, spec.key), spec.pin, spec.index)
         self.spec = spec
-        self.is_first = True
+        self.is_first = is_first
         """The gateway was in the spec when the supervisor started, so readiness waits for it."""
-        self._has_history = has_history
         self._unreachable: dict[int, str] = {}
         self.counters: GatewayCounters | None = None
         self.leader_silence_seconds = 0.0
@@ -281,17 +270,13 @@ class GatewayRecord(ActorRecord):
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
         return encode_spec(cluster), self.spec.index
 
-    def introductions(self, known: Known) -> list[tuple[Any, Any]]:
-        told = [*super().introductions(known), (self.handle.set_client_urls, known.client_urls)]
-        return [*told, (self.handle.set_history, known.history)] if self._has_history else told
-
     def opened(self, answer: Any) -> None:
         """The endpoint that `open` returns is already in the spec."""
 
     def answered(self, status: bytes) -> None:
-        heard = msgspec.msgpack.decode(status, type=GatewayStatus)
-        self._unreachable, self.counters = heard.unreachable, heard.counters
-        self.leader_silence_seconds = heard.leader_silence_seconds
+        reply = msgspec.msgpack.decode(status, type=GatewayStatus)
+        self._unreachable, self.counters = reply.unreachable, reply.counters
+        self.leader_silence_seconds = reply.leader_silence_seconds
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> GatewayReport:
         unreachable = _describe_unreachable(self._unreachable, names)
@@ -301,23 +286,20 @@ class GatewayRecord(ActorRecord):
 class HistoryRecord(ActorRecord):
     """One copy of the history, which runs on the node that has its directory."""
 
-    options: ClassVar[dict[str, Any]] = {"max_concurrency": HISTORY_CONCURRENCY}
-    is_let_go: ClassVar[bool] = True
-
     def __init__(self, cluster: str, spec: HistorySpec, copy: HistoryCopy | None = None) -> None:
         copy = copy or HistoryCopy(name=HISTORY_NAME, pin=spec.pin)
         super().__init__(copy.name, history_actor_name(cluster, copy.name), copy.pin, 0)
         self.spec = spec
         self.directory = f"{spec.directory.rpartition('/')[0]}/{copy.name}"
         self.status: HistoryStatus | None = None
-        self.role = "standby"
-        self.is_usable = False
-        """`history.controller` sets this and `role`; see `HistoryReport`."""
 
     @property
     def knows_copies(self) -> bool:
         """False for a process of a release without history replication."""
         return self.status is not None and self.status.copy is not None
+
+    def options(self, cluster: ClusterSpec) -> dict[str, Any]:
+        return {"max_concurrency": HISTORY_CONCURRENCY}
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
         own = msgspec.structs.replace(cluster.history or self.spec, directory=self.directory)
@@ -330,18 +312,18 @@ class HistoryRecord(ActorRecord):
         self.status = decode_history_status(status)
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> HistoryReport:
-        told = _matching_fields(HistoryReport, self.spec, self.status)
-        told |= {"directory": self.directory, "role": self.role, "is_usable": self.is_usable}
+        fields = _matching_fields(HistoryReport, self.spec, self.status)
+        fields |= {"directory": self.directory}
         if self.spec.backups is not None:
-            told["backup_directory"] = urls.shown(self.spec.backups.directory)
-            told["backup_is_continuous"] = self.spec.backups.is_continuous
+            fields["backup_directory"] = urls.shown(self.spec.backups.directory)
+            fields["backup_is_continuous"] = self.spec.backups.is_continuous
         if self.status is not None:
-            told |= {"source": names.get(self.status.source, ""), "note": self.status.problem}
-            told["building"] = self.status.copy.building if self.status.copy else ""
+            fields |= {"source": names.get(self.status.source, ""), "note": self.status.problem}
+            fields["building"] = self.status.copy.building if self.status.copy else ""
             newest = self.status.backup
             if newest is not None:
-                told |= {f"backup_{name}": value for name, value in msgspec.structs.asdict(newest).items()}
-        return HistoryReport(**told | common)
+                fields |= {f"backup_{name}": value for name, value in msgspec.structs.asdict(newest).items()}
+        return HistoryReport(**fields | common)
 
 
 def _describe_unreachable(problems: Mapping[int, str], names: Mapping[int, str]) -> str:
@@ -366,18 +348,17 @@ def _matching_fields(kind: type[ActorReport], *sources: object) -> dict[str, Any
 
 def records_of(cluster: ClusterSpec) -> list[ActorRecord]:
     """A record for each actor in the spec."""
-    has_history = cluster.history is not None
-    record: list[ActorRecord] = [
+    records: list[ActorRecord] = [
         MemberRecord(cluster.name, member, place) for place, member in enumerate(cluster.members)
     ]
-    record += [GatewayRecord(cluster.name, gateway, has_history=has_history) for gateway in cluster.gateways]
+    records += [GatewayRecord(cluster.name, gateway) for gateway in cluster.gateways]
     if cluster.history is not None:
-        record += [HistoryRecord(cluster.name, cluster.history, copy) for copy in copies_of(cluster)]
-    return record
+        records += [HistoryRecord(cluster.name, cluster.history, copy) for copy in copies_of(cluster)]
+    return records
 
 
-def members_of(record: dict[str, ActorRecord]) -> list[MemberRecord]:
-    return [one for one in record.values() if isinstance(one, MemberRecord)]
+def members_of(records: dict[str, ActorRecord]) -> list[MemberRecord]:
+    return [one for one in records.values() if isinstance(one, MemberRecord)]
 
 
 def member_id_of(record: ActorRecord) -> MemberId:

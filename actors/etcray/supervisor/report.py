@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -11,8 +12,9 @@ from etcray.protocol.alarm_reports import report_alarms, warn_of_history, warn_o
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.spec import ClusterSpec
 from etcray.protocol.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
+from etcray.supervisor.history.history_plan import CopyRole
 from etcray.supervisor.lifecycle import Lifecycle
-from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, members_of
+from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
 from etcray.support.release import VERSION
 from etcray_storage import versions
 from etcray_storage.types import NOBODY, MemberId
@@ -22,16 +24,23 @@ CUT_OFF_SECONDS: Final = 5.0
 seconds of silence."""
 
 
-def make_report(lifecycle: Lifecycle, spec: ClusterSpec, membership: str, next_name: str) -> ClusterStatus:
+def make_report(
+    lifecycle: Lifecycle, spec: ClusterSpec, membership: str, next_name: str, roles: Mapping[str, CopyRole]
+) -> ClusterStatus:
     """Uses the latest known state, and calls no actor."""
     now = lifecycle.clock()
     names = {int(member.spec.id): member.name for member in members_of(lifecycle.records)}
     reports = [record.report(_common(lifecycle, record, now), names) for record in lifecycle.records.values()]
-    copies = [report for report in reports if isinstance(report, HistoryReport)]
+    copies = [
+        msgspec.structs.replace(one, **roles.get(one.name, CopyRole())._asdict())
+        for one in reports
+        if isinstance(one, HistoryReport)
+    ]
     histories = sorted((one for one in copies if one.role != "lost"), key=lambda one: one.role != "active")
     leader = find_leader(lifecycle)
+    leading = next((member for member in members_of(lifecycle.records) if member.spec.id == leader), None)
     gateways = tuple(
-        _with_contact(lifecycle, one, leader) for one in reports if isinstance(one, GatewayReport)
+        _with_contact(lifecycle, one, leading) for one in reports if isinstance(one, GatewayReport)
     )
     cut_off = [gateway.is_cut_off for gateway in gateways if gateway.phase == "serving"]
     is_reachable = not any(cut_off) if spec.gateway_plan is None else not all(cut_off)
@@ -54,7 +63,7 @@ def make_report(lifecycle: Lifecycle, spec: ClusterSpec, membership: str, next_n
             process_id=os.getpid(), ray_node=lifecycle.node, node=lifecycle.node_name, version=VERSION
         ),
         alarms=alarms,
-        warning="" if alarms else warn_of_space(statuses) or _warn_of_history(lifecycle),
+        warning="" if alarms else warn_of_space(statuses) or _warn_of_history(lifecycle, histories),
         membership=membership,
         next_name=next_name,
         transport=spec.transport.value,
@@ -64,14 +73,34 @@ def make_report(lifecycle: Lifecycle, spec: ClusterSpec, membership: str, next_n
         tuning=spec.tuning,
         client_tls=spec.client_tls,
         authority=_authority_of(spec),
+        follows=spec.source.endpoints,
     )
 
 
-def _with_contact(lifecycle: Lifecycle, report: GatewayReport, leader: MemberId) -> GatewayReport:
+def with_broken_links(status: ClusterStatus, broken: Mapping[str, list[str]]) -> ClusterStatus:
+    """Add `Links.broken`. A member's own description is kept, because it has the addresses."""
+    if not broken:
+        return status
+    nodes = {member.name: member.node for member in status.members}
+
+    def described(member: MemberReport) -> MemberReport:
+        if member.unreachable or member.name not in broken:
+            return member
+        peers = ", ".join(f"{peer} on {nodes[peer]}" if nodes[peer] else peer for peer in broken[member.name])
+        text = f"cannot reach {peers}, although both run: check the network between them"
+        return msgspec.structs.replace(member, unreachable=text)
+
+    warning = status.quorum_warning
+    if status.leader == NOBODY and not warning.startswith("there is no quorum"):
+        warning = f"there is no leader, and {', '.join(broken)} cannot reach other members that run"
+    members = tuple(map(described, status.members))
+    return msgspec.structs.replace(status, members=members, quorum_warning=warning)
+
+
+def _with_contact(lifecycle: Lifecycle, report: GatewayReport, leading: MemberRecord | None) -> GatewayReport:
     """Mark the gateway as cut off if it has not reached the leader for `CUT_OFF_SECONDS`. Time before the
     current leader was elected does not count."""
     gateway = lifecycle.records[report.name]
-    leading = next((member for member in members_of(lifecycle.records) if member.spec.id == leader), None)
     if leading is None or not isinstance(gateway, GatewayRecord):
         return report
     seconds = min(gateway.leader_silence_seconds, lifecycle.clock() - leading.leadership[1])
@@ -82,9 +111,10 @@ def _with_contact(lifecycle: Lifecycle, report: GatewayReport, leader: MemberId)
     return msgspec.structs.replace(report, is_cut_off=True, unreachable=f"{text}; {advice}")
 
 
-def _warn_of_history(lifecycle: Lifecycle) -> str:
+def _warn_of_history(lifecycle: Lifecycle, reports: list[HistoryReport]) -> str:
+    names = {report.name for report in reports}
     copies = [
-        one for one in lifecycle.records.values() if isinstance(one, HistoryRecord) and one.role != "lost"
+        one for one in lifecycle.records.values() if isinstance(one, HistoryRecord) and one.name in names
     ]
     return next(filter(None, (warn_of_history(c.directory, c.status) for c in copies if c.status)), "")
 
@@ -100,20 +130,19 @@ def _are_there_for_clients(lifecycle: Lifecycle, spec: ClusterSpec) -> bool:
     must have opened or failed."""
     gateways = [one for one in lifecycle.records.values() if isinstance(one, GatewayRecord)]
     if spec.gateway_plan is None:
-        return all(lifecycle.is_serving(gateway) for gateway in gateways)
-    states = lifecycle.supervision.states
-    awaited = [one for one in gateways if one.is_first and not (one.has_opened or states[one.name].problem)]
-    return any(map(lifecycle.is_serving, gateways)) and not awaited
+        return all(gateway.is_serving for gateway in gateways)
+    awaited = [one for one in gateways if one.is_first and not (one.has_opened or one.state.problem)]
+    return any(one.is_serving for one in gateways) and not awaited
 
 
 def _common(lifecycle: Lifecycle, record: ActorRecord, now: float) -> dict[str, Any]:
-    state = lifecycle.supervision.states[record.name]
+    state = record.state
     return {
         "name": record.name,
         "phase": str(state.phase),
         "problem": state.problem,
         "restarts": state.restarts,
-        "silent_seconds": round(lifecycle.supervision.silent_seconds(record.name, now), 3),
+        "silent_seconds": round(record.silent_seconds(now), 3),
         "process_id": record.process_id,
         "ray_node": record.ray_node,
         "version": record.version,

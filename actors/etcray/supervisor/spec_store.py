@@ -1,14 +1,13 @@
 """Owns the cluster's spec: all changes go through `SpecStore`.
 
 Each change atomically replaces `cluster.json` on the launcher's node. Every member's directory gets a copy
-(`copy_to`), so that the cluster can be started from the members' disks alone; the highest version wins. Ray
+(`push`), so that the cluster can be started from the members' disks alone; the highest version wins. Ray
 restarts a supervisor with its original spec, so it finds the newest one in the same way."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
-from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -22,48 +21,74 @@ from etcray.protocol.spec import (
     MemberSpec,
     Upkeep,
     cluster_directory,
-    decode_spec,
-    encode_spec,
     gateway_actor_name,
     member_actor_name,
 )
-from etcray.runtime import ray_runtime, state_file
-from etcray.supervisor.book import read_copy, write_copy
+from etcray.supervisor.calls import READ_SPEC
 from etcray.supervisor.gateways.gateway_plan import gateways_on
-from etcray.supervisor.placement.matching import pins_of
+from etcray.supervisor.placement.matching import nodes_at, pins_of
 from etcray.supervisor.records import MemberRecord
+from etcray.supervisor.runtime import Runtime
 from etcray_storage.errors import DataDirectoryError
 
 COPIES_SECONDS: Final = 5.0
 """How long a restarted supervisor waits for the members' copies."""
+FIRST_VERSION: Final = 1
+"""Of the spec with which a launch creates or restores a cluster."""
+
+
+Settings = tuple[Upkeep, HistorySpec | None]
+"""The parts of a spec that can change at run time."""
+
+
+def settings_in(spec: ClusterSpec) -> Settings:
+    return spec.upkeep, spec.history
 
 
 class SpecStore:
     """Not thread-safe."""
 
-    def __init__(self, spec: ClusterSpec) -> None:
+    def __init__(self, runtime: Runtime, spec: ClusterSpec) -> None:
         self.spec = spec
-        self._copied: dict[str, int] = {}
-        """By member name: the version of the copy that was last sent."""
+        self.problem = ""
+        """Why `cluster.json` is outdated, as on a full or read-only disk; empty if it is current. Healing
+        continues meanwhile, because the members still get their copies."""
+        self._runtime = runtime
 
     def find_newest(self) -> None:
         """Load the newest spec from the local disk and from the running members."""
-        directory = Path(cluster_directory(self.spec))
-        with suppress(DataDirectoryError):  # The next launch reports a damaged file.
-            stored = state_file.load(directory, self.spec.name)
-            if stored is not None:
+        runtime, directory = self._runtime, cluster_directory(self.spec)
+        with suppress(DataDirectoryError):  # the next launch reports a damaged file
+            if (stored := runtime.load_spec(directory, self.spec.name)) is not None:
                 self._take(stored)
         prefix = member_actor_name(self.spec.name, "")
-        calls = []
-        for name in ray_runtime.actor_names(prefix):
-            handle = ray_runtime.find_actor(name)
-            if handle is not None:
-                calls.append(
-                    handle.__ray_call__.remote(read_copy, str(directory / name.removeprefix(prefix)))
-                )
-        for copy in ray_runtime.wait_for(calls, COPIES_SECONDS):
-            if copy:
-                self._take(decode_spec(copy))
+        asked = [
+            runtime.call(handle, READ_SPEC, f"{directory}/{name.removeprefix(prefix)}")
+            for name in runtime.actor_names(prefix)
+            if (handle := runtime.find_actor(name)) is not None
+        ]
+        for copy in map(READ_SPEC.decode, runtime.wait_for(asked, COPIES_SECONDS)):
+            if copy is not None:
+                self._take(copy)
+
+    def doubted(self, *, is_restarted: bool) -> set[str]:
+        """The members that may start empty according to the spec, but may have opened, and voted, under an
+        earlier supervisor. That one's last changes can be missing:
+
+        1. Two founders open and acknowledge writes. The supervisor stores that on its own node.
+        2. That node is lost before any other has a copy.
+        3. The next supervisor has the spec of a new cluster, and one founder's volume is not mounted yet.
+
+        So after a restart the spec is believed only on the node whose `cluster.json` has it. And except in a
+        cluster's first launch, every member's machine must be up: an absent one may have a newer copy."""
+        spec, runtime = self.spec, self._runtime
+        unopened = {one.name for one in spec.members if one.pin and (one.joining or not spec.formed)}
+        if not unopened or (spec.version <= FIRST_VERSION and not is_restarted):
+            return set()
+        nodes = runtime.live_nodes()
+        are_all_up = all(one.pin is None or nodes_at(one.pin, nodes) for one in spec.members)
+        is_own = not is_restarted or runtime.has_spec(cluster_directory(spec), spec)
+        return set() if is_own and are_all_up else unopened
 
     def _take(self, found: ClusterSpec) -> None:
         """Adopt a newer spec of this cluster, but keep the gateways: a stored spec may have those of an
@@ -77,9 +102,9 @@ class SpecStore:
         """After a restart with one gateway on each machine, list the gateways that run."""
         plan = self.spec.gateway_plan
         prefix = gateway_actor_name(self.spec.name, "")
-        living = {name.removeprefix(prefix) for name in ray_runtime.actor_names(prefix)}
+        living = {name.removeprefix(prefix) for name in self._runtime.actor_names(prefix)}
         if plan is not None and living:
-            pins = [pin for pin in pins_of(ray_runtime.living_nodes()) if pin.address in living]
+            pins = [pin for pin in pins_of(self._runtime.live_nodes()) if pin.address in living]
             self.serve_by(gateways_on(plan, pins, ()))
 
     def serve_by(self, gateways: tuple[GatewaySpec, ...]) -> None:
@@ -92,12 +117,11 @@ class SpecStore:
 
     def remove(self, name: str) -> None:
         self._change(members=tuple(member for member in self.spec.members if member.name != name))
-        self._copied.pop(name, None)
 
-    def record(self, record: Iterable[MemberRecord]) -> None:
+    def record(self, records: Iterable[MemberRecord]) -> None:
         """Store where the members last opened, their minimum state, and drains. A member that has opened must
         never start with an empty directory again."""
-        known = {one.name: one for one in record}
+        known = {one.name: one for one in records}
         members = tuple(
             msgspec.structs.replace(
                 member,
@@ -111,23 +135,29 @@ class SpecStore:
             for member in self.spec.members
         )
         if members != self.spec.members:
-            with suppress(DataDirectoryError):  # on a full disk; the members still get their copies
-                self._change(members=members)
+            self._change(members=members)
+        elif self.problem:
+            self._save()
+
+    def require_directories(self, names: Collection[str]) -> None:
+        """These members must never start with an empty directory."""
+        members = tuple(
+            msgspec.structs.replace(member, joining=False) if member.name in names else member
+            for member in self.spec.members
+        )
+        if members != self.spec.members:
+            self._change(members=members)
 
     def record_history(self, copies: tuple[HistoryCopy, ...], last_number: int) -> None:
-        with suppress(DataDirectoryError):  # as in `record`
-            self._change(history_copies=copies, last_history_copy=last_number)
+        self._change(history_copies=copies, last_history_copy=last_number)
 
     def configure(self, upkeep: Upkeep, history: HistorySpec | None) -> None:
         """Raises DataDirectoryError if it cannot be stored; nothing is changed then."""
-        before = self.spec
-        try:
-            self._change(upkeep=upkeep, history=history)
-        except DataDirectoryError:
-            self.spec = before
-            raise
+        changed = self._changed(upkeep=upkeep, history=history)
+        self._runtime.save_spec(cluster_directory(changed), changed)
+        self.spec, self.problem = changed, ""
 
-    def formed(self, unopened: Collection[str] = ()) -> None:
+    def formed(self, unopened: Collection[str]) -> None:
         """Mark the cluster as formed. From now on, only the founders in `unopened` may start with an empty
         directory."""
         if not self.spec.formed:
@@ -135,32 +165,20 @@ class SpecStore:
                 msgspec.structs.replace(member, joining=True) if member.name in unopened else member
                 for member in self.spec.members
             )
-            with suppress(DataDirectoryError):  # as in `record`
-                self._change(formed=True, members=members)
+            self._change(formed=True, members=members)
 
     def _change(self, **changes: Any) -> None:
+        self.spec = self._changed(**changes)
+        self._save()
+
+    def _changed(self, **changes: Any) -> ClusterSpec:
         founders: tuple[Founder, ...] = self.spec.first_members
-        self.spec = msgspec.structs.replace(
-            self.spec, version=self.spec.version + 1, founders=founders, **changes
-        )
-        directory = Path(cluster_directory(self.spec))
-        is_here = (directory / state_file.FILE_NAME).exists()
-        if is_here and not state_file.is_of_other_cluster(directory, self.spec):
-            state_file.save(directory, self.spec)
+        return msgspec.structs.replace(self.spec, version=self.spec.version + 1, founders=founders, **changes)
 
-    def copy_to(self, member: MemberRecord, call: Callable[..., None]) -> None:
-        """Send the current spec to a serving member, unless that version was already sent."""
-        if self._copied.get(member.name, -1) < self.spec.version:
-            self._copied[member.name] = self.spec.version
-            call(
-                member,
-                "copy",
-                member.handle.__ray_call__,
-                write_copy,
-                member.spec.data_directory,
-                encode_spec(self.spec),
-            )
-
-    def copy_failed(self, name: str) -> None:
-        """Send this member's copy again: after a failed call, or when its actor was recreated."""
-        self._copied.pop(name, None)
+    def _save(self) -> None:
+        try:
+            self._runtime.save_spec(cluster_directory(self.spec), self.spec)
+        except DataDirectoryError as error:
+            self.problem = f"the supervisor keeps the cluster's state only in the members' copies: {error}"
+        else:
+            self.problem = ""

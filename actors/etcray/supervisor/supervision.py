@@ -15,7 +15,6 @@ one could not open it. Only an ended process, or Ray's report that the actor is 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
@@ -47,12 +46,11 @@ class Phase(StrEnum):
 class ActorState:
     """The life-cycle state of one actor. Times are seconds on the supervisor's clock."""
 
-    name: str
-    phase: Phase
-    since: float
+    phase: Phase = Phase.WAITING
+    since: float = 0.0
     """When this phase began."""
-    due: float
-    """When to create it, in the phases waiting and refused."""
+    due: float = 0.0
+    """When to create the actor, while it does not exist."""
     problem: str = ""
     failed_call: str = ""
     """The method whose failure `problem` describes; empty if it describes a death or a refusal."""
@@ -63,107 +61,64 @@ class ActorState:
     """The number of times the actor was created. Results from an earlier generation are dropped."""
     last_answer: float = 0.0
 
+    @property
+    def is_alive(self) -> bool:
+        """Whether the actor exists, as far as the supervisor knows."""
+        return self.phase in (Phase.OPENING, Phase.SERVING)
 
-class Supervision:
-    """Applies the transitions to the states of a changing set of actors. Not thread-safe."""
-
-    def __init__(self, names: Iterable[str], now: float) -> None:
-        self.states = {name: ActorState(name=name, phase=Phase.WAITING, since=now, due=now) for name in names}
-
-    def adopt(self, name: str, now: float) -> None:
-        """Add an actor, which is due at once."""
-        assert name not in self.states, f"{name} is kept alive already"
-        self.states[name] = ActorState(name=name, phase=Phase.WAITING, since=now, due=now)
-
-    def dismiss(self, name: str) -> None:
-        """Forget an actor. Its outstanding results are dropped."""
-        del self.states[name]
-
-    def due(self, now: float) -> list[ActorState]:
-        """The actors to create now."""
-        absent = (Phase.WAITING, Phase.REFUSED)
-        return [c for c in self.states.values() if c.phase in absent and c.due <= now]
-
-    def next_due(self) -> float | None:
-        """When the next actor is due."""
-        absent = (Phase.WAITING, Phase.REFUSED)
-        return min((c.due for c in self.states.values() if c.phase in absent), default=None)
-
-    def created(self, name: str, now: float) -> int:
-        """Record that the actor exists and is opening. Returns its new generation."""
-        state = self.states[name]
-        assert state.phase in (Phase.WAITING, Phase.REFUSED), f"{name} created while {state.phase}"
-        if state.generation > 0:
-            state.restarts += 1
-        state.generation += 1
-        self._enter(state, Phase.OPENING, now)
-        return state.generation
-
-    def postponed(self, name: str, problem: str, due: float) -> None:
-        """Record why the actor could not be created, and when to try again."""
-        state = self.states[name]
-        assert state.phase in (Phase.WAITING, Phase.REFUSED), f"{name} postponed while {state.phase}"
-        state.problem, state.failed_call = problem, ""
-        state.due = due
-
-    def opened(self, name: str, now: float) -> None:
-        state = self.states[name]
-        assert state.phase is Phase.OPENING, f"{name} opened while {state.phase}"
-        state.last_answer = now
-        self._enter(state, Phase.SERVING, now)
-
-    def failed(self, name: str, call: str, problem: str) -> None:
-        """Record that a call failed and will be retried."""
-        state = self.states[name]
-        state.problem, state.failed_call = problem, call
-
-    def succeeded(self, name: str, call: str) -> None:
-        """Clear the problem if an earlier call of this method caused it."""
-        state = self.states[name]
-        if state.failed_call == call:
-            state.problem = state.failed_call = ""
-
-    def answered(self, name: str, now: float) -> None:
-        state = self.states[name]
-        state.last_answer = now
-        if state.phase is Phase.SERVING and now - state.since >= STEADY_SECONDS:
-            state.deaths_in_a_row = 0
-
-    def died(self, name: str, problem: str, now: float) -> None:
-        """Record that the actor's process ended or will never start. Idempotent."""
-        state = self.states[name]
-        if state.phase not in (Phase.OPENING, Phase.SERVING):
-            return
-        if state.phase is Phase.SERVING and now - state.since >= STEADY_SECONDS:
-            state.deaths_in_a_row = 0
-        state.deaths_in_a_row += 1
-        state.problem, state.failed_call = problem, ""
-        state.due = now + pause_after(state.deaths_in_a_row)
-        self._enter(state, Phase.WAITING, now)
-
-    def refused(self, name: str, problem: str, now: float) -> None:
-        """Record that the actor cannot be created or opened. The caller kills it."""
-        state = self.states[name]
-        assert state.phase is not Phase.SERVING, f"{name} refused while {state.phase}"
-        state.problem, state.failed_call = problem, ""
-        state.due = now + REFUSED_PAUSE_SECONDS
-        self._enter(state, Phase.REFUSED, now)
-
-    def silent_seconds(self, name: str, now: float) -> float:
+    def silent_seconds(self, now: float) -> float:
         """The time since the actor last answered."""
-        state = self.states[name]
-        return max(0.0, now - max(state.last_answer, state.since))
+        return max(0.0, now - max(self.last_answer, self.since))
 
-    def is_current(self, name: str, generation: int) -> bool:
+    def is_current(self, generation: int) -> bool:
         """Whether this generation of the actor is still alive."""
-        state = self.states.get(name)
-        if state is None:
-            return False
-        return state.generation == generation and state.phase in (Phase.OPENING, Phase.SERVING)
+        return self.generation == generation and self.is_alive
 
-    def _enter(self, state: ActorState, phase: Phase, now: float) -> None:
-        state.phase = phase
-        state.since = now
+    def created(self, now: float) -> None:
+        assert not self.is_alive, f"created while {self.phase}"
+        if self.generation > 0:
+            self.restarts += 1
+        self.generation += 1
+        self.phase, self.since = Phase.OPENING, now
+
+    def postponed(self, problem: str, due: float) -> None:
+        """Record why the actor could not be created, and when to try again."""
+        assert not self.is_alive, f"postponed while {self.phase}"
+        self.problem, self.failed_call, self.due = problem, "", due
+
+    def opened(self, now: float) -> None:
+        assert self.phase is Phase.OPENING, f"opened while {self.phase}"
+        self.phase, self.since, self.last_answer = Phase.SERVING, now, now
+
+    def failed(self, call: str, problem: str) -> None:
+        """Record that a call failed and will be retried."""
+        self.problem, self.failed_call = problem, call
+
+    def answered(self, call: str, now: float) -> None:
+        """Record a successful call, which clears a problem that an earlier call of this method caused."""
+        if self.failed_call == call:
+            self.problem = self.failed_call = ""
+        self.last_answer = now
+        self._reset_backoff_if_steady(now)
+
+    def died(self, problem: str, now: float) -> None:
+        """Record that the actor's process ended or will never start. Idempotent."""
+        if not self.is_alive:
+            return
+        self._reset_backoff_if_steady(now)
+        self.deaths_in_a_row += 1
+        self.phase, self.since = Phase.WAITING, now
+        self.postponed(problem, now + pause_after(self.deaths_in_a_row))
+
+    def refused(self, problem: str, now: float) -> None:
+        """Record that the actor cannot be created or opened. The caller kills it."""
+        assert self.phase is not Phase.SERVING, f"refused while {self.phase}"
+        self.phase, self.since = Phase.REFUSED, now
+        self.postponed(problem, now + REFUSED_PAUSE_SECONDS)
+
+    def _reset_backoff_if_steady(self, now: float) -> None:
+        if self.phase is Phase.SERVING and now - self.since >= STEADY_SECONDS:
+            self.deaths_in_a_row = 0
 
 
 def pause_after(deaths_in_a_row: int) -> float:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
 import select
 import signal
 import time
@@ -20,6 +21,9 @@ from typing import Final
 
 LOOK_SECONDS: Final = 0.05
 """The polling interval for a process without a pidfd. One poll costs about 20 us."""
+
+OPEN_FILES_MAX: Final = 65_536
+"""Enough for all connections of a gateway. Some systems allow a billion, which slows down child processes."""
 
 
 def process_started(process_id: int) -> float:
@@ -64,6 +68,12 @@ def avoid_oom_killer() -> None:
             with contextlib.suppress(OSError):
                 scores.append(int(Path(f"/proc/{ancestor}/oom_score_adj").read_text()))
         own.write_text(str(next((score for score in scores[1:] if score < scores[0]), scores[0])))
+
+
+def raise_open_files_limit() -> None:
+    """Raise the soft limit, often 1,024, to `OPEN_FILES_MAX` or the hard limit."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, OPEN_FILES_MAX)), hard))
 
 
 def wait_until_gone(process_ids: list[int], seconds: float) -> list[int]:

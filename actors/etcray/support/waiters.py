@@ -83,3 +83,8 @@ def run(steps: Steps[T]) -> T:
 
 class ReadWaiter(Waiter[bool]):
     """A read that waits for ReadIndex, then for the index to be applied."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.index = 0
+        """The read index, once the leader has confirmed it."""

@@ -35,8 +35,8 @@ Beginning = tuple[int, int, bytes]
 class LargeReplies:
     """Keeps an actor's large replies until they are fetched. Thread-safe."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._piece_bytes = max(inline_bytes() - MARGIN_BYTES, MARGIN_BYTES)
+    def __init__(self, clock: Callable[[], float] = time.monotonic, piece_bytes: int = 0) -> None:
+        self._piece_bytes = piece_bytes or max(inline_bytes() - MARGIN_BYTES, MARGIN_BYTES)
         self._clock = clock
         self._lock = threading.Lock()
         self._kept: dict[int, tuple[bytes, float]] = {}
@@ -96,9 +96,14 @@ class Assembly:
         self._offset += len(returned)
         return b"".join(self._pieces) if self._offset >= self._size else None
 
+    @property
+    def next_piece(self) -> tuple[int, int]:
+        """The arguments of `LargeReplies.rest`."""
+        return self._number, self._offset
+
     def fetch(self, handle: Any) -> Any:
         """A reference to the next piece."""
-        return handle.rest.remote(self._number, self._offset)
+        return handle.rest.remote(*self.next_piece)
 
 
 def call_in_pieces(handle: Any, method: str, request: bytes) -> Any:

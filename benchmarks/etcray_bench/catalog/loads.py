@@ -1,7 +1,8 @@
 """Experiments that run a built-in workload at each point, and vary the cluster or the load."""
 
-from etcray_bench.experiments.experiment import Experiment, Plot
+from etcray_bench.experiments.experiment import Experiment, Plot, PointValues
 from etcray_bench.experiments.trial import Trial
+from etcray_bench.results.records import Value
 
 P50, P99 = "latency_ms_p50", "latency_ms_p99"
 
@@ -29,16 +30,46 @@ MEMBERS = Experiment(
     caption="Every member stores everything, so more members cannot be faster; the ideal is no slowdown.",
 )
 
+GATEWAY_WATCHERS = 16
+
+
+def _leader_cpu_us(trial: Trial) -> float:
+    leader = trial.sample.roles.get("leader")
+    return 0.0 if leader is None else leader.cpu_seconds * 1e6 / max(1, trial.sample.requests)
+
+
+def _watched(point: PointValues) -> dict[str, Value]:
+    return {"watchers": GATEWAY_WATCHERS, "keys": 1_000} if point["workload"] == "watch" else {}
+
+
 GATEWAYS = Experiment(
     "gateways",
-    "How does the rate of puts and of ranges grow with the number of gateways?",
-    variables={"gateways": [1, 2, 4], "workload": ["put", "range", "serializable-range"], "clients": 256},
-    quick={"gateways": [1, 2], "workload": "range", "clients": 64},
+    "How do throughput and the leader's CPU for a request change with the number of gateways?",
+    variables={
+        "gateways": [1, 4, 16],
+        "workload": ["put", "range", "serializable-range", "watch", "lease-keep-alive"],
+        "clients": 64,
+        "system": "etcray",
+    },
+    quick={"gateways": [1, 2], "workload": "range"},
+    in_turns="system",
+    options=_watched,
+    measures={"leader_cpu_us": _leader_cpu_us},
+    lower_is_better=["leader_cpu_us"],
     plots=[
-        Plot("scaling", x="gateways", lines=("workload", "clients"), ideal="linear"),
-        Plot("scaling", x="gateways", lines=("workload", "clients"), y=P99),
+        Plot("scaling", x="gateways", lines=("system", "clients"), ideal="flat"),
+        Plot("scaling", x="gateways", lines=("system", "clients"), y=P99),
+        Plot(
+            "scaling",
+            x="gateways",
+            lines=("system", "clients"),
+            y="leader_cpu_us",
+            y_label="us of leader CPU",
+        ),
     ],
-    caption="Ideal scaling needs a core per gateway; it cannot be reached if one saturates the machine.",
+    caption=f"The clients, and the {GATEWAY_WATCHERS} watchers of the workload `watch`, are spread over the "
+    "gateways. Above `relay_above_gateways`, followers merge the gateways' calls. `--set system=etcray,etcd` "
+    "measures etcd in turns; it has no gateways, so its three members are the same at each point.",
 )
 
 READS = Experiment(

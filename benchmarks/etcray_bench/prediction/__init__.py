@@ -16,7 +16,7 @@ the model has no tail latency, and its median is near the real mean. It has no e
     configuration   what is predicted, from the variables of an experiment
     machines        simulated time, cores and CPU quotas
     world           costs, disks and connections of one simulation
-    members         a Raft group; gateways: a gateway and its clients
+    members         a Raft group; gateways: a gateway and its clients; relays: what merges their calls
     simulation      one load, and its bottleneck
     fitting         from counted work to costs; observations: that work, from a results file
     predicting      predictions for variables and for stored runs, and what they extrapolate

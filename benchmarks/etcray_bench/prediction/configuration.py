@@ -40,7 +40,7 @@ _ONLY: Final = {"system": "etcray", "durability": "synced", "learners": 0, "proc
 
 _RANGES: Final = {
     "members": (1, 7),
-    "gateways": (1, 64),
+    "gateways": (1, limits.GATEWAYS_MAX),
     "groups": (1, 16),
     "clients": (1, 1_000_000),
     "connections": (1, 10_000),

@@ -8,11 +8,13 @@ from functools import partial
 from math import ceil, floor
 from typing import Final, NamedTuple
 
+from etcray.gateway.dispatch.delivery import RELAYED_BYTES_MAX
 from etcray.gateway.dispatch.gathering import FURTHER_COMMANDS_MIN, FURTHER_READS_MIN, Gathering
 from etcray.gateway.dispatch.reads import ANSWER_BYTES
 from etcray_bench.prediction.costs import Cost
 from etcray_bench.prediction.machines import Process
 from etcray_bench.prediction.members import Leader
+from etcray_bench.prediction.relays import Relay
 from etcray_bench.prediction.world import Batch, World
 
 _TICK_SECONDS: Final = 0.001
@@ -32,12 +34,15 @@ class _Requests(NamedTuple):
 class _Queue:
     """The writes, or the reads, of one gateway for one group."""
 
-    def __init__(self, world: World, site: str, leader: Leader, *, is_read: bool) -> None:
+    def __init__(
+        self, world: World, site: str, leader: Leader, relay: Relay | None, *, is_read: bool
+    ) -> None:
         chosen, tuning = world.configuration, world.configuration.tuning
         self.leader = leader
         self.is_read = is_read
         self.share = (chosen.read_ratio if is_read else 1 - chosen.read_ratio) / chosen.groups
         self.out, self.back = world.wire(site, leader.site), world.wire(leader.site, site)
+        self.relayed = relay and (relay, world.wire(site, relay.site), world.wire(relay.site, site))
         if is_read:
             further, in_flight = FURTHER_READS_MIN, tuning.gateway_read_batches_in_flight
             most = min(tuning.gateway_read_batch_requests, ANSWER_BYTES // chosen.request_bytes)
@@ -69,18 +74,18 @@ class _Queue:
 class Gateway:
     """A simulated gateway. Half of each cost is paid on the way in, and half on the way out."""
 
-    def __init__(self, world: World, number: int, leaders: Sequence[Leader], generator: Process) -> None:
+    def __init__(
+        self, world: World, number: int, groups: Sequence[tuple[Leader, Relay | None]], generator: Process
+    ) -> None:
         chosen = world.configuration
         self._world = world
         self._process = world.process("gateway", ("gateway", number))
         self._cost, self._request_bytes = world.costs["gateway"], chosen.request_bytes
         self._generator = generator
         site = chosen.network.site_of_gateway(number)
-        queues = [_Queue(world, site, leader, is_read=kind) for leader in leaders for kind in (False, True)]
+        queues = [_Queue(world, site, *group, is_read=kind) for group in groups for kind in (False, True)]
         self._queues = [queue for queue in queues if queue.share]
         self._is_advancing = self._is_holding = False
-        self.latencies: list[tuple[float, int]] = []
-        """Pairs of a latency in seconds and its number of requests."""
 
     def ask(self, connection: int, number: int) -> None:
         """Have `number` clients send their next request."""
@@ -139,11 +144,13 @@ class Gateway:
         work = partial(self._world.work, self._process, fixed, 0.0)
 
         def answer() -> None:
-            queue.back.send(back, partial(work, partial(self._answered, queue, taken, now)))
+            inward.send(back, partial(work, partial(self._answered, queue, taken, now)))
 
         batch = Batch(queue.is_read, number, answer)
         out, back = queue.leader.sizes(batch)
-        work(partial(queue.out.send, out, partial(queue.leader.receive, batch)))
+        direct = (queue.leader, queue.out, queue.back)
+        member, outward, inward = queue.relayed if queue.relayed and out <= RELAYED_BYTES_MAX else direct
+        work(partial(outward.send, out, partial(member.receive, batch)))
 
     def _answered(self, queue: _Queue, taken: list[_Requests], sent_at: float) -> None:
         number = sum(requests.number for requests in taken)
@@ -172,7 +179,7 @@ class Gateway:
 
         def completed() -> None:
             now = self._world.clock.now
-            self.latencies += [(now - requests.began, requests.number) for requests in group]
+            self._world.latencies += [(now - requests.began, requests.number) for requests in group]
             self.ask(group[0].connection, number)
 
         fixed = cost.call + (cost.read_batch if queue.is_read else cost.batch) / connections

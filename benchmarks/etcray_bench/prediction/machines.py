@@ -23,6 +23,7 @@ class Machine:
     cores: int
     running: int = 0
     """Threads that want a core now."""
+    processes: int = 0
 
 
 class _Thread:
@@ -49,6 +50,7 @@ class Process:
         """What is left of its quota in this period."""
         self.main, self.background = _Thread(self), _Thread(self)
         self._clock = clock
+        machine.processes += 1
         if quota:
             self.budget = quota * PERIOD_SECONDS
             clock.after(clock.phase() * PERIOD_SECONDS, self._refill)
@@ -66,6 +68,8 @@ class Process:
     def run_beside(self, seconds: float, role: str = "") -> None:
         if seconds:
             self.work[role or self.role] += seconds
+            if not self.quota and self.machine.cores >= 2 * self.machine.processes:
+                return  # it has a core of its own, so it delays nothing
             if self.background.jobs:
                 self.background.left += seconds
             else:

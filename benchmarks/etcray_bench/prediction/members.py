@@ -131,7 +131,7 @@ class _Member:
         return requests
 
 
-class _Follower(_Member):
+class Follower(_Member):
     def __init__(self, world: World, core: Raft, host: int, leader: Leader) -> None:
         super().__init__(world, core, "follower", host)
         self._leader = leader
@@ -187,7 +187,7 @@ class Leader(_Member):
         super().__init__(world, cores[0], "leader", hosts[0])
         self.uses_calls = chosen.transport == Transport.RAY
         self._history = history
-        self._followers = [_Follower(world, cores[at], hosts[at], self) for at in range(1, chosen.members)]
+        self.followers = [Follower(world, cores[at], hosts[at], self) for at in range(1, chosen.members)]
         self._writes: dict[int, Batch] = {}
         self._reads: dict[int, Batch] = {}
         self._tick_at = inf
@@ -217,7 +217,7 @@ class Leader(_Member):
         self._perform()
         self.process.run(size * self.cost.byte / 2, lambda: None)  # it writes its log after it has sent
 
-    def receive_responses(self, follower: _Follower, responses: list[Message]) -> None:
+    def receive_responses(self, follower: Follower, responses: list[Message]) -> None:
         def step() -> None:
             follower.is_called = False
             for response in responses:
@@ -231,12 +231,12 @@ class Leader(_Member):
         while self.core.has_ready():
             ready = self.core.ready()
             for message in ready.messages:
-                self._followers[message.recipient - 2].outbox.append(message)
+                self.followers[message.recipient - 2].outbox.append(message)
             if ready.record is not None and ready.record.entries:
                 self.after_sync(ready.record.entries, self._perform)
             answers += [self._writes.pop(entry.index) for entry in ready.committed]
             answers += [self._reads.pop(read.token) for read in ready.read_states]
-        for follower in self._followers:
+        for follower in self.followers:
             if follower.outbox and not follower.is_called:
                 self._send(follower)
         for batch in answers:
@@ -251,7 +251,7 @@ class Leader(_Member):
             self.core.tick(max(due, self.world.clock.now))
             self._perform()
 
-    def _send(self, follower: _Follower) -> None:
+    def _send(self, follower: Follower) -> None:
         messages, follower.outbox = follower.outbox, []
         follower.is_called = self.uses_calls
         size = _MESSAGE_BYTES + _size(_entries(messages))

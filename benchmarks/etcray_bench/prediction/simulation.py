@@ -14,6 +14,7 @@ from etcray_bench.prediction.costs import Costs
 from etcray_bench.prediction.gateways import Gateway
 from etcray_bench.prediction.machines import Machine
 from etcray_bench.prediction.members import STARTED_AT, Leader
+from etcray_bench.prediction.relays import relays_of
 from etcray_bench.prediction.world import World
 from etcray_bench.systems.throttling import PERIOD_SECONDS
 
@@ -48,14 +49,14 @@ class Outcome:
 def simulate(configuration: Configuration, costs: Costs, rounds: int = ROUNDS) -> Outcome:
     """The same arguments give the same outcome. Raises LaboratoryError."""
     world = World(configuration, costs, STARTED_AT)
-    gateways = _start(world)
+    _start(world)
     rounds = max(ROUNDS_MIN, rounds // configuration.groups)
-    _run(world, gateways, rounds / 4)
+    _run(world, rounds / 4)
     began = world.clock.now
     world.busy.clear()
     for process in world.processes:
         process.work.clear()
-    latencies = sorted(_run(world, gateways, rounds))
+    latencies = sorted(_run(world, rounds))
     seconds = world.clock.now - began
     totals = list(accumulate(number for _, number in latencies))
     if not totals or not seconds:
@@ -70,7 +71,7 @@ def simulate(configuration: Configuration, costs: Costs, rounds: int = ROUNDS) -
     )
 
 
-def _start(world: World) -> list[Gateway]:
+def _start(world: World) -> None:
     chosen = world.configuration
     world.process("ray", "head")
     history = world.process("history", "history") if chosen.history else None
@@ -79,8 +80,14 @@ def _start(world: World) -> list[Gateway]:
         world.process("generator", ("generator", number))
         for number in range(chosen.gateways if chosen.machines == "own" else 1)
     ]
+    relays = {leader: relays_of(world, leader) for leader in leaders}
     gateways = [
-        Gateway(world, number, leaders, generators[number % len(generators)])
+        Gateway(
+            world,
+            number,
+            [(one, relays[one][number]) for one in leaders],
+            generators[number % len(generators)],
+        )
         for number in range(chosen.gateways)
     ]
     connections = chosen.open_connections
@@ -97,10 +104,9 @@ def _start(world: World) -> list[Gateway]:
         world.clock.after(_IDLE_STEP_SECONDS, idle)
 
     idle()
-    return gateways
 
 
-def _run(world: World, gateways: list[Gateway], rounds: float) -> list[tuple[float, int]]:
+def _run(world: World, rounds: float) -> list[tuple[float, int]]:
     """Simulate `rounds` rounds, also for the farthest clients, and at least several periods of a CPU
     quota."""
     chosen, clock = world.configuration, world.clock
@@ -113,10 +119,9 @@ def _run(world: World, gateways: list[Gateway], rounds: float) -> list[tuple[flo
     for _ in range(STEPS_MAX // _STEPS_PER_CHECK):
         for _ in range(_STEPS_PER_CHECK):
             clock.step()
-        for gateway in gateways:
-            left -= sum(number for _, number in gateway.latencies)
-            latencies += gateway.latencies
-            gateway.latencies.clear()
+        left -= sum(number for _, number in world.latencies)
+        latencies += world.latencies
+        world.latencies.clear()
         if left <= 0 and clock.now >= until:
             break
     return latencies
@@ -139,7 +144,7 @@ def _utilization(world: World, seconds: float) -> dict[str, float]:
             note(name, max(process.work[process.role], total / (process.quota or process.machine.cores)))
             note("table writes", process.work["tables"])
     for machine, total in by_machine.items():
-        if sum(process.machine is machine for process in world.processes) > 1:
+        if machine.processes > 1:
             note("shared cores", total / machine.cores)
     for (name, _), busy in world.busy.items():
         note(name, busy)

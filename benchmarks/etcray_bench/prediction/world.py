@@ -33,6 +33,8 @@ class World:
         self.processes: list[Process] = []
         self.busy: defaultdict[tuple[str, object], float] = defaultdict(float)
         """Seconds for which each resource other than a core was given work, by its kind and identity."""
+        self.latencies: list[tuple[float, int]] = []
+        """Pairs of a latency in seconds and its number of requests, until the simulation collects them."""
         self._fitted = costs
         self._machines: dict[object, Machine] = {}
         self._disk_busy_until: dict[int, float] = {}

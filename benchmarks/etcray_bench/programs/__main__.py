@@ -4,28 +4,34 @@ from __future__ import annotations
 
 import asyncio
 import os
+import resource
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
 
 import typer
 
 from etcray import Cluster
 from etcray_bench import failures
-from etcray_bench.programs import kills, maps, queues, require, waiters
+from etcray_bench.load.loops import run_loop
+from etcray_bench.programs import busy, cached_reads, kills, maps, queues, require, sessions, waiters
+
+SPARE_FILES: Final = 500
+"""File descriptors that a process needs besides those of the sessions."""
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, pretty_exceptions_enable=False)
 
 
 @contextmanager
-def _cluster() -> Iterator[tuple[Cluster, Path]]:
+def _cluster(gateways: int = 1) -> Iterator[tuple[Cluster, Path]]:
     # In the working directory: /tmp is often in memory, where syncing costs nothing.
     with (
         failures.Watch(),
         tempfile.TemporaryDirectory(prefix=".etcray-programs-", dir=".") as directory,
         Cluster.launch(
-            3, name=f"programs-{os.getpid()}", data_dir=directory, listen="127.0.0.1:0"
+            3, gateways, name=f"programs-{os.getpid()}", data_dir=directory, listen="127.0.0.1:0"
         ) as cluster,
     ):
         yield cluster, Path(directory).absolute()
@@ -68,6 +74,58 @@ def run_maps(items: int = 10_000, turns: int = 3, streamed: int = 1_000_000) -> 
     with _cluster() as (cluster, _):
         print(maps.compare(cluster, items, turns), flush=True)
         print(maps.stream(cluster, streamed))
+
+
+@app.command(name="cache")
+def run_cache(
+    keys: int = typer.Option(10_000, min=1),
+    hits: int = typer.Option(200_000, min=1),
+    tasks: int = typer.Option(10_000, min=1),
+) -> None:
+    """Measure reads through a cached view, in this process and in Ray tasks, beside reads from the store."""
+    with _cluster() as (cluster, _):
+        for line in cached_reads.run(cluster, keys, hits, tasks):
+            print(line, flush=True)
+
+
+@app.command(name="sessions")
+def run_sessions(
+    count: int = typer.Option(10_000, "--sessions", min=1),
+    ttl: int = typer.Option(30, min=2, help="Of the leases, in seconds. The run takes twice as long."),
+    rate: float = typer.Option(20, min=0.1, help="Writes a second; each has up to 100 watchers."),
+    gateways: int = typer.Option(1, min=1),
+) -> None:
+    """Kill the leader under sessions that each have a connection, a lease and a watch, and count losses."""
+    _allow_connections(count)
+    with _cluster(gateways) as (cluster, _):
+        summary, audit = run_loop(sessions.run(cluster, count, ttl, rate))
+        print(summary, audit, sep="\n", flush=True)
+    audit.check()
+
+
+@app.command(name="busy")
+def run_busy(
+    seconds: float = typer.Option(60, help="Of each of the two phases."),
+    count: int = typer.Option(100, "--sessions", min=1),
+    ttl: int = typer.Option(5, min=2, help="Of the leases, in seconds."),
+) -> None:
+    """Join a Ray with default settings, and measure without tasks and with all of its CPUs busy."""
+    if seconds <= ttl:
+        raise typer.BadParameter("--seconds must be above --ttl, or no lease could expire")
+    _allow_connections(count)
+    with failures.Watch(), busy.default_ray(), _cluster() as (cluster, _):
+        phases = busy.run(cluster, seconds, count, ttl)
+        print(*busy.table(phases), sep="\n", flush=True)
+    for phase in phases.values():
+        phase.audit.check()
+
+
+def _allow_connections(count: int) -> None:
+    """Raise the limit of open files for this process, and for the gateways that it starts."""
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if most < count + SPARE_FILES:
+        raise typer.BadParameter(f"--sessions needs {count + SPARE_FILES} open files; `ulimit -Hn` is {most}")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
 if __name__ == "__main__":

@@ -252,7 +252,7 @@ class StateMachine:
         if batch.session == INTERNAL_SESSION:
             return self._apply_commands(batch)
         if batch.sequence == 0:
-            self._sessions.open_session(batch.session, self.applied_index, place)
+            self._sessions.open_session(batch.session, self.applied_index, place, self._version.value)
             return refusal(batch.session, 0, len(batch.requests), self.revision)
         verdict = self._sessions.admit(
             batch.session, batch.sequence, batch.acknowledged, self.applied_index, place

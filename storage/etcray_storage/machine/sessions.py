@@ -9,7 +9,7 @@ A stale copy: 1. Batch 7 is delayed at an old leader. 2. The gateway resends it 
 answer, and acknowledges 7 with batch 8. 3. The old copy is committed after all. Its answer is gone, but 7 is
 at or below the floor, so it is refused; no client waits for that refusal.
 
-An evicted session: 1. A gateway is silent while 1,024 other sessions are opened. 2. Its session is evicted as
+An evicted session: 1. A gateway is silent while 4,096 other sessions are opened. 2. Its session is evicted as
 the least recently used. 3. Its next batch is refused with SESSION_EXPIRED, because it may have been applied
 before. The gateway opens a new session.
 
@@ -27,9 +27,13 @@ from etcray_storage.commands import BatchAnswer
 from etcray_storage.errors import SESSION_EXPIRED, TIMEOUT_DUE_TO_CONNECTION_LOST
 from etcray_storage.limits import MIB, SESSION_ANSWERS_MAX
 from etcray_storage.mvcc.rows import StateItem
+from etcray_storage.versions import MANY_GATEWAYS
 
-SESSIONS_MAX: Final = 1_024
-"""Gateway sessions that the state machine remembers; the longest unused one is forgotten first."""
+SESSIONS_MAX: Final = 4_096
+"""Gateway sessions that the state machine remembers; the longest unused one is forgotten first. It leaves
+room for the sessions of ended gateways beside `GATEWAYS_MAX` running ones."""
+FORMER_SESSIONS_MAX: Final = 1_024
+"""The same below the cluster version `MANY_GATEWAYS`."""
 
 REMEMBERED_BYTES_MAX: Final = 16 * MIB
 """The most response bytes kept for one batch. A session is stored as one row, and outlives its gateway."""
@@ -62,13 +66,13 @@ class Sessions:
         self._sessions: OrderedDict[int, Session] = OrderedDict()
         self._dirty: set[int] = set()
 
-    def open_session(self, session: int, index: int, place: int) -> None:
+    def open_session(self, session: int, index: int, place: int, version: int) -> None:
         """Start a session; one that exists already goes on as it is (the opening came twice)."""
         known = self._sessions.get(session)
         if known is not None:
             self._use(session, known, index, place)
             return
-        if len(self._sessions) >= SESSIONS_MAX:
+        if len(self._sessions) >= (SESSIONS_MAX if version >= MANY_GATEWAYS else FORMER_SESSIONS_MAX):
             forgotten, _ = self._sessions.popitem(last=False)
             self._dirty.add(forgotten)
         self._sessions[session] = Session(index, place)

@@ -405,19 +405,22 @@ _PREFIXES: Final = """CREATE MACRO prefixes(depth) AS TABLE
         sum(writes)::BIGINT AS writes
     FROM newest GROUP BY prefix ORDER BY prefix"""
 
+# The window sorts one row for each life and each deletion, instead of all changes.
 _LIFETIMES: Final = f"""CREATE VIEW lifetimes AS
     SELECT key, key_text, create_revision, make_timestamptz(created_ms * 1000) AS created_at,
         CASE WHEN after.tombstone THEN after.main END AS delete_revision,
         CASE WHEN after.tombstone THEN make_timestamptz(after.time_ms * 1000) END AS deleted_at,
         CASE WHEN after.tombstone THEN to_milliseconds(after.time_ms - created_ms) END AS duration,
         after IS NULL AS is_current, writes, lease, after.lease_expired AS lease_expired
-    FROM (SELECT key, key_text, create_revision, max(version) AS writes, arg_max(lease, main) AS lease,
-              min(time_ms) FILTER (main = create_revision) AS created_ms, arg_max_null(next, main) AS after
-          FROM (SELECT key, key_text, main, create_revision, version, lease, tombstone, time_ms,
-                    lead(struct_pack(main, time_ms, tombstone, lease_expired := {_LEASE_EXPIRED}))
-                        OVER (PARTITION BY key, key_text ORDER BY main) AS next
-                FROM store.rows)
-          WHERE NOT tombstone GROUP BY key, key_text, create_revision)"""
+    FROM (SELECT *, lead(struct_pack(main, time_ms, tombstone, lease_expired))
+                OVER (PARTITION BY key, key_text ORDER BY main) AS after
+          FROM (SELECT key, key_text, tombstone, max(create_revision) AS create_revision, max(main) AS main,
+                    max(version) AS writes, arg_max(lease, main) AS lease, max(time_ms) AS time_ms,
+                    min(time_ms) FILTER (main = create_revision) AS created_ms,
+                    any_value({_LEASE_EXPIRED}) AS lease_expired
+                FROM store.rows
+                GROUP BY key, key_text, tombstone, CASE WHEN tombstone THEN main ELSE create_revision END))
+    WHERE NOT tombstone"""
 
 _SIDES: Final = {
     "leases": """CREATE VIEW leases AS

@@ -24,7 +24,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "mixes": {"workload": ("ycsb-a",), "clients": (4,)},
     "reads": {"workload": ("range",), "clients": (4,)},
     "value-size": {"value_bytes": (1024,), "clients": (4,)},
-    "gateways": {"gateways": (1,), "clients": (4,)},
+    "gateways": {"gateways": (1,), "workload": ("range", "watch"), "clients": (4,)},
     "watchers": {"watchers": (5,), "writers": (1,)},
     "versus-etcd-watch": {"watchers": (5,), "writers": (1,)},
     "versus-etcd": {"load": ("put-1", "watch-1", "watch-create-10")},

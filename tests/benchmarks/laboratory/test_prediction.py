@@ -21,6 +21,7 @@ from etcray_bench.prediction.simulation import simulate
 from etcray_bench.results.reading import read_runs
 from etcray_bench.results.records import Event, RoleUse, canonical
 from etcray_bench.results.store import ResultsWriter
+from etcray_storage.limits import GATEWAYS_MAX
 from tests.benchmarks.laboratory.synthetic import ENVIRONMENT, plan, point, sample
 
 
@@ -57,6 +58,25 @@ def test_latency_follows_the_leader_and_its_nearest_quorum():
     assert latency(placement="3+1+1", leader="us-east") == pytest.approx(1, abs=0.1)
     assert latency(placement="2+2+1", leader="us-east") == pytest.approx(60 + 1, abs=0.1)
     assert latency(placement="2+2+1", leader="europe") == pytest.approx(80 + 80 + 1, abs=0.1)
+
+
+def test_a_relay_takes_the_calls_of_many_gateways_from_the_leader():
+    def outcome(relay_above):
+        options = {"gateways": 16, "clients": 16, "relay_above_gateways": relay_above}
+        return outcome_of(costs_of(leader=Cost(batch=0.001)), **options)
+
+    alone, relayed = outcome(1_000), outcome(8)
+    assert alone.bottleneck == "leader CPU"
+    assert relayed.bottleneck == "follower CPU"
+    assert relayed.utilization["leader CPU"] < 0.25
+
+
+@pytest.mark.slow
+def test_at_the_limit_of_gateways_all_followers_relay():
+    options = {"members": 5, "gateways": GATEWAYS_MAX, "clients": GATEWAYS_MAX}
+    outcome = simulate(configuration_of(options), costs_of(leader=Cost(batch=0.0001)), rounds=1)
+    assert outcome.requests_per_second == pytest.approx(4 / 0.0001, rel=0.15)
+    assert outcome.bottleneck == "follower CPU"
 
 
 SLOW = Cost(request=100e-6)

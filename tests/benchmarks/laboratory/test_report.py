@@ -72,10 +72,10 @@ def page_of(path: Path) -> Page:
 
 def test_throughput_is_drawn_with_the_ideal_line_and_its_title_says_what_was_found(path: Path) -> None:
     rates = {1: 1000.0, 2: 2000.0, 4: 3000.0}
-    points: list[Variables] = [{"gateways": count, "workload": "put", "clients": 64} for count in rates]
-    write_run(path, "gateways", points, lambda each: repeated(rates[int(each["gateways"])]))
+    points: list[Variables] = [{"workload": "put", "clients": count} for count in rates]
+    write_run(path, "clients", points, lambda each: repeated(rates[int(each["clients"])]))
     plot = page_of(path).plot(
-        "Throughput rises from 1,000 requests per second with 1 gateway to 3,000 with 4 gateways, a ratio of "
+        "Throughput rises from 1,000 requests per second with 1 client to 3,000 with 4 clients, a ratio of "
         "3.00 (95 % CI 2.80 to 3.22). Linear scaling would give a ratio of 4.00."
     )
     assert len(by_id(plot, "interval-0")["interval-0"]) == 3
@@ -86,7 +86,7 @@ def test_throughput_is_drawn_with_the_ideal_line_and_its_title_says_what_was_fou
     unit = measured[0] - measured[1]
     assert measured[0] - measured[2] == pytest.approx(2 * unit, rel=0.01)
     assert ideal[0] - ideal[2] == pytest.approx(3 * unit, rel=0.01)
-    assert {"1", "2", "4", "gateways", "requests per second"} <= set(texts(plot))
+    assert {"1", "2", "4", "clients", "requests per second"} <= set(texts(plot))
 
 
 def test_latency_by_throughput_names_the_load_at_its_points(path: Path) -> None:

@@ -124,6 +124,8 @@ def test_an_unprotected_joined_ray_gets_a_warning(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("RAY_USE_TLS", "0")
     elsewhere = RaySession(address="10.0.0.1:6379", worker="")
     assert ["does not use TLS" in line for line in ray_protection.notes(elsewhere)] == [True]
+    for has_tls in (False, True):
+        assert ("values" in next(ray_protection.notes(elsewhere, has_client_tls=has_tls))) != has_tls
     for reached_by_nobody in (
         RaySession(address="127.0.0.1:6379", worker=""),
         RaySession(address="10.0.0.1:6379", worker="", is_own=True),

@@ -6,6 +6,7 @@ from __future__ import annotations
 import random
 from collections import deque
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -24,7 +25,9 @@ from tests.gateway.watch.validators import Recording, validate, validate_prev_kv
 KEYS = [b"a", b"a1", b"a2", b"b", b"b1", b"c"]
 RANGES = [
     (b"a", b""),
+    (b"a2", b""),
     (b"b1", b""),
+    (b"c", b""),
     (b"a", b"b"),
     (b"a", b"b1"),
     (b"b", b"\0"),
@@ -59,26 +62,30 @@ class Client:
 class World:
     """Three members, one hub, some clients, and a random order of everything."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, is_relayed: bool) -> None:
         self.rng = random.Random(seed)
         self.now = 0.0
         self.store = TrueStore()
         ring = self.rng.choice([3, 20, 1000])
         self.members = [TrueMember(self.store, MemberId(number), ring) for number in (1, 2, 3)]
         self.hub = WatchHub(7, self.rng, lambda: None, progress_seconds=self.rng.choice([0.1, 5.0, 600.0]))
+        self.hub.subscription.gateway = int(is_relayed)
+        self.hub.highest_revision = lambda: self.answered
         self.polls: list[api.WatchPoll] = []
         self.replies: list[api.WatchEvents] = []
         self.reads: list[CatchUp] = []
         self.answers: list[tuple[CatchUp, api.HistoryReply]] = []
         self.clients = [Client(self)]
         self.answered = 1
+        self.cancel_weight = self.rng.choice([1, 6])
+        """With few watchers, the polled keys change often."""
 
     def step(self) -> None:
         self.now += self.rng.random() * 0.05
         weighted = [
             (self.write, 8), (self.apply, 6), (self.exchange, 10), (self.catch_up, 8), (self.read_some, 6),
-            (self.create, 3), (self.cancel, 1), (self.open, 1), (self.compact, 0.5), (self.restart, 0.4),
-            (self.ask_progress, 0.5), (self.tick, 1),
+            (self.create, 3), (self.cancel, self.cancel_weight), (self.open, 1), (self.compact, 0.5),
+            (self.restart, 0.4), (self.ask_progress, 0.5), (self.tick, 1),
         ]  # fmt: skip
         actions, weights = zip(*weighted, strict=True)
         self.rng.choices(actions, weights)[0]()
@@ -114,11 +121,9 @@ class World:
             if reply.outcome is api.Outcome.ANSWERED and self.rng.random() < 0.9:
                 self.hub.polled(reply)
             return
-        poll = self.hub.poll()
+        poll = self.hub.poll(self.now)
         if poll is not None:
-            poll = api.WatchPoll(
-                poll.after_revision, poll.with_previous, self.rng.choice([1, 200, 10**6]), 0.0
-            )
+            poll = msgspec.structs.replace(poll, bytes_max=self.rng.choice([1, 200, 10**6]))
             self.replies.append(self.rng.choice(self.members).watch(poll))
 
     def catch_up(self) -> None:
@@ -188,7 +193,7 @@ class World:
                 reply = self.replies.pop()
                 if reply.outcome is api.Outcome.ANSWERED:
                     self.hub.polled(reply)
-            poll = self.hub.poll()
+            poll = self.hub.poll(self.now)
             assert poll is not None
             self.hub.polled(self.members[0].watch(poll))
             self.reads += self.hub.catch_ups.next_reads()
@@ -227,9 +232,9 @@ class World:
 
 @pytest.mark.parametrize("small", [False, True], ids=["normal limits", "tiny limits"])
 @settings(max_examples=100, deadline=None)
-@given(seed=st.integers(0, 2**32))
+@given(seed=st.integers(0, 2**32), is_relayed=st.booleans())
 @pytest.mark.slow
-def test_every_watcher_gets_everything_once_in_order(seed: int, small: bool) -> None:
+def test_every_watcher_gets_everything_once_in_order(seed: int, is_relayed: bool, small: bool) -> None:
     with pytest.MonkeyPatch.context() as patch:
         if small:
             patch.setattr(watch_stream, "WATCH_STREAM_RESPONSES_MAX", 3)
@@ -237,10 +242,11 @@ def test_every_watcher_gets_everything_once_in_order(seed: int, small: bool) -> 
             patch.setattr("etcray.gateway.watch.responses.WATCH_RESPONSE_BYTES_MAX", 120)
             patch.setattr("etcray.gateway.watch.responses.WATCH_FRAGMENT_BYTES", 150)
             patch.setattr("etcray.gateway.watch.hub.WATCH_BUFFERED_BYTES_MAX", 900)
+            patch.setattr("etcray.gateway.watch.subscription.RANGES_MAX", 1)
             patch.setattr(watch_catch_up, "WATCH_RECENT_REVISIONS", 10)
             patch.setattr(watch_catch_up, "WATCH_CATCH_UP_RANGES_MAX", 2)
             patch.setattr(watch_catch_up, "WATCH_CATCH_UP_WINDOW_REVISIONS", 5)
-        world = World(seed)
+        world = World(seed, is_relayed)
         for _ in range(250):
             world.step()
         world.settle()

@@ -123,7 +123,7 @@ class TrueMember:
 
     def watch(self, poll: api.WatchPoll) -> api.WatchEvents:
         """The answer of a poll that does not wait."""
-        found = run(self.ring.wait_for(poll.after_revision, poll.bytes_max, 0.0))
+        found = run(self.ring.wait_for(poll.after_revision, poll.bytes_max, 0.0, bounds=poll.bounds))
         if found is None:
             return api.WatchEvents(api.Outcome.NOT_LEADER, self.id, Term(1), 0, -1, False, *NO_EVENTS)
         return api.WatchEvents(

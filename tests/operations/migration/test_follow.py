@@ -147,6 +147,11 @@ def test_each_state_is_the_sources_or_a_gap(tmp_path, etcd, source, monkeypatch)
         for _, last in missed:
             with pytest.raises(SqlError, match="is not kept"):
                 served.kv.sql(STATE, [last])
+        deleted = served.kv.sql("SELECT mod_revision FROM history WHERE op = 'delete'").fetchall()
+        assert not [one for (one,) in deleted if any(first <= one <= last for first, last in missed)]
+        log = served.service._opened.store.directory / "events.log"
+        for state in ("copying", "retrying", "following"):
+            wait_for(lambda state=state: f" source_{state} " in log.read_text() or None, f"the event {state}")
         assert set(served.kv.leases()) == {pair[-1] for pair in state_of(source)} - {0}
 
 

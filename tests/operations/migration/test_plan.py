@@ -75,6 +75,14 @@ def test_a_copy_over_unrelated_keys_leaves_no_revision_below_the_sources() -> No
             assert old.mod_revision >= new.mod_revision, seed
 
 
+def test_missed_deletions_are_at_the_end_of_the_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+    gone = [(KeyValue(b"k%d" % number, b"", 2, 2, 1, 0), None) for number in range(5)]
+    assert {change.revision for change in plan.exact_changes(gone, 10, 50)} == {50}
+    monkeypatch.setattr(plan, "LOST_DELETION_BYTES_MAX", 2 * Change(0, b"k0").size)
+    assert [change.revision for change in plan.exact_changes(gone, 10, 50)] == [50, 50, 49, 49, 48]
+    assert [change.revision for change in plan.exact_changes(gone, 48, 50)] == [50, 50, 49, 49, 49]
+
+
 def test_a_full_revision_overflows_into_the_next() -> None:
     many = [Change(3, b"%d" % number, b"") for number in range(plan.TXN_CHANGES_MAX + 1)]
     assert [len(one) for one in plan.transactions(many, 1, 5)] == [0, plan.TXN_CHANGES_MAX, 1, 0]

@@ -9,11 +9,13 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
+
+from etcray_bench.etcd import free_ports
 
 KEY: Final = "dummy-key"
 SECRET: Final = "dummy-secret"
@@ -34,13 +36,6 @@ needs_s3 = pytest.mark.long("needs SeaweedFS")
 
 def url_at(port: int, path: str, credentials: str = "") -> str:
     return f"s3://{credentials}{path}?endpoint_override=127.0.0.1:{port}&scheme=http&region=us-east-1"
-
-
-def free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        return [
-            stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)
-        ]
 
 
 class S3:

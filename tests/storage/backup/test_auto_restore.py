@@ -79,7 +79,9 @@ def test_revisions_rise_even_if_no_cluster_lives_to_make_a_backup(tmp_path: Path
     for number in (1, 2):
         with tables_of(restore(tmp_path)) as stored:
             assert state_of(stored, 0).revision == number * STEP
-    with pytest.raises(OptionsError, match=r"is out of date: .* was superseded by"):
+    with pytest.raises(
+        OptionsError, match=r"is out of date: .* was superseded by.*`etcray delete --name \S+ --data-dir /"
+    ):
         auto_restore.check_disks(created, tmp_path, lambda line: None)
 
 

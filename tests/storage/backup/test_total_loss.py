@@ -23,8 +23,9 @@ import pytest
 from etcray.client import Client, EtcrayError
 from etcray.support.processes import descendants, wait_until_gone
 from etcray_bench import failures
+from etcray_bench.etcd import free_ports
 from tests.cluster.hosts import PROGRAMS, Hosts
-from tests.storage.backup.s3 import S3, free_ports, needs_s3
+from tests.storage.backup.s3 import S3, needs_s3
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster

@@ -16,6 +16,7 @@ from etcray.cli.main import app
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.export_files import DATABASE, STATE
 from etcray.support.job_paths import lasting, lasting_location, to_read
+from etcray_bench.etcd import free_ports
 from etcray_storage import object_store, urls
 from etcray_storage.backup import Point, inventory
 from etcray_storage.backup.choosing import find
@@ -25,7 +26,7 @@ from etcray_storage.backup.writing import Content, write_backup
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.object_store import ObjectStore, ObjectStoreError
 from tests.history.test_export import History, history, pool  # noqa: F401
-from tests.storage.backup.s3 import KEY, S3, free_ports, needs_s3, url_at
+from tests.storage.backup.s3 import KEY, S3, needs_s3, url_at
 from tests.storage.backup.test_backups import CLUSTER, back_up, pairs_at, restored
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from etcray_storage import versions
 from etcray_storage.commands import Batch, BatchAnswer
 from etcray_storage.errors import SESSION_EXPIRED
 from etcray_storage.limits import SESSION_ANSWERS_MAX
@@ -100,7 +101,7 @@ def test_the_longest_unused_session_is_forgotten_first() -> None:
     driver.apply_batches(*(Batch(n, 0, 0, b"", []) for n in range(1000, 1000 + SESSIONS_MAX - 1)))
     driver.apply_batches(batch(1))  # the driver's own session, the oldest, is used again
     driver.flush()
-    driver.apply_batches(Batch(5000, 0, 0, b"", []))
+    driver.apply_batches(Batch(9000, 0, 0, b"", []))
     sessions = driver.machine._sessions._sessions
     assert len(sessions) == SESSIONS_MAX
     assert SESSION in sessions
@@ -109,7 +110,7 @@ def test_the_longest_unused_session_is_forgotten_first() -> None:
     assert flush is not None
     assert [(int.from_bytes(i.key, "big"), i.value is None) for i in flush.items if i.part == "session"] == [
         (1000, True),
-        (5000, False),
+        (9000, False),
     ]
 
 
@@ -147,3 +148,9 @@ def test_flushed_sessions_are_in_order_of_their_ids() -> None:
     flush = driver.flush()
     assert flush is not None
     assert [int.from_bytes(item.key, "big") for item in flush.items if item.part == "session"] == sorted(ids)
+
+
+def test_an_older_cluster_version_remembers_as_many_sessions_as_its_members_do() -> None:
+    driver = MachineDriver(version=versions.MANY_GATEWAYS - 1)
+    driver.apply_batches(*(Batch(n, 0, 0, b"", []) for n in range(1000, 3000)))
+    assert len(driver.machine._sessions._sessions) == 1_024

@@ -1,4 +1,4 @@
-"""`etcray list`, `etcray status` and `etcray down`."""
+"""`etcray list` and `etcray down`."""
 
 from __future__ import annotations
 
@@ -12,18 +12,16 @@ from typing import Final
 import msgspec
 import typer
 
-from etcray.cli.cluster.screen import ENDPOINTS_SHOWN, describe
+from etcray.cli.cluster.screen import ENDPOINTS_SHOWN
 from etcray.cli.options import Answering, Running
 from etcray.cli.output import columns
-from etcray.errors import ClusterNotFoundError, CommandFailedError, NodeError, NotReadyError, RayError
+from etcray.errors import ClusterNotFoundError, CommandFailedError, NotReadyError, RayError
 from etcray.launching import survivors
 from etcray.operations import listing
-from etcray.protocol.status import as_json
 from etcray.runtime import run_file
 from etcray.runtime.run_file import RunRecord
 
 DOWN_SECONDS: Final = 90.0
-EXIT_NOT_SERVING: Final = 3
 
 
 def list_clusters(address: str | None, at: Answering) -> None:
@@ -45,29 +43,6 @@ def list_clusters(address: str | None, at: Answering) -> None:
     titles = ("NAME", "STATE", "MEMBERS", "ENDPOINTS", "DATA", "RAY")
     lines = columns([titles, *rows]) if rows else ["no cluster is running"]
     at.answer({"clusters": msgspec.to_builtins(found)}, lines)
-
-
-def status(at: Running) -> None:
-    """Exits with `EXIT_NOT_SERVING` if the cluster has no leader, or no gateway that reaches it. Raises
-    ClusterNotFoundError if none of that name runs, within Ray or outside it."""
-    record = run_file.read(at.name)
-    try:
-        with at.connected() as cluster:
-            report = cluster.status()
-    except (ClusterNotFoundError, NodeError, RayError) as error:
-        if (left := survivors.of_name(at.name)) is None:
-            raise
-        if not isinstance(error, ClusterNotFoundError):
-            typer.echo(f"warning: {error}", err=True)
-        content = {"name": at.name, "supervised": False, "serving": left.has_quorum, "warning": left.summary}
-        content |= {"endpoints": left.endpoints, "members": [{"name": name} for name in left.members]}
-        at.answer(content, [left.summary, survivors.ADVICE])
-        raise typer.Exit(0 if left.has_quorum else EXIT_NOT_SERVING) from None
-    directory = record.data_directory if record is not None else ""
-    at.answer({"data_directory": directory, **as_json(report)}, describe(report, directory))
-    cut_off = [gateway.is_cut_off for gateway in report.gateways if gateway.phase == "serving"]
-    if not report.serving or (cut_off and all(cut_off)):
-        raise typer.Exit(EXIT_NOT_SERVING)
 
 
 def down(at: Running) -> None:

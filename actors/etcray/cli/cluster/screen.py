@@ -10,6 +10,7 @@ import msgspec
 
 from etcray.cli.output import columns
 from etcray.launching.readiness import describe_missing
+from etcray.protocol.history import BackupStatus
 from etcray.protocol.spec import ClientTls
 from etcray.protocol.status import (
     ActorReport,
@@ -150,9 +151,7 @@ class LiveScreen:
 
         parts: list[RenderableType] = [Text(headline(status), style="bold"), cluster_table(status)]
         parts += [Text(alarm_line(alarm), style="bold red") for alarm in status.alarms]
-        for warning in filter(
-            None, (status.quorum_warning, status.history_warning) if status.serving else ()
-        ):
+        for warning in status.warnings if status.serving else ():
             parts.append(Text(f"warning: {warning}", style="yellow"))
         parts += [Text(line, style="yellow") for line in version_lines(status)]
         parts += [Text(line, style="bold red") for line in deviations(status.tuning)]
@@ -199,10 +198,13 @@ def alarm_line(alarm: AlarmReport) -> str:
 def how_to_connect(status: ClusterStatus) -> list[str]:
     endpoints = ",".join(status.endpoints[:ENDPOINTS_SHOWN])
     files, arguments = files_to_show(status.client_tls)
+    command, call = "put greeting hello", 'put("greeting", "hello")'
+    if status.follows:  # a copy refuses writes
+        command, call = 'get "" --prefix --keys-only --limit 10', 'get_prefix("", limit=10)'
     lines = [
         f"endpoint {','.join(status.endpoints)}",
-        f"  etcdctl --endpoints={endpoints}{files} put greeting hello",
-        f'  python  from etcray import Client; Client("{endpoints}"{arguments}).put("greeting", "hello")',
+        f"  etcdctl --endpoints={endpoints}{files} {command}",
+        f'  python  from etcray import Client; Client("{endpoints}"{arguments}).{call}',
     ]
     if status.history is not None:
         lines.append(f'  etcray  sql --endpoints={endpoints}{files} "SELECT * FROM history"')
@@ -297,12 +299,15 @@ def retention_of(history: HistoryReport) -> str:
 
 def backups_of(history: HistoryReport) -> str:
     """Describe the newest scheduled backup; empty without a schedule."""
-    if not history.backup_directory:
-        return ""
-    newest = show_time(history.backup_time_ms) if history.backup_time_ms else "none yet"
-    problem = f"; the last attempt failed: {history.backup_problem}" if history.backup_problem else ""
-    problem += f"; warning: {history.backup_warning}" if history.backup_warning else ""
-    return f"newest backup in {history.backup_directory}: {newest}{problem}"
+    newest = history.backup
+    return "" if newest is None else f"newest backup in {history.backup_directory}: {backup_text(newest)}"
+
+
+def backup_text(newest: BackupStatus) -> str:
+    text = show_time(newest.time_ms) if newest.time_ms else "none yet"
+    text += "; the next one is overdue" if newest.is_overdue else ""
+    text += f"; the last attempt failed: {newest.problem}" if newest.problem else ""
+    return text + (f"; warning: {newest.warning}" if newest.warning else "")
 
 
 def state_of(actor: ActorReport) -> str:
@@ -356,8 +361,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
             row.insert(-1, node)
     lines = [headline(status) + (f"; data in {data_directory}" if data_directory else "")]
     lines += map(alarm_line, status.alarms)
-    warnings = status.quorum_warning, status.history_warning, status.warning
-    lines += [f"warning: {warning}" for warning in warnings if warning]
+    lines += [f"warning: {warning}" for warning in status.warnings]
     lines += columns(rows)
     lines += [
         f"{gateway.name} on {gateway.endpoint}, {process_of(status, gateway)}, {state_of(gateway)}"
@@ -409,6 +413,8 @@ def changes(before: ClusterStatus | None, now: ClusterStatus) -> list[str]:
     lines += [alarm_line(alarm) for alarm in now.alarms if (alarm.kind, alarm.member) not in raised]
     if now.warning and not (before and before.warning):
         lines.append(f"warning: {now.warning}")
+    told = (before.ray_warning, *before.leftovers) if before else ()
+    lines += [f"warning: {one}" for one in (now.ray_warning, *now.leftovers) if one and one not in told]
     if before is not None and before.supervisor.process_id != now.supervisor.process_id:
         lines.append(f"the supervisor was restarted, pid {now.supervisor.process_id}")
     return lines

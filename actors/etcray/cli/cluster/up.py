@@ -172,7 +172,7 @@ def _serve(
     signals.install(ray_runs=True)
     died = None
     try:
-        systemd.ready(headline(cluster.wait_ready(watch=watch)))
+        systemd.ready(headline(cluster.wait_ready(watch=watch, tell=tell)))
         while not signals.wait(REFRESH_SECONDS):
             if (status := cluster.look()) is not None:
                 screen.show(status)

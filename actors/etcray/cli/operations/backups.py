@@ -66,7 +66,8 @@ def check(directory: str, at: Answering) -> None:
     lines = [
         f"backup {backup.number} of cluster {backup.cluster}: revisions {backup.first_revision} to "
         f"{backup.revision}, until {show_time(backup.time_ms)}, {show_size(backup.bytes)}: "
-        f"{why or 'intact'}" + ("" if backup.cluster_id in current else f" (superseded: {backup.cluster_id})")
+        f"{why or 'intact'}"
+        + ("" if backup.cluster_id in current else f" ({backup.cluster_id} is superseded)")
         for backup, why in found
     ]
     at.answer({"backups": told, "damage": damage}, lines)

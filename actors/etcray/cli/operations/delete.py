@@ -63,7 +63,9 @@ def delete(
 
     chosen = None if cluster_id is None else OPTIONS["cluster-id"].read(cluster_id)
     with redirect_stdout(sys.stderr):  # Ray prints there
-        is_deleted = deleting.delete(
+        kept = deleting.delete(
             lasting(data_dir) / name, address, confirm, cluster_id=chosen, only_replaced=replaced
         )
-    at.answer({"name": name, "deleted": is_deleted}, ["deleted" if is_deleted else "nothing to delete"])
+    lines = ["nothing to delete" if kept is None else "deleted"]
+    lines += [f"kept, because etcray did not write it: {path}" for path in kept or ()]
+    at.answer({"name": name, "deleted": kept is not None, "kept": kept or []}, lines)

@@ -3,6 +3,7 @@
     client                 the public methods; caller: failover and retries; login, auth: tokens and users
     lease, lock            leases and sessions; locks and elections
     change_feed            `changes()`
+    cached_view            `cached()`
     object_base            runs the protocols of `core.steps`
     containers, queue, synchronization   the handles of distributed objects
     channels, watch, keep_alive          connections, the watch stream, and lease renewal

@@ -29,6 +29,8 @@ class AsyncAuth:
     async def token(self) -> str:
         """The client's auth token, as for HTTP's `Authorization` header. Empty if authentication is disabled
         or the client has no user."""
+        if (identity := self._client._identity) is not None:
+            identity.forget_disabled()
         token = await self._client._repeat(self._client._channels.token, writes=False)
         return token[0][1] if token else ""
 

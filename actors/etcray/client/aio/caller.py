@@ -13,7 +13,7 @@ from etcray.client.aio.channels import AsyncChannels
 from etcray.client.aio.keep_alive import AsyncLeaseRenewer
 from etcray.client.aio.login import AsyncLogin
 from etcray.client.aio.watch import AsyncWatchStream
-from etcray.client.core import calls, forks, gateways
+from etcray.client.core import calls, forks, gateways, own_writes
 from etcray.client.core.http2 import Metadata
 from etcray.client.core.identity import Identity, identity_of
 from etcray.client.core.retry import Attempts, EndpointRotation, parse_endpoints
@@ -79,10 +79,13 @@ class AsyncCaller:
 
     async def _call(self, call: calls.Call[Result]) -> Result:
         method, request = call.method, call.request
-        answer = await self._repeat(
-            lambda endpoint, seconds: self._channels.call(endpoint, method, request, seconds),
-            writes=call.writes,
-        )
+        try:
+            answer = await self._repeat(
+                lambda endpoint, seconds: self._channels.call(endpoint, method, request, seconds),
+                writes=call.writes,
+            )
+        finally:
+            own_writes.note(call)
         return call.read_answer(answer)
 
     async def _as_user(self, ask: Callable[[Metadata], Awaitable[Result]]) -> Result:

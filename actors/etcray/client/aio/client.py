@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from etcray.client import results
 from etcray.client.aio.auth import AsyncAuth
+from etcray.client.aio.cached_view import AsyncCachedView
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.change_feed import AsyncChanges
 from etcray.client.aio.containers import AsyncCounter, AsyncDict, AsyncState
@@ -19,6 +20,7 @@ from etcray.client.aio.queue import AsyncQueue
 from etcray.client.aio.synchronization import AsyncBarrier, AsyncSemaphore
 from etcray.client.aio.watch import AsyncWatch
 from etcray.client.core import calls, steps
+from etcray.client.core.caching import CacheOptions, WhenStale
 from etcray.client.core.leases import LeaseOrId, OnLost, id_of
 from etcray.client.core.requests import (
     DeleteOptions,
@@ -35,6 +37,7 @@ from etcray.client.objects.queue_items import QUEUES
 from etcray.client.sql import Parameters, SqlCall, SqlResult
 from etcray.client.values import Data, key_interval
 from etcray.client.watchers import WatchersCall
+from etcray_storage.limits import MIB
 
 if TYPE_CHECKING:
     from etcray_storage.query.exported import Connection
@@ -121,6 +124,22 @@ class AsyncClient(AsyncCaller):
         Nothing that happens inside its `async with` block is missed.
         """
         return AsyncWatch(self._watches, self.timeout, key, range_end, **options)
+
+    def cached(
+        self,
+        prefix: Data,
+        *,
+        max_staleness: float = 10,
+        when_stale: WhenStale = "read",
+        max_bytes: int = 64 * MIB,
+    ) -> AsyncCachedView:
+        """A view that reads the keys under `prefix` from memory. The first read loads them, and one watch
+        keeps them current for all views of this process, also after the client is closed.
+
+        If the view may lack writes that are older than `max_staleness` seconds, a read waits for the store
+        (`when_stale="read"`) or raises StaleCacheError at once (`"raise"`). Reads raise CacheTooLargeError
+        while the keys need more than `max_bytes` of memory."""
+        return AsyncCachedView(self, prefix, CacheOptions(max_staleness, when_stale, max_bytes))
 
     def changes(
         self, prefix: Data = "", since: int = 0, *, follow: bool = True, cluster_id: str = ""

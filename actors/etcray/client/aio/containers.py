@@ -8,11 +8,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
+from etcray.client.aio.cached_view import AsyncCachedView
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.object_base import AsyncHandle
 from etcray.client.aio.watch import AsyncWatch
 from etcray.client.compare import Condition, ModRevision
 from etcray.client.core import steps
+from etcray.client.core.caching import CacheOptions, WhenStale
 from etcray.client.core.requests import Delete, Operation, Put
 from etcray.client.errors import NotAnsweredError, UnavailableError
 from etcray.client.objects import codecs, updates
@@ -20,13 +22,14 @@ from etcray.client.objects.codecs import Codec
 from etcray.client.objects.handles import MISSING, AsyncOperators
 from etcray.client.objects.updates import DictChange
 from etcray.client.results import KeyValue
+from etcray_storage.limits import MIB
 
 V = TypeVar("V")
 
 
 class AsyncDict(AsyncHandle, AsyncOperators[V]):
-    """Python values under text keys. Each entry is the plain key `prefix + key`, and nothing is cached:
-    changing a value that you have read does not change the dictionary."""
+    """Python values under text keys. Each entry is the plain key `prefix + key`. Reads go to the store,
+    unless you use `cached`. Changing a value that you have read does not change the dictionary."""
 
     def __init__(self, client: AsyncCaller, prefix: str, codec: Codec) -> None:
         super().__init__(client, prefix, codec)
@@ -39,9 +42,16 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     def _key(self, key: str) -> bytes:
         if not isinstance(key, str):
             raise TypeError(f"a key of a dictionary is a str, not {type(key).__name__}")
-        if not updates.is_entry(self._prefix, self._prefix + key.encode()):
+        full = self._prefix + key.encode()
+        if not updates.is_entry(self._prefix, full):
             raise ValueError(f"keys below {steps.RECEIPTS.decode()} are reserved: {key!r}")
-        return self._prefix + key.encode()
+        return full
+
+    async def _pair(self, key: str) -> KeyValue | None:
+        return await self._run(steps.get(self._context, self._key(key)))
+
+    async def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
+        return await self._run(updates.snapshot(self._context, self._prefix, keys_only=keys_only))
 
     def _value(self, pair: KeyValue | None, key: str, default: Any) -> Any:
         if pair is not None:
@@ -51,7 +61,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         return default
 
     async def get(self, key: str, default: Any = None) -> Any:
-        pair = await self._run(steps.get(self._context, self._key(key)))
+        pair = await self._pair(key)
         return default if pair is None else self._value(pair, key, default)
 
     async def set(self, key: str, value: V, ttl: int | None = None) -> None:
@@ -125,18 +135,18 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         return value
 
     async def contains(self, key: str) -> bool:
-        return await self._run(steps.get(self._context, self._key(key))) is not None
+        return await self._pair(key) is not None
 
     async def size(self) -> int:
-        return len(await self._run(updates.snapshot(self._context, self._prefix, keys_only=True)))
+        return len(await self._pairs(keys_only=True))
 
     async def sorted_keys(self) -> list[str]:
-        pairs = await self._run(updates.snapshot(self._context, self._prefix, keys_only=True))
+        pairs = await self._pairs(keys_only=True)
         return [updates.entry_name(self._prefix, pair.key) for pair in pairs]
 
     async def snapshot(self) -> dict[str, V]:
         """All entries at one revision."""
-        pairs = await self._run(updates.snapshot(self._context, self._prefix, keys_only=False))
+        pairs = await self._pairs(keys_only=False)
         return {updates.entry_name(self._prefix, pair.key): self._value(pair, "", None) for pair in pairs}
 
     async def clear(self) -> None:
@@ -153,6 +163,38 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
             client._watches, client.timeout, watched, None, prefix=key is None, start_revision=start_revision
         )
         return AsyncDictWatch(watch, self._prefix, self._codec)
+
+    def cached(
+        self, *, max_staleness: float = 10, when_stale: WhenStale = "read", max_bytes: int = 64 * MIB
+    ) -> AsyncCachedDict[V]:
+        """The same dictionary, read from this process's memory. The arguments are those of
+        `Client.cached`."""
+        options = CacheOptions(max_staleness, when_stale, max_bytes)
+        return AsyncCachedDict(self._client, self.prefix, self._codec, options)
+
+
+class AsyncCachedDict(AsyncDict[V]):
+    """A dictionary whose reads have the guarantees and errors of a `CachedView`. Each read decodes its value
+    anew. Writes, `modify`, `setdefault` and `pop` go to the store, and stay atomic."""
+
+    def __init__(self, client: AsyncCaller, prefix: str, codec: Codec, options: CacheOptions) -> None:
+        super().__init__(client, prefix, codec)
+        self._arguments += (options,)
+        self._view = AsyncCachedView(client, prefix, options)
+
+    async def _pair(self, key: str) -> KeyValue | None:
+        return await self._view.get(self._key(key))
+
+    async def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
+        return [pair for pair in await self._view.get_prefix() if updates.is_entry(self._prefix, pair.key)]
+
+    async def sync(self) -> int:
+        """Make the next read linearizable, as `CachedView.sync` does."""
+        return await self._view.sync()
+
+    async def close(self) -> None:
+        """Free this process's copy, as `CachedView.close` does."""
+        await self._view.close()
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ because auth was enabled meanwhile. A request that was rejected for its token ha
 from __future__ import annotations
 
 import base64
+import hashlib
 from typing import Final
 
 from etcray.client.core.http2 import Metadata
@@ -105,9 +106,18 @@ class Identity:
             self._token = None  # nobody has renewed it yet
         return True
 
+    def forget_disabled(self) -> None:
+        """Log in again if the last login found auth disabled: it may have been enabled since."""
+        if self.user and self.metadata() == ():
+            self._token = None
+
     def set_password(self, password: str) -> None:
         """Switch to a new password. The old token is dropped, since the change has invalidated it."""
         self._password, self._token = Secret(password), None
+
+    def fingerprint(self) -> bytes:
+        """A digest that is equal for equal credentials."""
+        return hashlib.sha256(self.request()).digest()
 
     def __getstate__(self) -> tuple[str, Secret, Secret | None]:
         return self.user, self._password, self._token
@@ -129,6 +139,9 @@ class Bearer(Identity):
 
     def was_refused(self, metadata: Metadata, message: str) -> bool:
         return False
+
+    def fingerprint(self) -> bytes:
+        return hashlib.sha256(repr(self.metadata()).encode()).digest()
 
 
 def identity_of(user: str | None, password: str | None, token: str | None) -> Identity | None:

@@ -35,6 +35,7 @@ from etcray.client.errors import (
     EtcrayError,
     InvalidRequestError,
     Reach,
+    UnavailableError,
     WatchCancelledError,
     error_for,
 )
@@ -175,6 +176,8 @@ class WatchState:
         """The first revision that the consumer may still lack; 0 until the server said what "now" is."""
         self.was_created = False
         """True once a server has accepted it: from then on, nothing is missed."""
+        self.is_resumable = True
+        """If False, the watch ends with the stream on which it was accepted."""
         self.was_denied = False
         """Whether it was denied once. The first denial is retried with a new token."""
         self.error: EtcrayError | None = None
@@ -345,9 +348,12 @@ class ClientWatches:
         self._is_connected = False
         self._by_id.clear()
         self._unanswered.clear()
-        for watch in self._watches:
+        for watch in [*self._watches]:
             watch.watch_id = None
-            if watch.phase is not Phase.PAUSED:
+            if watch.was_created and not watch.is_resumable:
+                self._watches.discard(watch)
+                watch.end(UnavailableError(Code.UNAVAILABLE, "the watch stream has ended"))
+            elif watch.phase is not Phase.PAUSED:
                 watch.phase = Phase.WAITING
 
     def fail(self, error: EtcrayError) -> None:

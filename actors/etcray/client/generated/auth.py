@@ -30,6 +30,8 @@ class Auth:
     def token(self) -> str:
         """The client's auth token, as for HTTP's `Authorization` header. Empty if authentication is disabled
         or the client has no user."""
+        if (identity := self._client._identity) is not None:
+            identity.forget_disabled()
         token = self._client._repeat(self._client._channels.token, writes=False)
         return token[0][1] if token else ""
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Self, TypeVar
 
-from etcray.client.core import calls, forks, gateways
+from etcray.client.core import calls, forks, gateways, own_writes
 from etcray.client.core.http2 import Metadata
 from etcray.client.core.identity import Identity, identity_of
 from etcray.client.core.retry import Attempts, EndpointRotation, parse_endpoints
@@ -79,10 +79,13 @@ class Caller:
 
     def _call(self, call: calls.Call[Result]) -> Result:
         method, request = call.method, call.request
-        answer = self._repeat(
-            lambda endpoint, seconds: self._channels.call(endpoint, method, request, seconds),
-            writes=call.writes,
-        )
+        try:
+            answer = self._repeat(
+                lambda endpoint, seconds: self._channels.call(endpoint, method, request, seconds),
+                writes=call.writes,
+            )
+        finally:
+            own_writes.note(call)
         return call.read_answer(answer)
 
     def _as_user(self, ask: Callable[[Metadata], Result]) -> Result:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from etcray.client import results
 from etcray.client.core import calls, steps
+from etcray.client.core.caching import CacheOptions, WhenStale
 from etcray.client.core.leases import LeaseOrId, OnLost, id_of
 from etcray.client.core.requests import (
     DeleteOptions,
@@ -21,6 +22,7 @@ from etcray.client.core.requests import (
 from etcray.client.core.retry import parse_endpoints
 from etcray.client.core.watching import WatchOptions
 from etcray.client.generated.auth import Auth
+from etcray.client.generated.cached_view import CachedView
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.change_feed import Changes
 from etcray.client.generated.containers import Counter, Dict, State
@@ -36,6 +38,7 @@ from etcray.client.sql import Parameters, SqlCall, SqlResult
 from etcray.client.sync.watch import Watch
 from etcray.client.values import Data, key_interval
 from etcray.client.watchers import WatchersCall
+from etcray_storage.limits import MIB
 
 if TYPE_CHECKING:
     from etcray_storage.query.exported import Connection
@@ -117,6 +120,22 @@ class Client(Caller):
         Nothing that happens after this has returned is missed.
         """
         return Watch(self._watches, self.timeout, key, range_end, **options)
+
+    def cached(
+        self,
+        prefix: Data,
+        *,
+        max_staleness: float = 10,
+        when_stale: WhenStale = "read",
+        max_bytes: int = 64 * MIB,
+    ) -> CachedView:
+        """A view that reads the keys under `prefix` from memory. The first read loads them, and one watch
+        keeps them current for all views of this process, also after the client is closed.
+
+        If the view may lack writes that are older than `max_staleness` seconds, a read waits for the store
+        (`when_stale="read"`) or raises StaleCacheError at once (`"raise"`). Reads raise CacheTooLargeError
+        while the keys need more than `max_bytes` of memory."""
+        return CachedView(self, prefix, CacheOptions(max_staleness, when_stale, max_bytes))
 
     def changes(
         self, prefix: Data = "", since: int = 0, *, follow: bool = True, cluster_id: str = ""

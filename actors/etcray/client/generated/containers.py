@@ -11,8 +11,10 @@ from typing import Any, Generic, Self, TypeVar
 
 from etcray.client.compare import Condition, ModRevision
 from etcray.client.core import steps
+from etcray.client.core.caching import CacheOptions, WhenStale
 from etcray.client.core.requests import Delete, Operation, Put
 from etcray.client.errors import NotAnsweredError, UnavailableError
+from etcray.client.generated.cached_view import CachedView
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.object_base import Handle
 from etcray.client.objects import codecs, updates
@@ -21,13 +23,14 @@ from etcray.client.objects.handles import MISSING, Operators
 from etcray.client.objects.updates import DictChange
 from etcray.client.results import KeyValue
 from etcray.client.sync.watch import Watch
+from etcray_storage.limits import MIB
 
 V = TypeVar("V")
 
 
 class Dict(Handle, Operators[V]):
-    """Python values under text keys. Each entry is the plain key `prefix + key`, and nothing is cached:
-    changing a value that you have read does not change the dictionary."""
+    """Python values under text keys. Each entry is the plain key `prefix + key`. Reads go to the store,
+    unless you use `cached`. Changing a value that you have read does not change the dictionary."""
 
     def __init__(self, client: Caller, prefix: str, codec: Codec) -> None:
         super().__init__(client, prefix, codec)
@@ -40,9 +43,16 @@ class Dict(Handle, Operators[V]):
     def _key(self, key: str) -> bytes:
         if not isinstance(key, str):
             raise TypeError(f"a key of a dictionary is a str, not {type(key).__name__}")
-        if not updates.is_entry(self._prefix, self._prefix + key.encode()):
+        full = self._prefix + key.encode()
+        if not updates.is_entry(self._prefix, full):
             raise ValueError(f"keys below {steps.RECEIPTS.decode()} are reserved: {key!r}")
-        return self._prefix + key.encode()
+        return full
+
+    def _pair(self, key: str) -> KeyValue | None:
+        return self._run(steps.get(self._context, self._key(key)))
+
+    def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
+        return self._run(updates.snapshot(self._context, self._prefix, keys_only=keys_only))
 
     def _value(self, pair: KeyValue | None, key: str, default: Any) -> Any:
         if pair is not None:
@@ -52,7 +62,7 @@ class Dict(Handle, Operators[V]):
         return default
 
     def get(self, key: str, default: Any = None) -> Any:
-        pair = self._run(steps.get(self._context, self._key(key)))
+        pair = self._pair(key)
         return default if pair is None else self._value(pair, key, default)
 
     def set(self, key: str, value: V, ttl: int | None = None) -> None:
@@ -122,18 +132,18 @@ class Dict(Handle, Operators[V]):
         return value
 
     def contains(self, key: str) -> bool:
-        return self._run(steps.get(self._context, self._key(key))) is not None
+        return self._pair(key) is not None
 
     def size(self) -> int:
-        return len(self._run(updates.snapshot(self._context, self._prefix, keys_only=True)))
+        return len(self._pairs(keys_only=True))
 
     def sorted_keys(self) -> list[str]:
-        pairs = self._run(updates.snapshot(self._context, self._prefix, keys_only=True))
+        pairs = self._pairs(keys_only=True)
         return [updates.entry_name(self._prefix, pair.key) for pair in pairs]
 
     def snapshot(self) -> dict[str, V]:
         """All entries at one revision."""
-        pairs = self._run(updates.snapshot(self._context, self._prefix, keys_only=False))
+        pairs = self._pairs(keys_only=False)
         return {updates.entry_name(self._prefix, pair.key): self._value(pair, "", None) for pair in pairs}
 
     def clear(self) -> None:
@@ -150,6 +160,38 @@ class Dict(Handle, Operators[V]):
             client._watches, client.timeout, watched, None, prefix=key is None, start_revision=start_revision
         )
         return DictWatch(watch, self._prefix, self._codec)
+
+    def cached(
+        self, *, max_staleness: float = 10, when_stale: WhenStale = "read", max_bytes: int = 64 * MIB
+    ) -> CachedDict[V]:
+        """The same dictionary, read from this process's memory. The arguments are those of
+        `Client.cached`."""
+        options = CacheOptions(max_staleness, when_stale, max_bytes)
+        return CachedDict(self._client, self.prefix, self._codec, options)
+
+
+class CachedDict(Dict[V]):
+    """A dictionary whose reads have the guarantees and errors of a `CachedView`. Each read decodes its value
+    anew. Writes, `modify`, `setdefault` and `pop` go to the store, and stay atomic."""
+
+    def __init__(self, client: Caller, prefix: str, codec: Codec, options: CacheOptions) -> None:
+        super().__init__(client, prefix, codec)
+        self._arguments += (options,)
+        self._view = CachedView(client, prefix, options)
+
+    def _pair(self, key: str) -> KeyValue | None:
+        return self._view.get(self._key(key))
+
+    def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
+        return [pair for pair in self._view.get_prefix() if updates.is_entry(self._prefix, pair.key)]
+
+    def sync(self) -> int:
+        """Make the next read linearizable, as `CachedView.sync` does."""
+        return self._view.sync()
+
+    def close(self) -> None:
+        """Free this process's copy, as `CachedView.close` does."""
+        self._view.close()
 
 
 @dataclass(frozen=True)

@@ -68,6 +68,10 @@ class HistoryUnreachableError(Exception):
     """A call failed because the history actor is dead or cannot be reached."""
 
 
+class NoCopyError(HistoryUnreachableError):
+    """No copy of the history answered. The message is for the user."""
+
+
 class HistoryChannel(Protocol):
     """The calls of a gateway to the history. Every method may raise `HistoryUnreachableError`."""
 
@@ -104,7 +108,7 @@ class _ReadableRanges(NamedTuple):
 
 
 class SqlApi:
-    """Serves SQL. Set `channel` to the history's active copy, or to None while there is none."""
+    """Serves SQL. Set `channel` to the history's copies, or to None while none is active."""
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
@@ -165,7 +169,7 @@ class SqlApi:
         try:
             sight = await self._readable_ranges(by, query.stale)
             query = msgspec.structs.replace(query, query_id=uuid.uuid4().hex, **sight._asdict())
-            return await self._ask(self.channel or channel, query)
+            return await self._ask(channel, query)
         finally:
             self._running -= 1
 
@@ -186,13 +190,12 @@ class SqlApi:
         found = decode_readable(reply.body)
         return _ReadableRanges(None if found.is_all else list(found.intervals), reply.revision)
 
-    async def _ask(self, channel: HistoryChannel, query: QueryRequest, may_repeat: bool = True) -> QueryReply:
+    async def _ask(self, channel: HistoryChannel, query: QueryRequest) -> QueryReply:
         try:
             return decode_query_reply(await channel.query(encode(query)))
-        except HistoryUnreachableError:
-            if may_repeat and self.channel is not None and self.channel is not channel:  # a failover
-                return await self._ask(self.channel, query, may_repeat=False)
-            return QueryReply(error_code="unavailable", error_message=AWAY)
+        except HistoryUnreachableError as error:
+            message = str(error) if isinstance(error, NoCopyError) else AWAY
+            return QueryReply(error_code="unavailable", error_message=message)
         except asyncio.CancelledError:
             task = asyncio.get_running_loop().create_task(_cancel(channel, query.query_id))
             self._cancelling.add(task)

@@ -3,8 +3,8 @@
 `proposals`, `reads` and `keep_alives` batch the requests that arrive while earlier batches are in flight.
 `gathering` decides when a batch is sent, and `batcher` is the code that the last two share. A write batch
 is immutable and identified by session and sequence number, so it can be resent to any member. `delivery`
-chooses the member for a batch, and when to retry. All of these are pure: they take the time as an argument
-and return what to send.
+chooses the member for a batch, and when to retry; in a cluster with many gateways that member is a follower
+(`relays`). All of these are pure: they take the time as an argument and return what to send.
 
 `dispatcher` is their asyncio shell: it sends over a link to each member (`etcray.transport`) and runs the
 timers, and hands answers to `tickets`. `large_answers` fetches responses above 2 MiB in pieces, within a

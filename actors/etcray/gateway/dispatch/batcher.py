@@ -69,6 +69,10 @@ class RequestBatcher(Generic[Asked]):
         """Encode a batch as a call with this id."""
         raise NotImplementedError
 
+    def needs_leader(self, batch: list[Asked]) -> bool:
+        """Whether only the leader itself can answer this batch, and no relay."""
+        return False
+
     @property
     def pending_count(self) -> int:
         return len(self._pending) + self._unanswered
@@ -102,7 +106,8 @@ class RequestBatcher(Generic[Asked]):
                 if not batch:
                     continue
             call = self._delivery.next_call()
-            batch_id = self._delivery.add(self._lane, self.call_of(batch, call), call)
+            needs_leader = self._delivery.relays.is_used and self.needs_leader(batch)
+            batch_id = self._delivery.add(self._lane, self.call_of(batch, call), call, needs_leader)
             self._in_flight[batch_id] = Flight(batch, now)
             self._unanswered += len(batch)
             self.batch_count += 1

@@ -15,12 +15,12 @@ class Budget:
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
         self.taken = 0
-        self._waiting: list[tuple[int, int, int, asyncio.Future[None]]] = []
+        self._waiting: list[tuple[float, int, int, asyncio.Future[None]]] = []
         """A heap of rank, order of arrival, amount and the waiter's future."""
         self._arrivals = count()
 
     @asynccontextmanager
-    async def take(self, amount: int, rank: int = 0) -> AsyncIterator[None]:
+    async def take(self, amount: int, rank: float = 0) -> AsyncIterator[None]:
         """Wait for the amount. The lowest rank goes first, and equal ranks in order of arrival."""
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         entry = (rank, next(self._arrivals), amount, granted)

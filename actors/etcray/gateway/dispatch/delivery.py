@@ -19,6 +19,14 @@ machine applies a batch once. So the rules are simple:
   resent.
 - A call to the leader without progress for `RESEND_SECONDS` counts as lost, and is resent.
 
+In a cluster with many gateways, the batches for the leader go to a relay instead (`relays`). The relay finds
+the leader and resends to it, so the gateway polls only the relay, and late. After a refusal, a failed call or
+`RESEND_SECONDS` without progress, the batch goes to the next relay.
+
+The first attempt of a linearizable batch is an `api.CheckedRead`, once the leader has named its quorum: those
+followers are asked for their terms in parallel, and the leader's reply is held until all have confirmed it.
+If one does not, the batch is resent as a plain read, and so are all batches for `UNCHECKED_SECONDS`.
+
 A serializable read has a floor: the highest revision that the gateway had returned when the read was sent. An
 answer below it is dropped, and the read goes to the next member. An older answer is accepted only when no
 member has reached the floor for `CATCH_UP_SECONDS`, as after the loss of a majority.
@@ -36,6 +44,9 @@ from collections.abc import Iterable, Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 
+from etcray.gateway.dispatch.relays import Relays
+from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
 from etcray_storage.types import NOBODY, MemberId, Term
 
 REQUEST_SECONDS: Final = 7.0
@@ -61,6 +72,11 @@ CATCH_UP_SECONDS: Final = 2.0
 """How long reads wait for a member that has the gateway's highest revision: enough for an election."""
 PAUSE_SECONDS: Final = 0.02
 """The pause before a batch is resent to the member that refused it as busy, or as not the leader."""
+RELAYED_BYTES_MAX: Final = 64 * 1024
+"""A larger batch goes to the leader itself: its bytes cost more than its call."""
+CHECK_SECONDS: Final = 0.05
+"""How long the leader's reply to a checked read waits for the followers' terms."""
+UNCHECKED_SECONDS: Final = 5.0
 NEVER: Final = -1e18
 
 
@@ -81,15 +97,41 @@ class Send(NamedTuple):
     lane: Lane
     member: MemberId
     data: bytes
+    kind: Kind = Kind.READ
+    """RELAY, CHECKED_READ, TERM, or the kind of the lane."""
+
+
+def _kind_of(lane: Lane) -> Kind:
+    if lane is Lane.PROPOSE:
+        return Kind.PROPOSE
+    return Kind.KEEP_ALIVE if lane is Lane.KEEP_ALIVE else Kind.READ
+
+
+class _Check:
+    """The state of a checked read."""
+
+    __slots__ = ("followers", "replied_at", "reply", "term")
+
+    def __init__(self, term: Term, followers: tuple[MemberId, ...]) -> None:
+        self.term = term
+        self.followers = set(followers)
+        """Those that have not confirmed the term yet."""
+        self.reply: tuple[Send, api.ReadReply] | None = None
+        self.replied_at = 0.0
 
 
 class _Batch:
     __slots__ = (
-        "attempt", "call", "data", "floor", "lane", "member", "not_before", "number", "sent_at", "worked_at",
+        "attempt", "call", "check", "data", "floor", "is_relayed", "lane", "may_relay", "member",
+        "not_before", "number", "sent_at", "worked_at",
     )  # fmt: skip
 
-    def __init__(self, number: int, lane: Lane, data: bytes, floor: int, call: int) -> None:
+    def __init__(self, number: int, lane: Lane, data: bytes, floor: int, call: int, may_relay: bool) -> None:
         self.number = number
+        self.may_relay = may_relay
+        self.check: _Check | None = None
+        self.is_relayed = False
+        """Whether the newest attempt went to a relay."""
         self.call = call
         self.floor = floor
         self.lane = lane
@@ -134,10 +176,14 @@ class Delivery:
         self._probing_since: float | None = None
         self._silence_seconds = SILENCE_SECONDS
         self.resend_count = 0
+        self.relays = Relays()
+        self.quorum: tuple[MemberId, ...] = ()
+        """The followers that the leader has last named for checked reads."""
+        self._check_not_before = 0.0
         self.beside: frozenset[MemberId] = frozenset()
         """The members on this gateway's own host."""
         self._near: MemberId = NOBODY
-        """The local member that answers serializable reads now."""
+        """The local member, or else the relay, that answers serializable reads now."""
         self._near_not_before = 0.0
         self.highest_revision = 0
         """The highest revision that this gateway has returned to any client."""
@@ -161,11 +207,13 @@ class Delivery:
         """An id for the batch that is added next."""
         return self._first_call + self.next_number
 
-    def add(self, lane: Lane, data: bytes, call: int = 0) -> int:
-        """Add a batch and return its number. `call`: its id in `MemberStatus.working_on`."""
+    def add(self, lane: Lane, data: bytes, call: int = 0, needs_leader: bool = False) -> int:
+        """Add a batch and return its number. `call`: its id in `MemberStatus.working_on`. `needs_leader`: a
+        relay cannot serve it."""
         number = self.next_number
         self.next_number += 1
-        batch = _Batch(number, lane, data, self.highest_revision, call)
+        may_relay = not needs_leader and lane is not Lane.READ_SERIALIZABLE and len(data) <= RELAYED_BYTES_MAX
+        batch = _Batch(number, lane, data, self.highest_revision, call, may_relay)
         self._batches[number] = batch
         self._waiting[number] = batch
         return number
@@ -193,10 +241,12 @@ class Delivery:
         """Return the calls to make now, and mark their batches as in flight."""
         if not self._waiting:
             return []
-        self._near = self._choose_near(now)
+        relay = self.relay()
+        self._near = self._choose_near(now, relay)
         sends: list[Send] = []
         for batch in list(self._waiting.values()):
-            member = self._addressee(batch.lane)
+            batch.is_relayed = batch.may_relay and relay != NOBODY
+            member = relay if batch.is_relayed else self._addressee(batch.lane)
             if member == NOBODY or now < batch.not_before:
                 continue
             del self._waiting[batch.number]
@@ -205,8 +255,23 @@ class Delivery:
             batch.attempt += 1
             batch.member = member
             batch.sent_at = now
-            sends.append(Send(batch.number, batch.attempt, batch.lane, member, batch.data))
+            kind, data = _kind_of(batch.lane), batch.data
+            if batch.is_relayed:
+                kind, data = Kind.RELAY, api.encode(api.RelayRequest(kind, batch.call, data))
+            elif batch.lane is Lane.READ_LINEARIZABLE and batch.attempt == 1 and self._may_check(now):
+                batch.check = _Check(self.term, self.quorum)
+                kind, data = Kind.CHECKED_READ, api.encode(api.CheckedRead(self.term, self.quorum, data))
+            sends.append(Send(batch.number, batch.attempt, batch.lane, member, data, kind))
+            if kind is Kind.CHECKED_READ:
+                sends += [Send(batch.number, 1, batch.lane, one, b"", Kind.TERM) for one in self.quorum]
         return sends
+
+    def _may_check(self, now: float) -> bool:
+        return bool(self.quorum) and now >= self._check_not_before
+
+    def relay(self) -> MemberId:
+        """The member through which this gateway reaches the leader now; NOBODY if it calls the leader."""
+        return self.relays.choose(self._members, self.leader)
 
     def _addressee(self, lane: Lane) -> MemberId:
         """Choose the member. Serializable reads prefer a local member, and then the leader. The leader has
@@ -219,10 +284,12 @@ class Delivery:
                 return self._near
         return self.leader
 
-    def _choose_near(self, now: float) -> MemberId:
-        if not self.beside or now < self._near_not_before or self.leader in self.beside:
+    def _choose_near(self, now: float, relay: MemberId) -> MemberId:
+        if now < self._near_not_before:
             return NOBODY
-        return min((member for member in self._members if member in self.beside), default=NOBODY)
+        if not self.beside or self.leader in self.beside:
+            return relay
+        return min((member for member in self._members if member in self.beside), default=relay)
 
     def _leave_near(self, now: float, seconds: float) -> None:
         self._near = NOBODY
@@ -240,6 +307,34 @@ class Delivery:
         self.heard(member, leader, term)
         self.remove(number)
 
+    def checked_reply(
+        self, now: float, send: Send, reply: api.ReadReply
+    ) -> tuple[Send, api.ReadReply] | None:
+        """Record the leader's answer to a CHECKED_READ. Returns it if it may be used now."""
+        batch = self._batches.get(send.batch_id)
+        if batch is None or batch.check is None:
+            return None
+        batch.check.reply, batch.check.replied_at = (send, reply), now
+        return None if batch.check.followers else batch.check.reply
+
+    def checked_term(self, now: float, send: Send, term: int | None) -> tuple[Send, api.ReadReply] | None:
+        """Record a follower's answer to TERM, or None if that call failed. Returns the leader's answer if it
+        may be used now."""
+        batch = self._batches.get(send.batch_id)
+        if batch is None or batch.check is None:
+            return None
+        if term is None or term > batch.check.term:
+            self._give_up_check(now, batch)
+            return None
+        batch.check.followers.discard(send.member)
+        return None if batch.check.followers else batch.check.reply
+
+    def _give_up_check(self, now: float, batch: _Batch) -> None:
+        batch.check = None
+        self._check_not_before = now + UNCHECKED_SECONDS
+        if batch.attempt == 1:
+            self._put_back(batch, 0.0)
+
     def measure_round(self, now: float, number: int) -> None:
         """Update the silence threshold; call it before `answered`. Resent batches are not measured."""
         batch = self._batches.get(number)
@@ -249,6 +344,13 @@ class Delivery:
 
     def refused(self, now: float, send: Send, leader: MemberId, term: Term) -> None:
         """Handle NOT_LEADER: resend to the leader that the member names, or to the next one found."""
+        if send.kind is Kind.RELAY:
+            self.relays.failed(now, send.member, is_refusal=True)
+            if leader == NOBODY and term >= self.term:
+                self.leader = NOBODY
+            self.heard(send.member, leader, term)
+            self._again(now, send, PAUSE_SECONDS)
+            return
         if self.leader == send.member and term >= self.term:
             self.leader = NOBODY  # a member knows best that it does not lead
         self.heard(send.member, leader, term)
@@ -292,16 +394,28 @@ class Delivery:
             if batch.member == member and batch.call in calls:
                 batch.worked_at = now
 
+    def polled(self, now: float, status: api.MemberStatus) -> None:
+        """Record a member's reply to a status poll."""
+        self.working(now, status.member, status.working_on)
+        self.heard(status.member, status.leader, status.term)
+        if status.leader != NOBODY:
+            self.relays.has_leader(now, status.member)
+
     def unreachable(self, now: float, send: Send) -> None:
         """The call failed. Whether the member received it is unknown."""
+        if send.kind is Kind.TERM:
+            self.checked_term(now, send, None)
+            return
+        self.relays.failed(now, send.member)
         self._suspect(send.member)
         if send.member == self._near:
             self._leave_near(now, AWAY_SECONDS)
         pause = PAUSE_SECONDS if self._addressee(send.lane) == send.member else 0.0
         self._again(now, send, pause)
 
-    def member_died(self, member: MemberId) -> None:
+    def member_died(self, member: MemberId, now: float = 0.0) -> None:
         """Resend the member's batches without waiting for their calls: the supervisor saw its process end."""
+        self.relays.failed(now, member)
         self._suspect(member)
         for batch in list(self._batches.values()):
             if batch.member == member:
@@ -339,22 +453,24 @@ class Delivery:
             self._suspected.pop(leader, None)
         elif self._suspected.get(leader, Term(-1)) >= term:
             return
+        if term > self.term:
+            self.relays.elected(leader)
         self.term = term
         if leader != self.leader:
-            self.leader = leader
+            self.leader, self.quorum = leader, ()
             self._redirect()
 
     def _redirect(self) -> None:
         """Resend to a new leader the batches that are in flight to another member."""
         for batch in self._batches.values():
-            if batch.lane is Lane.READ_SERIALIZABLE or batch.member == NOBODY:
+            if batch.lane is Lane.READ_SERIALIZABLE or batch.member == NOBODY or batch.is_relayed:
                 continue
             if batch.member != self._addressee(batch.lane):
                 self._put_back(batch, 0.0)
 
     def should_probe(self, now: float) -> bool:
-        """Whether the caller should poll all members' status now. True starts the interval to the next
-        poll.
+        """Whether the caller should poll the status of `probe_targets` now. True starts the interval to the
+        next poll.
         """
         if now < self._probe_not_before:
             return False
@@ -364,13 +480,30 @@ class Delivery:
         if self._probing_since is None or now > self._probe_not_before + PROBE_INTERVAL_SECONDS_MAX:
             self._probing_since = now
         interval = max(PROBE_INTERVAL_SECONDS, PROBE_DELAY_SHARE * (now - self._probing_since))
-        self._probe_not_before = now + min(interval, PROBE_INTERVAL_SECONDS_MAX)
+        self._probe_not_before = now + max(
+            min(interval, PROBE_INTERVAL_SECONDS_MAX), self.relays.pause_seconds
+        )
         return True
+
+    def probe_targets(self, now: float) -> Sequence[MemberId]:
+        """The members to poll: all, unless relays are used and only calls to followers are stuck."""
+        silent = {batch.member for batch in self._batches.values() if self._is_stuck(batch, now)}
+        if not self.relays.is_used or NOBODY in silent or self.leader in silent:
+            return self._members
+        return sorted(silent)
+
+    def due_checks(self, now: float) -> list[MemberId]:
+        """The avoided relays whose status the caller has to poll now. Call it regularly, even when idle."""
+        return self.relays.due_checks(now, self._members)
 
     def _is_stuck(self, batch: _Batch, now: float) -> bool:
         if batch.member == NOBODY:
+            if batch.may_relay and self.relay() != NOBODY:
+                return False
             is_retried_read = batch.lane is Lane.READ_SERIALIZABLE and batch.attempt > 0
             return is_retried_read or self._addressee(batch.lane) == NOBODY
+        if batch.is_relayed:
+            return batch.silence(now) >= SILENCE_SECONDS_MAX
         if batch.lane is Lane.READ_SERIALIZABLE and batch.worked_at < batch.sent_at:
             # The status has to be back before `tick` acts.
             return batch.silence(now) >= self._silence_seconds / 3
@@ -379,6 +512,9 @@ class Delivery:
     def tick(self, now: float) -> None:
         """Resend the batches whose calls have been silent for too long."""
         for batch in self._batches.values():
+            check = batch.check
+            if check is not None and check.reply is not None and now >= check.replied_at + CHECK_SECONDS:
+                self._give_up_check(now, batch)
             if batch.member == NOBODY:
                 continue
             silence = batch.silence(now) - len(batch.data) // SENT_BYTES_PER_SECOND_MIN
@@ -389,6 +525,8 @@ class Delivery:
                     self._leave_near(now, AWAY_SECONDS)
                 self._put_back(batch, 0.0)
             elif silence >= RESEND_SECONDS:
+                if batch.is_relayed:
+                    self.relays.failed(now, batch.member)
                 self._put_back(batch, 0.0)
 
     def next_wakeup(self, now: float) -> float | None:

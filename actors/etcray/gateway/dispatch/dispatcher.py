@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final
 
 from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, RESEND_SECONDS, Delivery, Lane, Send
@@ -32,12 +32,14 @@ from etcray.support.tick_clock import TickClock
 from etcray.transport.link import AsyncLink, MemberUnreachableError
 from etcray_storage.commands import OWN, By, CommandKind, ReadKind, command_by, read_by
 from etcray_storage.errors import READ_ONLY, STOPPED, EtcdError, error_by_number
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.types import NOBODY, MemberId, Term
 
 OWN_PARTS: Final[By] = (OWN, 0, 0, 0)
 """The identity of the gateway's own requests."""
 PROBE_SECONDS_MAX: Final = 0.3
 """The timeout of a status poll."""
+SLOW_PROBE_SECONDS: Final = 1.5
+"""The same for a relay, which serves many gateways, and when no member has answered in the shorter time."""
 LEADER_CONFIRMED_SECONDS = 1.0
 """For how long an answer of the leader proves that there is one. Not final, because tests shorten it."""
 
@@ -72,6 +74,7 @@ class Dispatcher:
         self._links = dict(links)
         self.is_read_only = False
         """The cluster follows a source: clients may change neither keys nor leases."""
+        self._relay_above = tuning.relay_above_gateways
         self.election_seconds = timing.election_seconds
         self.delivery = Delivery(links, secrets.randbits(62))
         self.delivery.request_seconds = max(REQUEST_SECONDS, 5.0 + 2 * self.election_seconds)
@@ -184,14 +187,19 @@ class Dispatcher:
 
     @property
     def leader_silence(self) -> float:
-        """Seconds since a leader itself last answered this gateway; infinite if none has."""
+        """Seconds since a leader last answered this gateway, or its relay had one; infinite if never."""
         return self.clock() - self._leader_confirmed_at
 
     async def has_leader(self) -> bool:
-        """Whether there is a leader. Polls the members if the leader has not answered recently."""
-        if self.clock() - self._leader_confirmed_at > LEADER_CONFIRMED_SECONDS:
-            return any(status.leader != NOBODY for status in await self.statuses())
-        return True
+        """Whether there is a leader. Polls the members if the leader has not answered recently. Members that
+        are merely slow must not count as leaderless: their clients would all reconnect."""
+        if self.leader_silence <= LEADER_CONFIRMED_SECONDS:
+            return True
+        status = await self.status_of(self.delivery.relay(), SLOW_PROBE_SECONDS)
+        if status is not None and status.leader != NOBODY:
+            return True
+        statuses = await self.statuses() or await self.statuses(SLOW_PROBE_SECONDS)
+        return self.leader_silence <= LEADER_CONFIRMED_SECONDS or any(one.leader for one in statuses)
 
     async def statuses(self, seconds: float = PROBE_SECONDS_MAX) -> list[api.MemberStatus]:
         """The status of every member that answers in time, the leader's first."""
@@ -209,9 +217,13 @@ class Dispatcher:
         self.delivery.set_members(list(links))
         self._schedule_advance()
 
+    def set_gateways(self, count: int, index: int) -> None:
+        """Set the number of gateways in the cluster and the index of this one, which decide on its relay."""
+        self.delivery.relays.set_gateways(count, index, self._relay_above)
+
     def member_died(self, member: MemberId) -> None:
         """Look for the next leader at once, without waiting for the calls to this member to fail."""
-        self.delivery.member_died(member)
+        self.delivery.member_died(member, self.clock())
         self._schedule_advance()
 
     async def stop(self) -> None:
@@ -225,9 +237,12 @@ class Dispatcher:
     # --- the loop ---------------------------------------------------------------------------------
 
     def _keep_time(self) -> None:
-        """Read the clock regularly, so that it can tell idle time from a pause of the process."""
-        self.clock()
+        """Read the clock regularly, so that it can tell idle time from a pause of the process. Also poll
+        the relays that have failed.
+        """
+        now = self.clock()
         if not self._stopped:
+            self._poll(self.delivery.due_checks(now))
             self._loop.call_later(self.clock.tick_seconds / 2, self._keep_time)
 
     def _schedule_advance(self) -> None:
@@ -255,7 +270,7 @@ class Dispatcher:
         for send in self.delivery.sends(now):
             self._perform(send)
         if self.delivery.should_probe(now):
-            self._check_leader()
+            self._poll(self.delivery.probe_targets(now))
         wakeup = self.delivery.next_wakeup(now)
         if wakeup is not None and self._timer is None:
             self._timer = self._loop.call_later(wakeup - now, self._tick)
@@ -323,9 +338,7 @@ class Dispatcher:
         link = self._links.get(send.member)
         if link is None:
             raise MemberUnreachableError(f"member {send.member:x} is not known")
-        if send.lane is Lane.PROPOSE:
-            return link.call(Kind.PROPOSE, send.data)
-        return link.call(Kind.KEEP_ALIVE if send.lane is Lane.KEEP_ALIVE else Kind.READ, send.data)
+        return link.call(send.kind, send.data)
 
     def _answered(self, send: Send, answer: asyncio.Future[bytes]) -> None:
         self._calls.discard(answer)
@@ -343,8 +356,17 @@ class Dispatcher:
             self._proposed(send, api.decode_propose_reply(data))
         elif send.lane is Lane.KEEP_ALIVE:
             self._kept_alive(send, api.decode_keep_alive_reply(data))
+        elif send.kind is Kind.TERM:
+            if checked := self.delivery.checked_term(self.clock(), send, api.decode_term(data)):
+                self._read(*checked)
         else:
-            self._read(send, api.decode_read_reply(data))
+            reply = api.decode_read_reply(data)
+            if (
+                send.kind is not Kind.CHECKED_READ
+                or reply.outcome is not api.Outcome.ANSWERED
+                or self.delivery.checked_reply(self.clock(), send, reply)
+            ):
+                self._read(send, reply)
         self._schedule_advance()
 
     def _unreachable(self, send: Send) -> None:
@@ -415,9 +437,9 @@ class Dispatcher:
 
     # --- status polls -----------------------------------------------------------------------------
 
-    def _check_leader(self) -> None:
-        """Poll all members for the leader, without waiting for their answers."""
-        for member in self._links:
+    def _poll(self, members: Sequence[MemberId]) -> None:
+        """Poll the status of these members, without waiting for their answers."""
+        for member in members:
             if member not in self._probed:
                 self._probed.add(member)
                 self.start(self._probe(member))
@@ -439,8 +461,18 @@ class Dispatcher:
             status = api.decode_status(await self.clock.within(seconds, link.call(Kind.STATUS, b"")))
         except (MemberUnreachableError, TimeoutError):
             return None
-        self.delivery.working(self.clock(), member, status.working_on)
-        self.delivery.heard(status.member, status.leader, status.term)
+        self.delivery.polled(self.clock(), status)
         if status.role == "leader":
             self._confirm_leader()
+        self.heard_from_relay(member, status.leader, status.term)
         return status
+
+    def heard_from_relay(self, member: MemberId, leader: MemberId, term: Term) -> None:
+        """Record the leader that a member has named. If that member is this gateway's relay, this counts as
+        contact with the leader, which could not answer the polls of all gateways itself.
+        """
+        if self.delivery.relays.is_used and leader != NOBODY:
+            is_relay = member == self.delivery.relay()
+            self.delivery.heard(member, leader, term)
+            if is_relay:
+                self._confirm_leader()

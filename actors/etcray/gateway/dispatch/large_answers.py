@@ -45,8 +45,12 @@ WHOLE_BYTES_MAX: Final = 256 * MIB
 LARGE_ANSWERS_MAX: Final = 1_024
 """Large answers that one gateway transfers or queues. A further read fails with "too many requests"."""
 PIECE_CALLS_MAX: Final = 3
-"""Calls for pieces in flight. The response with the fewest bytes left goes first: under overload some finish
-in time, instead of all too late."""
+"""Calls for pieces in flight. The response that is due first goes first: under overload some finish in time,
+instead of all too late."""
+DUE_BYTES_PER_SECOND: Final = 50 * MIB
+"""A response is due when it would be complete at this rate. So a smaller one overtakes it, but only for a
+bounded time. One whose size is unknown is due when it asks, so that responses which wait for a member's
+memory do not starve the one that holds it."""
 MESSAGE_BYTES_MAX: Final = 2**31 - 1 - 64
 """gRPC's largest message, less a header."""
 STALLED_SECONDS: Final = 60.0
@@ -90,6 +94,8 @@ class _Transfer:
         self.held = held
         self.member = reply.member
         self.size = 0
+        self.due_at: float | None = None
+        """Set once the size is known."""
         self.offset = 0
         """The offset of the next piece."""
         self.stream: AnswerStream | None = None
@@ -271,7 +277,10 @@ class LargeAnswers:
         request = api.encode(api.PieceRequest(transfer.held.number, offset))
         failures = 0
         while failures < ATTEMPTS_MAX:
-            async with self._calls.take(1, rank=transfer.size - transfer.offset):
+            now = self._host.clock()
+            if transfer.size and transfer.due_at is None:
+                transfer.due_at = now + transfer.size / DUE_BYTES_PER_SECOND
+            async with self._calls.take(1, rank=now if transfer.due_at is None else transfer.due_at):
                 reply = await self._call(transfer.member, transfer.held.number, request)
             if transfer.ticket.is_over():
                 raise asyncio.CancelledError

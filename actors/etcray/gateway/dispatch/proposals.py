@@ -245,7 +245,8 @@ class Proposals:
                 True,
             )
         )
-        number = self._delivery.add(Lane.PROPOSE, encoded, call_of_batch(self._session, self._next_sequence))
+        call = call_of_batch(self._session, self._next_sequence)
+        number = self._delivery.add(Lane.PROPOSE, encoded, call, batch[0].kind in reconfigurations)
         self._in_flight[number] = _InFlight(self._session, self._next_sequence, batch, now)
         self._next_sequence += 1
         self._unanswered += len(batch)

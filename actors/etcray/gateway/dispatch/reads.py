@@ -1,8 +1,8 @@
 # etcray: pure, compiled
 """Batches of reads: linearizable ones to the leader, serializable ones to any member.
 
-A linearizable batch is answered at a point of the log after it arrived at the leader, so each read sees
-every write that was answered before the read was submitted.
+A linearizable batch is answered at a point of the log after it arrived at the leader or the relay, so each
+read sees every write that was answered before the read was submitted.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from etcray.gateway.dispatch.proposals import Held, Settled
 from etcray.gateway.dispatch.slow_requests import Oldest
 from etcray.protocol import member as api
 from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
-from etcray_storage.commands import ReadKind
+from etcray_storage.commands import ReadKind, inner_kinds
 from etcray_storage.errors import error_by_number
 from etcray_storage.limits import READS_PENDING_MAX
 
@@ -60,6 +60,11 @@ class Reads(RequestBatcher[_Read]):
             api.ReadRequest(self._linearizable, bytes([read.kind for read in batch]), requests, call, True)
         )
 
+    def needs_leader(self, batch: list[_Read]) -> bool:
+        """Only the leader knows how much time a lease has left."""
+        kinds = inner_kinds(bytes([read.kind for read in batch]), [read.request for read in batch])
+        return ReadKind.LEASE_TIME_TO_LIVE in kinds
+
     def oldest(self, batch_id: int) -> Oldest | None:
         """Return the oldest read of an unanswered batch, or None."""
         flight = self._in_flight.get(batch_id)
@@ -75,6 +80,8 @@ class Reads(RequestBatcher[_Read]):
         if not batch:
             return []
         self._delivery.answered(batch_id, reply.member, reply.leader, reply.term)
+        if self._linearizable and reply.member == self._delivery.leader:
+            self._delivery.quorum = reply.quorum
         member, term, revisions, bodies = reply.member, reply.term, reply.revisions, reply.bodies
         answer_bytes = sum(map(len, bodies))
         fitting = ANSWER_BYTES * len(bodies) // max(answer_bytes, 1)

@@ -2,9 +2,10 @@
 
     GET  /cluster                one JSON object
     GET  /cluster?follow=true    one object per line, every second, until the client disconnects
+    GET  /cluster/status         for `etcray status`; also without the supervisor, see `status`
     POST /cluster/changes        {"change": "replace", "member": "member2", "dry_run": true}
 
-The console uses these routes. Field names include their units. IDs are hexadecimal strings, because they do
+The console uses the others. Field names include their units. IDs are hexadecimal strings, because they do
 not fit into JavaScript numbers.
 
 Design

@@ -63,7 +63,7 @@ class LatencyView(msgspec.Struct, frozen=True, kw_only=True):
     p99_ms: float
 
 
-_FOR_OPERATORS: Final = ("client_tls", "authority", "tuning")
+FOR_OPERATORS: Final = ("client_tls", "authority", "tuning")
 """Status fields that are hidden from ordinary users, such as the paths of certificates."""
 
 
@@ -80,7 +80,7 @@ def look(
     the status may be outdated; empty if it is current.
     """
     shown = as_json(status)
-    for name in _FOR_OPERATORS:
+    for name in FOR_OPERATORS:
         del shown[name]
     for member, report in zip(shown["members"], status.members, strict=True):
         member |= {"is_leader": report.id == status.leader, **_measured(report.id, before, now)}

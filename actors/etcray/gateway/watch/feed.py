@@ -5,6 +5,9 @@ the commit only with the next message, so a put's event would take one more call
 leader, the event travels the same way and at the same time as the response to the put. Polling costs the
 leader one answer per consensus round and gateway.
 
+A gateway that uses relays polls its relay instead, so that the leader's work does not grow with the number of
+gateways. It leaves a member that stays behind the revisions that clients were given.
+
 Reads of past events are expensive, so they go to followers first. The exception is a new watcher's first
 read, because the leader knows of every compaction that a client was told of. A read of past events may take
 long, so the gateway waits for a follower as long as it answers status polls.
@@ -19,6 +22,7 @@ from __future__ import annotations
 import asyncio
 import math
 import random
+import secrets
 from collections.abc import Callable
 from typing import Final
 
@@ -40,6 +44,8 @@ HISTORY_TIMEOUT_SECONDS: Final = 10.0
 LEADER_CHECK_SECONDS: Final = 0.25
 AVOID_SECONDS: Final = 5.0
 """A member that failed is not asked for so long, if another one answers."""
+LAG_SECONDS_MAX: Final = 3 * WATCH_POLL_SECONDS
+"""A follower that takes longer to bring a known revision counts as failed."""
 RETRY_SECONDS_MIN: Final = 0.02
 RETRY_SECONDS_MAX: Final = 0.5
 
@@ -64,6 +70,11 @@ class WatchFeed:
         self._poll_member = NOBODY
         self._looking: asyncio.TimerHandle
         """The timer that checks the poll in flight."""
+        self._poll_timeout: asyncio.Timeout | None = None
+        """Ends the poll in flight."""
+        self._id = secrets.randbits(62) + 1
+        self._goal = (NOBODY, 0, 0.0)
+        """The polled member, a revision that it has yet to bring, and since when that is known."""
         self._failed_at: dict[MemberId, float] = {}
         """By member, when it last failed a poll or was silent."""
         self._awaiting: dict[Callable[[], None], None] = {}
@@ -120,6 +131,8 @@ class WatchFeed:
             if not self._polling and self.hub.streams:
                 self._polling = True
                 self._dispatcher.start(self._poll_while_watched())
+            if self.hub.subscription.is_poll_obsolete:
+                self._end_poll()
             for catch_up in self.hub.catch_ups.next_reads():
                 self._dispatcher.start(self._read(catch_up))
             self._set_timer()
@@ -138,12 +151,16 @@ class WatchFeed:
 
     async def _poll_while_watched(self) -> None:
         pause = 0.0
-        while (poll := self.hub.poll()) is not None:
+        while (poll := self._next_poll()) is not None:
             encoded = api.encode(poll)
             self._poll_member = self._choose()
             reply = await self._call_watch(self._poll_member, encoded)
+            if reply is not None:
+                self._dispatcher.heard_from_relay(reply.member, reply.leader, reply.term)
             if reply is not None and reply.outcome is api.Outcome.ANSWERED:
                 pause = 0.0
+                if poll.gateway and self._is_lagging(reply):
+                    self._failed_at[self._poll_member] = self._loop.time()
                 self.hub.polled(reply)
                 self._dispatcher.delivery.returned(reply.revision)
                 if reply.auth_changes != self._auth_changes:
@@ -153,11 +170,36 @@ class WatchFeed:
                 self._announce_position()
                 self._schedule()
                 await asyncio.sleep(0)  # the events leave first: a poll keeps a core busy, which clients need
-            else:
+                if not reply.could_wait:
+                    await asyncio.sleep(self._dispatcher.delivery.relays.pause_seconds)
+            elif reply is not None or not self._is_replaced():
                 self._failed_at[self._poll_member] = self._loop.time()
                 pause = min(max(2 * pause, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
-                await asyncio.sleep(pause)
+                await asyncio.sleep(pause + random.random() * self._dispatcher.delivery.relays.pause_seconds)
         self._polling = False
+
+    def _next_poll(self) -> api.WatchPoll | None:
+        self.hub.subscription.gateway = self._id if self._dispatcher.delivery.relays.is_used else 0
+        return self.hub.poll(self._loop.time())
+
+    def _is_replaced(self) -> bool:
+        """Whether the poll has ended because a newer one is due, and not because its member failed. A member
+        that stays silent while polls keep being replaced has failed, too.
+        """
+        member, _, since = self._goal
+        if member != self._poll_member:
+            self._goal = (self._poll_member, 0, self._loop.time())
+        elif self._loop.time() > since + LAG_SECONDS_MAX:
+            self._goal = (NOBODY, 0, 0.0)
+            return False
+        return self.hub.subscription.is_poll_obsolete
+
+    def _is_lagging(self, reply: api.WatchEvents) -> bool:
+        member, revision, since = self._goal
+        if member != reply.member or reply.revision >= revision:
+            self._goal = (reply.member, self._dispatcher.highest_revision, self._loop.time())
+            return False
+        return self._loop.time() > since + LAG_SECONDS_MAX
 
     def _announce_position(self) -> None:
         awaiting, self._awaiting = self._awaiting, {}
@@ -165,15 +207,17 @@ class WatchFeed:
             call()
 
     def _choose(self) -> MemberId:
-        """Choose the member to poll: the leader, else the same member again, else the next one. A member that
-        has recently failed is skipped, unless all have.
+        """Choose the member to poll: the relay or the leader, else the same member again, else the next one.
+        A member that has recently failed is skipped, unless all have. With relays, the leader comes last.
         """
         members = self._dispatcher.members
         if not members:
             return NOBODY
         good = [member for member in members if not self._is_avoided(member)]
         delivery = self._dispatcher.delivery
-        for member in (delivery.leader, self._poll_member):
+        if delivery.relays.is_used:
+            good = [member for member in good if member != delivery.leader] or good
+        for member in (delivery.relay(), delivery.leader, self._poll_member):
             if member in good:
                 return member
         return min(good or members, key=lambda member: self._failed_at.get(member, -math.inf))
@@ -189,26 +233,30 @@ class WatchFeed:
         if link is None:
             return None
         try:
-            async with asyncio.timeout(None) as timeout:
+            async with asyncio.timeout(None) as self._poll_timeout:
                 deadline = self._dispatcher.clock() + POLL_TIMEOUT_SECONDS
-                self._check_leader(timeout, member, self._dispatcher.delivery.leader, deadline)
+                self._check_leader(member, self._dispatcher.delivery.leader, deadline)
                 return api.decode_watch_events(await link.call(Kind.WATCH, poll))
         except (MemberUnreachableError, TimeoutError):
             return None
         finally:
+            self._poll_timeout = None
             self._looking.cancel()
 
-    def _check_leader(
-        self, timeout: asyncio.Timeout, member: MemberId, leader: MemberId, deadline: float
-    ) -> None:
+    def _end_poll(self) -> None:
+        timeout, self._poll_timeout = self._poll_timeout, None
+        if timeout is not None:
+            timeout.reschedule(self._loop.time())
+
+    def _check_leader(self, member: MemberId, leader: MemberId, deadline: float) -> None:
         """End the poll if it has timed out or another member leads. Otherwise check again later."""
         delivery = self._dispatcher.delivery
-        is_elsewhere = delivery.leader not in (NOBODY, leader, member)
+        is_elsewhere = delivery.leader not in (NOBODY, leader, member) and not delivery.relays.is_used
         if is_elsewhere or self._dispatcher.clock() >= deadline:
-            timeout.reschedule(self._loop.time())
+            self._end_poll()
             return
         self._looking = self._loop.call_later(
-            LEADER_CHECK_SECONDS, self._check_leader, timeout, member, leader, deadline
+            LEADER_CHECK_SECONDS, self._check_leader, member, leader, deadline
         )
 
     # --- the past -----------------------------------------------------------------------------
@@ -216,12 +264,14 @@ class WatchFeed:
     async def _read(self, catch_up: CatchUp) -> None:
         """Read past events, trying each member once. The member that supplies live events has certainly
         applied the requested revisions. It is tried first for new watchers; otherwise it is tried after the
-        other members, but before any that have recently failed.
+        other members, but before any that have recently failed. With relays, the leader takes its place.
         """
         encoded = api.encode(catch_up.request)
         members = self._dispatcher.members
-        members.sort(key=lambda member: (member == self._poll_member) != catch_up.unchecked)
-        members.sort(key=lambda member: member != self._poll_member and self._is_avoided(member))
+        delivery = self._dispatcher.delivery
+        newest = (delivery.relays.is_used and delivery.leader) or self._poll_member
+        members.sort(key=lambda member: (member == newest) != catch_up.unchecked)
+        members.sort(key=lambda member: member != newest and self._is_avoided(member))
         for member in members:
             reply = await self._call_history(member, encoded)
             if reply is not None and reply.held:

@@ -41,6 +41,7 @@ from etcray.gateway.watch.catch_up import CatchUps
 from etcray.gateway.watch.index import WatchIndex
 from etcray.gateway.watch.responses import Identity, Piece, Variants
 from etcray.gateway.watch.stream import NO_BUCKET, Bucket, Watcher, WatchStream
+from etcray.gateway.watch.subscription import Subscription
 from etcray.protocol.member import Outcome, WatchEvents, WatchPoll
 from etcray_storage.errors import (
     COMPACTED,
@@ -97,6 +98,7 @@ class WatchHub:
         """Returns the highest revision that the gateway has returned to any client."""
         self.index = WatchIndex()
         self.catch_ups = CatchUps(self)
+        self.subscription = Subscription()
         self.identity = Identity(cluster_id, 0, 0)
         self.position: int | None = None
         """Never goes back while anybody watches. None: nobody watches, so nobody asks for events."""
@@ -122,6 +124,7 @@ class WatchHub:
         if stream not in self.streams:
             return
         del self.streams[stream]
+        self.subscription.forget(stream)
         for watcher in list(stream.watchers.values()):
             self._drop(watcher)
         self.buffered_bytes -= stream.queued_bytes
@@ -218,9 +221,16 @@ class WatchHub:
         self.watcher_count += 1
         self.range_bytes += len(key) + len(range_end)
         self._answer(stream, responses.created(self.identity, current, watch_id))
+        if not self.subscription.add(key, range_end):
+            self.catch_ups.restart(position)
+            self.schedule()
         if start <= position:
             watcher.unchecked = True
             self._fall_behind(watcher, start)
+        elif start <= current and self.subscription.gateway:  # it is in the past, and only the position lags
+            watcher.unchecked, watcher.synced = True, False
+            self.subscription.wait(watcher, start)
+            self.schedule()
         return watcher
 
     def refuse(self, stream: WatchStream, reason: str, answered_revision: int) -> None:
@@ -253,8 +263,15 @@ class WatchHub:
 
     def request_progress(self, stream: WatchStream) -> None:
         """Report the progress of the whole stream if all its watchers are synced. Otherwise send nothing, as
-        etcd does.
+        etcd does. With relays, the position is brought up to date first.
         """
+        if self.subscription.gateway:
+            self.subscription.wait(stream, self.highest_revision())
+            self.schedule()
+        else:
+            self._report_stream(stream)
+
+    def _report_stream(self, stream: WatchStream) -> None:
         if self.position is None or not stream.watchers or not stream.all_synced(self.position):
             return
         report = responses.progress(self.identity, self.position, responses.WHOLE_STREAM)
@@ -263,24 +280,35 @@ class WatchHub:
 
     # --- events -------------------------------------------------------------------------------
 
-    def poll(self) -> WatchPoll | None:
+    def poll(self, now: float = 0.0) -> WatchPoll | None:
         """Return the next poll request, or None without streams. Only one poll may be in flight. The first
         reply only sets the position, because every member's memory begins above revision 0.
         """
         if not self.streams:
             self._forget()
             return None
-        return WatchPoll(self.position or 0, self.with_previous, WATCH_POLL_BYTES, WATCH_POLL_SECONDS)
+        subscription, seconds = self.subscription, WATCH_POLL_SECONDS
+        if self.position is not None and not subscription.update(now, self.index):
+            self.catch_ups.restart(self.position)
+        if subscription.bounds is not None and self._progress:  # so that progress reports are current
+            seconds = min(seconds, self._progress_seconds)
+        return WatchPoll(
+            self.position or 0, self.with_previous, WATCH_POLL_BYTES, seconds,
+            subscription.gateway, subscription.bounds, subscription.begin_poll(),
+        )  # fmt: skip
 
     def _forget(self) -> None:
         """Reset the hub when nobody watches: the next watcher must not start where the last one ended."""
         self.position = None
         self.with_previous = False
         self.catch_ups.forget()
+        self.subscription.reset()
 
     def polled(self, reply: WatchEvents) -> None:
         """A member's answer to the last poll; it may be another member than before."""
         assert reply.outcome is Outcome.ANSWERED, f"{reply.outcome} is no answer"
+        if self.subscription.is_poll_obsolete:
+            return
         known = self.identity
         if reply.member != known.member or reply.term > known.term:
             self.identity = Identity(known.cluster, reply.member, max(reply.term, known.term))
@@ -293,6 +321,11 @@ class WatchHub:
             self._skip(reply.revision)
         elif reply.revision > self.position:
             self._receive(Piece(self.position + 1, reply.revision, reply, self.identity))
+        for waiting in self.subscription.reached(reply.revision):
+            if isinstance(waiting, Watcher):
+                self._fall_behind(waiting, waiting.position)
+            else:
+                self._report_stream(waiting)
 
     def _skip(self, revision: int) -> None:
         """Skip to this revision: the member no longer has the events in memory, so watchers have to catch
@@ -394,6 +427,10 @@ class WatchHub:
         stream.parked.pop(watcher, None)
         self.catch_ups.remove(watcher)
         self.index.remove(watcher)
+        if not bucket.watchers:
+            self.subscription.is_stale = True
+        if watcher.unchecked:
+            self.subscription.forget(watcher)
         watcher.bucket = NO_BUCKET
         self.watcher_count -= 1
         self.range_bytes -= len(bucket.key) + len(bucket.range_end)

@@ -17,6 +17,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
+from etcray.history.active_role import NO_LEASE, ActiveRole
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
 from etcray.history.following import Following
 from etcray.history.maintenance.current_values import current_values
@@ -70,14 +73,15 @@ class Backups:
         store: HistoryStore,
         following: Following,
         reads: ClusterReads,
-        plan: BackupPlan | None,
+        role: ActiveRole,
         on_failure: Callable[[BaseException], None],
     ) -> None:
         self._cluster = cluster
         self._store = store
         self._following = following
         self._reads = reads
-        self._plan = plan
+        self._role = role
+        self._plan: BackupPlan | None = None
         self._not_before = 0.0
         self._on_failure = on_failure
         self._making = threading.Lock()
@@ -110,6 +114,12 @@ class Backups:
             self._plan = plan
             self._woken.set()
             self.start()
+
+    def report(self) -> BackupStatus:
+        """`status`, and whether a backup is overdue now."""
+        plan, status = self._plan, self.status
+        is_overdue = plan is not None and plan.is_overdue((wall_ms() - status.time_ms) / 1000)
+        return msgspec.structs.replace(status, is_overdue=is_overdue and status.time_ms > 0)
 
     def finish(self) -> str:
         """Make the last continuous backup before a stop. Returns why that failed, or an empty string."""
@@ -163,7 +173,7 @@ class Backups:
             compares_sizes = is_scheduled and root.is_remote
             checker = None if compares_sizes else _verified(root)  # slow, so outside the lock
             lock = self._making_elsewhere if is_elsewhere else self._making
-            with lock, self._content(self._store.snapshot_to_copy) as content:
+            with lock, self._content(self._store.snapshot_to_copy, is_scheduled) as content:
                 written = write_backup(
                     root,
                     content,
@@ -186,13 +196,16 @@ class Backups:
             shutil.rmtree(staging, ignore_errors=True)
 
     @contextmanager
-    def _content(self, take_snapshot: Callable[[], Snapshot]) -> Iterator[Content]:
-        """Yield the content of a backup of the cluster's current state."""
+    def _content(self, take_snapshot: Callable[[], Snapshot], is_scheduled: bool) -> Iterator[Content]:
+        """Yield the content of a backup of the cluster's current state. Only the active copy gets one for
+        a scheduled or continuous backup."""
         time_ms, deadline, is_closing = wall_ms(), time.monotonic() + FRESH_SECONDS, self._closing.is_set
         revision, leases = self._leases(deadline)
         users = self._reads.users(deadline, is_closing)
         if not self._following.wait_for(revision, deadline, is_closing):
             raise _NotNowError(self._following.why_not_at(revision))
+        if is_scheduled and not self._role.wait_until_entitled(deadline, is_closing):
+            raise _NotNowError(NO_LEASE)
         try:
             snapshot = take_snapshot()
         except StorageFullError:
@@ -293,7 +306,7 @@ class Backups:
             continuous, before = self._continuous, self.status
 
             def make() -> BackupReply:
-                with self._content(self._store.snapshot) as content:
+                with self._content(self._store.snapshot, is_scheduled=True) as content:
                     return continuous.back_up(content)
 
             scheduled_ms = continuous.scheduled_ms

@@ -13,8 +13,15 @@ import msgspec
 from etcray.history.following import Following
 from etcray.history.maintenance.pruning import prune_running
 from etcray.history.replication.copying import Copying
-from etcray.history.replication.peer_link import PeerUnreachableError
-from etcray.history.replication.peers import Describe, Description, ListParts, Peers, ReadPart, ReportDamage
+from etcray.history.replication.peers import (
+    Describe,
+    Description,
+    ListParts,
+    Peers,
+    PeerUnreachableError,
+    ReadPart,
+    ReportDamage,
+)
 from etcray.support.event_log import Note, nothing
 from etcray_storage.errors import StorageFullError
 from etcray_storage.extents import has_more_than

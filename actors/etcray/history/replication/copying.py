@@ -10,8 +10,7 @@ import math
 import time
 from typing import Final
 
-from etcray.history.replication.peer_link import PeerUnreachableError
-from etcray.history.replication.peers import Description, Peers
+from etcray.history.replication.peers import Description, Peers, PeerUnreachableError
 from etcray.support.event_log import Note, nothing
 from etcray.support.quantities import show_size
 from etcray_storage.extents import EVERYTHING, Extent, continues, repairs

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final, TypeVar
 
 import msgspec
 
-from etcray.history.replication.peer_link import Exchange, PeerLink, PeerUnreachableError
 from etcray.protocol.history import RequestsNote
-from etcray.protocol.spec import Authority
 from etcray_storage.extents import Extent
 from etcray_storage.history.copying import Offer
 from etcray_storage.history.erasures import Erasure
@@ -22,6 +20,12 @@ NOTE_SECONDS: Final = 2.0
 """How long forwarding audit records waits for each other copy."""
 
 Response = TypeVar("Response")
+PeerCall = Callable[[bytes, float], bytes]
+"""Sends a request to another copy's `answer_peer`, with a timeout. Raises PeerUnreachableError."""
+
+
+class PeerUnreachableError(Exception):
+    """Another copy of the history did not answer."""
 
 
 class Describe(msgspec.Struct, frozen=True, tag=True):
@@ -67,21 +71,14 @@ decode_peer_request = msgspec.msgpack.Decoder(PeerRequest).decode
 class Peers:
     """The other copies, as the supervisor last listed them. Thread-safe. Calls raise PeerUnreachableError."""
 
-    def __init__(self, authority: Authority | None = None, *, are_known: bool = True) -> None:
-        self._authority = authority
-        self._links: dict[str, PeerLink] = {}
+    def __init__(self, *, are_known: bool = True) -> None:
+        self._links: dict[str, PeerCall] = {}
         """Replaced as a whole."""
         self.are_known = are_known
         self.is_one_starting = False
 
-    def set(self, exchanges: Mapping[str, Exchange], *, is_one_starting: bool) -> None:
-        known = self._links
-        self._links = {
-            name: known[name]
-            if name in known and known[name].exchange == one
-            else PeerLink(self._authority, one)
-            for name, one in exchanges.items()
-        }
+    def set(self, calls: Mapping[str, PeerCall], *, is_one_starting: bool) -> None:
+        self._links = dict(calls)
         self.is_one_starting, self.are_known = is_one_starting, True
 
     @property
@@ -114,4 +111,7 @@ class Peers:
         link = self._links.get(name)
         if link is None:
             raise PeerUnreachableError("it is not running")
-        return msgspec.msgpack.decode(link.call(msgspec.msgpack.encode(request), seconds), type=kind)
+        response = link(msgspec.msgpack.encode(request), seconds)
+        if not response:
+            raise PeerUnreachableError("it is not open")
+        return msgspec.msgpack.decode(response, type=kind)

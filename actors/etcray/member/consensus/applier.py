@@ -308,7 +308,7 @@ class Applier:
                     while not is_busy and not self._queue and not self._closed:
                         self._wakeup.wait()
                     is_due = self._answers or self._applied_waiters or self._queued_bytes >= UNAWAITED_BYTES
-                    if not self._closed and not is_due:
+                    if not self._closed and not is_due and not self.events.has_relayed_polls:
                         self._is_pausing = True
                         self._wakeup.wait(UNAWAITED_PAUSE_SECONDS)
                         self._is_pausing = False

@@ -22,7 +22,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from etcray.member.consensus import cluster_version
-from etcray.member.consensus.applier import Applier, BatchId
+from etcray.member.consensus.applier import Applier, BatchId, BatchWaiter
 from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.reconfiguration import LeaderView, check_change, unwrap
 from etcray.member.leases.expiry import LeaseManager, Renewed
@@ -36,20 +36,24 @@ from etcray.protocol.member import (
     Outcome,
     PieceReply,
     ProposeReply,
+    ReadIndexReply,
     ReadReply,
     ReadRequest,
     Stages,
     TransferReply,
     call_of_batch,
+    decode_checked_read,
     decode_keep_alive_request,
+    decode_merged_batches,
     decode_piece_request,
+    decode_read_index_request,
     decode_read_request,
     decode_transfer_request,
 )
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Role
 from etcray.support.waiters import ReadWaiter, Steps, Wait
-from etcray_storage import errors
+from etcray_storage import errors, versions
 from etcray_storage.commands import (
     Answer,
     Batch,
@@ -62,7 +66,7 @@ from etcray_storage.commands import (
     inner_kinds,
     is_reconfiguration,
 )
-from etcray_storage.types import NOBODY, EntryKind, MemberId
+from etcray_storage.types import NOBODY, EntryKind, Index, MemberId
 
 TRANSFER_BEFORE_STOP_SECONDS: Final = 1.0
 """How long a stopping leader waits for a successor."""
@@ -89,6 +93,15 @@ def _is_brief(request: ReadRequest) -> bool:
     if len(kinds) <= BRIEF_READS_MAX and not kinds.strip(_KEYS):
         return True
     return len(kinds) == 1 and inner_kinds(kinds, request.requests) == _MAY
+
+
+def _stages(begun: float, logged: float, waiter: BatchWaiter) -> Stages | None:
+    """Where a proposal has spent its time; None unless it was slow."""
+    now = time.monotonic()
+    if now - begun <= SLOW_CALL_SECONDS:
+        return None
+    committed = max(logged, waiter.committed_at)
+    return {"log": logged - begun, "sync": committed - logged, "apply": now - committed}
 
 
 class Calls:
@@ -185,19 +198,68 @@ class Calls:
             self.failed_proposals += 1
             self._applier.forget(batch_id, waiter)
             return self._propose_reply(Outcome.NOT_LEADER)
-        now = time.monotonic()
-        stages: Stages | None = None
-        if now - begun > SLOW_CALL_SECONDS:
-            committed = max(logged, waiter.committed_at)
-            stages = {"log": logged - begun, "sync": committed - logged, "apply": now - committed}
-        answer = waiter.value
+        answer, stages = waiter.value, _stages(begun, logged, waiter)
         if not any(answer.bodies):
             return self._propose_reply(Outcome.ANSWERED, answer=answer, stages=stages)
         columns = yield from self._answers.of_commands(answer, takes_pieces)
-        answer = BatchAnswer(
+        return self._reply_with(answer, columns, stages)
+
+    def _reply_with(self, answer: BatchAnswer, columns: Columns, stages: Stages | None) -> ProposeReply:
+        whole = BatchAnswer(
             answer.session, answer.sequence, columns.revisions, columns.errors, columns.bodies
         )
-        return self._propose_reply(Outcome.ANSWERED, answer=answer, stages=stages, held=columns.held or None)
+        return self._propose_reply(Outcome.ANSWERED, answer=whole, stages=stages, held=columns.held or None)
+
+    def propose_merged(self, encoded_batches: bytes) -> Steps[list[ProposeReply]]:
+        """Replicate a relay's batches as one entry, and return a reply for each. An empty list means that the
+        relay has to send them again, perhaps to another leader. Gateways send no membership change this way.
+
+        Raises msgspec.DecodeError if a batch is malformed; none enters the log then.
+        """
+        encoded = decode_merged_batches(encoded_batches)
+        batches = [decode_batch(data) for data in encoded]
+        version = self._applier.machine.cluster_version
+        refused = [cluster_version.too_new(batch, version) for batch in batches]
+        for at, batch in enumerate(batches):
+            if refused[at]:
+                encoded[at] = encode_batch(cluster_version.without(batch, refused[at]))
+            else:
+                yield from self._answers.fetch_ahead(batch)
+        begun = time.monotonic()
+        ids = [(batch.session, batch.sequence) for batch in batches]
+        waiters = [self._applier.expect(batch_id) for batch_id in ids]
+        is_applied = self._append(encoded)
+        logged = time.monotonic()
+        for waiter in waiters[::-1]:  # the last is resolved last, so one wait usually suffices
+            # Not in the condition: compiled code would take `waiter.value` for None after the wait too.
+            is_pending = waiter.value is None
+            if is_applied and is_pending:
+                yield Wait(waiter, ANSWER_TIMEOUT_SECONDS)
+                is_applied = waiter.value is not None
+        replies: list[ProposeReply] = []
+        used_bytes = 0
+        for at, waiter in enumerate(waiters):
+            answer = waiter.value
+            if answer is None or not is_applied:
+                self._applier.forget(ids[at], waiter)
+                continue
+            if refused[at]:
+                answer = cluster_version.refusing(answer, refused[at])
+            columns = Columns(answer.revisions, answer.errors, answer.bodies)
+            if any(answer.bodies):
+                columns = yield from self._answers.of_commands(answer, batches[at].takes_pieces, used_bytes)
+                used_bytes += sum([len(body) for body in columns.bodies])
+            replies.append(self._reply_with(answer, columns, _stages(begun, logged, waiter)))
+        self.failed_proposals += len(waiters) - len(replies)
+        return replies
+
+    def _append(self, batches: list[bytes]) -> bool:
+        """Propose one entry with these batches. Returns False if this member does not take it now."""
+        try:
+            self._driver.propose(encode_payload(Payload(self._time_ms(), batches)))
+        except (NotLeaderError, ProposalDroppedError):
+            return False
+        return True
 
     def _examine(self, batch: Batch) -> Steps[ProposeReply | None]:
         """Check a membership change. Returns the reply that refuses it, or None to propose it."""
@@ -246,8 +308,14 @@ class Calls:
 
     # --- reads --------------------------------------------------------------------------------
 
-    def read(self, encoded_request: bytes) -> Steps[ReadReply]:
-        """Answer reads from the state machine, after a ReadIndex round if they ask for it."""
+    def read(
+        self,
+        encoded_request: bytes,
+        confirm: Callable[[], ReadWaiter] | None = None,
+        confirm_seconds: float = ANSWER_TIMEOUT_SECONDS,
+    ) -> Steps[ReadReply]:
+        """Answer reads from the state machine, after a ReadIndex round if they ask for it. A relay passes
+        `confirm`, which replaces this member's own round."""
         begun = time.monotonic()
         request = decode_read_request(encoded_request)
         is_brief = _is_brief(request)
@@ -255,10 +323,10 @@ class Calls:
         try:
             if request.linearizable:
                 try:
-                    waiter = self._driver.read_index()
+                    waiter = self._driver.read_index() if confirm is None else confirm()
                 except NotLeaderError as e:
                     return self._no_reads(e.leader)
-                yield Wait(waiter, ANSWER_TIMEOUT_SECONDS, is_brief_then=is_brief)
+                yield Wait(waiter, confirm_seconds, is_brief_then=is_brief)
                 if waiter.value is None:
                     return self._no_reads(self._driver.soft_state.leader)
             if self._applier.state.locked() if is_brief else not request.linearizable:
@@ -269,9 +337,26 @@ class Calls:
             columns = yield from self._answers.of_reads(request)
             if request.linearizable and not self._fill_in_remaining(request, columns):
                 return self._no_reads(self._driver.soft_state.leader)
-            return self._read_reply(columns, begun, confirmed)
+            return self._read_reply(columns, begun, confirmed, request.linearizable)
         finally:
             self.working.discard(request.call)
+
+    def checked_read(self, encoded_read: bytes) -> Steps[ReadReply]:
+        """As `read`, for a `CheckedRead`."""
+        read = decode_checked_read(encoded_read)
+        return self.read(read.request, lambda: self._driver.checked_read_index(read.term, read.followers))
+
+    def read_index(self, encoded_request: bytes) -> Steps[ReadIndexReply]:
+        """Confirm the leadership for a relay, and return the index at which it may answer its reads."""
+        relay = decode_read_index_request(encoded_request).member
+        try:
+            waiter = self._driver.read_index(relay)
+        except NotLeaderError:
+            return ReadIndexReply(Outcome.NOT_LEADER)
+        yield Wait(waiter, ANSWER_TIMEOUT_SECONDS, is_brief_then=True)
+        if waiter.value is None:
+            return ReadIndexReply(Outcome.NOT_LEADER)
+        return ReadIndexReply(Outcome.ANSWERED, Index(waiter.index))
 
     def piece(self, encoded_request: bytes) -> PieceReply:
         """A piece of a held answer. May wait for the disk."""
@@ -298,15 +383,17 @@ class Calls:
             columns.bodies = [answer.body for answer in filled]
         return filled is not None
 
-    def _read_reply(self, columns: Columns, begun: float, confirmed: float) -> ReadReply:
+    def _read_reply(self, columns: Columns, begun: float, confirmed: float, linearizable: bool) -> ReadReply:
         now = time.monotonic()
         stages: Stages | None = None
         if now - begun > SLOW_CALL_SECONDS:
             stages = {"confirm": confirmed - begun, "read": now - confirmed}
         state = self._driver.soft_state
+        all_tell_terms = self._applier.machine.cluster_version >= versions.MANY_GATEWAYS
+        quorum = self._driver.nearest_quorum() if linearizable and all_tell_terms else ()
         return ReadReply(
             Outcome.ANSWERED, state.leader, state.term, self._member, columns.revisions, columns.errors,
-            columns.bodies, stages, columns.held or None,
+            columns.bodies, stages, columns.held or None, quorum,
         )  # fmt: skip
 
     def _no_reads(self, leader: MemberId) -> ReadReply:

@@ -221,17 +221,41 @@ class Driver:
             self._raft.propose(data, self._clock(), kind)
             self._perform(settles=settles)
 
-    def read_index(self) -> ReadWaiter:
+    def want_commit(self, seconds: float) -> None:
+        """As `Raft.want_commit`, for this long."""
+        with self._mutex:
+            self._raft.want_commit(self._clock() + seconds)
+
+    def read_index(self, reader: MemberId = NOBODY) -> ReadWaiter:
         """A waiter that is resolved once everything that was committed when this was called is
         applied here, or given up when this member loses its leadership. Raises NotLeaderError."""
         waiter = ReadWaiter()
         with self._mutex:
             if self._retired:
                 raise NotLeaderError(NOBODY)
-            token = self._raft.read_index(self._clock())
+            token = self._raft.read_index(self._clock(), reader)
             self._reads[token] = waiter
             self._perform()
         return waiter
+
+    def checked_read_index(self, term: Term, followers: tuple[MemberId, ...]) -> ReadWaiter:
+        """As `read_index`, without a round if the caller's check of these followers replaces it."""
+        with self._mutex:
+            index = None if self._retired else self._raft.checked_read_index(self._clock(), term, followers)
+        if index is None:
+            return self.read_index()
+        waiter = ReadWaiter()
+        self._applier.when_applied(index, waiter)
+        return waiter
+
+    def nearest_quorum(self) -> tuple[MemberId, ...]:
+        with self._mutex:
+            return self._raft.nearest_quorum()
+
+    def term(self) -> Term:
+        """The current term, which is at least that of every vote that this member has sent."""
+        with self._mutex:
+            return self._raft.state.term
 
     def transfer_leadership(self, to: MemberId) -> Waiter[bool]:
         """Start a leadership transfer. The waiter is resolved at the next change of leader, term or role.
@@ -364,6 +388,7 @@ class Driver:
         for read in ready.read_states:
             waiter = self._reads.pop(read.token, None)
             if waiter is not None:
+                waiter.index = read.index
                 self._applier.when_applied(read.index, waiter)
         for token in ready.reads_lost:
             lost = self._reads.pop(token, None)

@@ -1,1 +1,1 @@
-"""Events for the gateways' watches; revisions and log entries for the history."""
+"""Events for the gateways' watches; revisions, log entries and the active copy's lease for the history."""

@@ -8,6 +8,8 @@ and reads the tables instead.
 
 Compaction removes nothing here: a live watcher must not lose events to another client's compaction.
 
+A poll may name the keys that it needs. It then sleeps through other events, and its position moves past them.
+
 The store keeps the same `Changes` objects for reads of recently replaced values, so they share their memory.
 """
 
@@ -17,10 +19,11 @@ import threading
 from collections import deque
 from collections.abc import Sequence
 from itertools import takewhile
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, final
 
 from mypy_extensions import i64
 
+from etcray.protocol import key_ranges
 from etcray.support.waiters import Steps, Wait, Waiter
 from etcray_storage import wire
 from etcray_storage.limits import MIB
@@ -32,6 +35,8 @@ EVENT_RING_REVISIONS: Final = 50_000
 """The ring's limits. A gateway that is further behind reads the tables."""
 POLLED_REVISION_BYTES_MAX: Final = 16 * MIB
 """A larger revision is reported as missed, and read from the tables in pieces, only for its watchers."""
+MATCHED_CHANGES_MAX: Final = 4_096
+"""The most changes that are matched against a poll's keys under the lock. More wake the poll in any case."""
 
 
 class Columns(NamedTuple):
@@ -69,6 +74,20 @@ def columns_of(changes: Sequence[Change], with_previous: bool) -> Columns:
     )
 
 
+@final
+class _Poll:
+    """A waiting poll. Its parameters are as in `api.WatchPoll`."""
+
+    __slots__ = ("after", "bounds", "due_revision", "gateway")
+
+    def __init__(self, after: int, bounds: list[bytes] | None, due_revision: int, gateway: int) -> None:
+        self.after = after
+        """It rises while the new events are all of other keys."""
+        self.bounds = bounds
+        self.due_revision = due_revision
+        self.gateway = gateway
+
+
 class EventRing:
     """One member's newest events. Thread-safe; its lock is the innermost and is held only briefly."""
 
@@ -88,8 +107,9 @@ class EventRing:
         self._floor = revision
         self._revision = revision
         self._compact_revision = compact_revision
-        self._waiting: dict[Waiter[bool], int] = {}
-        """For each waiter, the revision after which it wants events."""
+        self._waiting: dict[Waiter[bool], _Poll] = {}
+        self._of_gateways: dict[int, Waiter[bool]] = {}
+        """The newest waiter of each gateway that has given its ID."""
         self._closed = False
 
     def append(self, changes: Changes, revision: int, compact_revision: int) -> None:
@@ -130,24 +150,80 @@ class EventRing:
         if not self._waiting:
             return
         with self._changing:
-            woken = [waiter for waiter, after in self._waiting.items() if self._is_beyond(after)]
+            keys: dict[int, list[bytes] | None] = {}
+            woken = [waiter for waiter, poll in self._waiting.items() if self._is_due(poll, keys)]
             for waiter in woken:
                 del self._waiting[waiter]
         for waiter in woken:
             waiter.resolve(True)
 
-    def _is_beyond(self, after: int) -> bool:
-        return self._revision > after or self._closed
+    @property
+    def has_relayed_polls(self) -> bool:
+        """Whether a gateway that uses relays waits here. Needs no lock."""
+        return len(self._of_gateways) > 0
+
+    def end_poll(self, gateway: int) -> None:
+        """Wake this gateway's waiting poll, if it has one: the gateway has sent a newer one."""
+        with self._changing:
+            waiter = self._of_gateways.pop(gateway, None)
+            if waiter is None or self._waiting.pop(waiter, None) is None:
+                return
+        waiter.resolve(True)
+
+    def _is_due(self, poll: _Poll, keys: dict[int, list[bytes] | None]) -> bool:
+        """Whether the poll has to be answered now. `keys` caches the results of `_keys_above`."""
+        if self._closed or (poll.due_revision > 0 and self._revision >= max(poll.due_revision, poll.after)):
+            return True
+        if self._revision <= poll.after:
+            return False
+        if poll.bounds is None or poll.after < self._floor:
+            return True
+        if poll.after not in keys:
+            keys[poll.after] = self._keys_above(poll.after)
+        changed = keys[poll.after]
+        if changed is None or key_ranges.holds_any(poll.bounds, changed):
+            return True
+        poll.after = self._revision
+        return False
+
+    def _keys_above(self, after: int) -> list[bytes] | None:
+        """The sorted keys that changed after this revision; None if there are too many."""
+        keys: list[bytes] = []
+        for piece in reversed(self._pieces):
+            if piece.last() <= after:
+                break
+            first = piece.place(after + 1)
+            if len(keys) + len(piece) - first > MATCHED_CHANGES_MAX:
+                return None
+            for place in range(first, len(piece)):
+                keys.append(piece.at(place).key)
+        keys.sort()
+        return keys
 
     def wait_for(
-        self, after: int, bytes_max: int, wait_seconds: float, with_previous: bool = True
+        self,
+        after: int,
+        bytes_max: int,
+        wait_seconds: float,
+        with_previous: bool = True,
+        *,
+        bounds: list[bytes] | None = None,
+        due_revision: int = 0,
+        gateway: int = 0,
     ) -> Steps[RingAnswer | None]:
-        """Wait for the events above `after`, and return whole revisions up to about `bytes_max`.
+        """Wait for the events above `after`, and return whole revisions up to about `bytes_max`. The keyword
+        parameters are as in `api.WatchPoll`.
 
         The answer is empty after `wait_seconds`. None means that this member cannot serve the position: it is
         closing, or has not applied up to `after`.
         """
-        yield from self.wait_beyond(after, wait_seconds)
+        poll = _Poll(after, bounds, due_revision, gateway)
+        yield from self._wait(poll, wait_seconds)
+        return self._answer(poll.after, bytes_max, with_previous, bounds)
+
+    def _answer(
+        self, after: int, bytes_max: int, with_previous: bool, bounds: list[bytes] | None
+    ) -> RingAnswer | None:
         with self._changing:
             if self._closed or self._revision < after:
                 return None
@@ -157,18 +233,28 @@ class EventRing:
             compact_revision = self._compact_revision
         pieces.reverse()
         changes, through = _cut(pieces, after, bytes_max, with_previous)
-        return RingAnswer(through, compact_revision, through > after and not changes, changes)
+        missed = through > after and not changes
+        if bounds is not None:
+            changes = [change for change in changes if key_ranges.holds(bounds, change.key)]
+        return RingAnswer(through, compact_revision, missed, changes)
 
     def wait_beyond(self, after: int, wait_seconds: float) -> Steps[None]:
         """Return once the revision is above `after`, `wait_seconds` have passed, or the ring is closed."""
+        return self._wait(_Poll(after, None, 0, 0), wait_seconds)
+
+    def _wait(self, poll: _Poll, wait_seconds: float) -> Steps[None]:
         waiter: Waiter[bool] = Waiter()
         with self._changing:
-            if wait_seconds <= 0 or self._is_beyond(after):
+            if wait_seconds <= 0 or self._is_due(poll, {}):
                 return
-            self._waiting[waiter] = after
+            self._waiting[waiter] = poll
+            if poll.gateway:
+                self._of_gateways[poll.gateway] = waiter
         yield Wait(waiter, wait_seconds)
         with self._changing:
             self._waiting.pop(waiter, None)
+            if self._of_gateways.get(poll.gateway) is waiter:
+                del self._of_gateways[poll.gateway]
 
 
 def _cut(

@@ -18,14 +18,18 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
+import msgspec
 import pyarrow as pa
 
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.driver import Driver
 from etcray.member.feeds.history import ATTEMPTS
+from etcray.member.feeds.lease_grants import LeaseGrants
 from etcray.member.feeds.watching import WAIT_SECONDS_MAX
 from etcray.member.storage import MemberStorage
+from etcray.protocol.active_lease import ActiveClaim, Rank, Verdict
 from etcray.protocol.member import HistoryRowsReply, HistoryRowsRequest, Outcome, decode_history_rows_request
+from etcray.raft.errors import NotLeaderError
 from etcray.support.waiters import run
 from etcray_storage.limits import HISTORY_FEED_BYTES, HISTORY_UNREAD_SECONDS_MAX
 from etcray_storage.mvcc.tables.feed import FeedRows
@@ -42,6 +46,9 @@ an earlier release fails instead of losing rows."""
 
 COPY_LIVE_SECONDS: Final = 30.0
 """A copy that is silent for this long while another one is heard no longer holds rows back."""
+
+CONFIRM_SECONDS: Final = 2.0
+"""How long a claim of the active copy's lease waits for the leadership to be confirmed."""
 
 
 NOTHING: Final = FeedRows(REVISIONS_ARROW.empty_table(), 0)
@@ -98,6 +105,10 @@ class RowFeed:
         self._driver = driver
         self.progress = CopyProgress(clock)
         self._calls = threading.BoundedSemaphore(HISTORY_FEEDS_MAX)
+        self._clock = clock
+        self._grants: LeaseGrants | None = None
+        """Of the last term in which this member led."""
+        self._granting = threading.Lock()
 
     def rows(self, encoded_request: bytes) -> HistoryRowsReply:
         """Wait for rows above a position. Raises msgspec.DecodeError for a malformed request.
@@ -106,6 +117,12 @@ class RowFeed:
         """
         request = decode_history_rows_request(encoded_request)
         self.progress.report(request.base_revision or request.after_revision, request.copy)
+        if request.claim is not None:
+            verdict = self._decide(request.copy, request.claim)
+            return msgspec.structs.replace(self._none(Outcome.ANSWERED), verdict=verdict)
+        with self._granting:
+            if (grants := self._current_grants()) is not None:
+                grants.hear(request.copy, self._clock())
         if not request.bytes_max:
             return self._none(Outcome.ANSWERED)
         if not self._calls.acquire(blocking=False):
@@ -120,6 +137,31 @@ class RowFeed:
             return self._read(request)
         finally:
             self._calls.release()
+
+    def _current_grants(self) -> LeaseGrants | None:
+        """None unless this member leads. The caller holds `_granting`."""
+        state = self._driver.soft_state
+        if state.leader != self._member:
+            return None
+        if self._grants is None or self._grants.term != state.term:
+            self._grants = LeaseGrants(state.term, self._clock())
+        return self._grants
+
+    def _decide(self, copy: int, claim: ActiveClaim) -> Verdict:
+        term = self._driver.soft_state.term
+        if claim.rank is not Rank.NONE:
+            try:
+                confirmed = self._driver.read_index()
+            except NotLeaderError:
+                return Verdict.UNDECIDED
+            confirmed.wait(CONFIRM_SECONDS)
+            if confirmed.value is None:
+                return Verdict.UNDECIDED
+        with self._granting:
+            grants = self._current_grants()
+            if grants is None or grants.term != term:
+                return Verdict.UNDECIDED
+            return grants.decide(copy, claim, self._clock())
 
     def _read(self, request: HistoryRowsRequest) -> HistoryRowsReply:
         after, base = request.after_revision, request.base_revision

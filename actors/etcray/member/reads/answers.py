@@ -105,12 +105,12 @@ class Answers:
             self._report(error)
             return PieceReply(Outcome.NOT_LEADER, error=errors.INTERNAL.number)
 
-    def of_commands(self, answer: BatchAnswer, takes_pieces: bool) -> Steps[Columns]:
+    def of_commands(self, answer: BatchAnswer, takes_pieces: bool, used_bytes: int = 0) -> Steps[Columns]:
         """Build the reply to a batch of commands. `answer` is not modified, because the session keeps it. A
         response that cannot be completed becomes a timeout, which tells the client that the write may have
-        happened."""
+        happened. `used_bytes` is the size of other batches' bodies in the same reply."""
         try:
-            return (yield from self._of_commands(answer, takes_pieces))
+            return (yield from self._of_commands(answer, takes_pieces, used_bytes))
         except Exception as error:
             self._report(error)
         columns = Columns(answer.revisions, answer.errors.copy(), answer.bodies.copy())
@@ -119,9 +119,8 @@ class Answers:
                 columns.set_error(place, errors.TIMEOUT.number)
         return columns
 
-    def _of_commands(self, answer: BatchAnswer, takes_pieces: bool) -> Steps[Columns]:
+    def _of_commands(self, answer: BatchAnswer, takes_pieces: bool, total: int) -> Steps[Columns]:
         columns = Columns(answer.revisions, answer.errors.copy(), answer.bodies.copy())
-        total = 0
         for place in range(len(columns.bodies) if takes_pieces else 0):
             size = _size(columns.bodies[place])
             if size > (PIECE_BYTES if total <= COMMAND_REPLY_BYTES else HELD_BYTES_MIN):

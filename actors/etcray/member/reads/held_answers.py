@@ -41,7 +41,7 @@ WORKERS_MAX: Final = 2
 """The most calls that build pieces at once. Each competes with consensus for the GIL."""
 STEP_SECONDS: Final = 0.1
 """A call that has not computed the size in this time returns, and the gateway calls again."""
-QUEUED_SECONDS: Final = 1.0
+QUEUED_SECONDS: Final = 5.0
 """How long an answer that waits for memory keeps its place in the queue after its last request."""
 BODY_COPIES: Final = 3
 """A body that is split into pieces uses about this multiple of its length."""

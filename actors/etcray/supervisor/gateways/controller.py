@@ -21,6 +21,9 @@ from etcray.support.event_log import Note
 IDLE_STOP_SECONDS: Final = 3.0
 """The time that an idle machine's gateway gets to finish a request that has just arrived."""
 
+FRESH_SECONDS: Final = 3.0
+"""The greatest age of the counters by which a gateway is stopped as idle."""
+
 
 class GatewayController:
     """Used only by the supervisor's control loop."""
@@ -30,6 +33,8 @@ class GatewayController:
         self._spec_store = spec_store
         self._machines = machines
         self._note = note
+        self._living: object = None
+        """The list of nodes that was last handled."""
         self._served: tuple[NodePin, ...] = ()
         self._policy: IdleMachines | None = None
         self._usage: Usage | None = None
@@ -42,9 +47,11 @@ class GatewayController:
     def turn(self, usage: Usage | None) -> None:
         """Stop the gateways of machines that are gone or idle, and start one on each other machine."""
         spec = self._spec_store.spec
-        if spec.gateway_plan is None:
+        living = self._machines.living
+        if spec.gateway_plan is None or (living is self._living and usage is self._usage):
             return
-        nodes = suited(self._machines.living, spec.placement.gateways_on)
+        self._living = living
+        nodes = suited(living, spec.placement.gateways_on)
         if usage is not self._usage:
             self._usage = usage
             ids = defaultdict(list)
@@ -58,19 +65,16 @@ class GatewayController:
         before = spec.gateways
         now = gateways_on(spec.gateway_plan, seen, before)
         self._spec_store.serve_by(now)
+        kept = set(before) & set(now)
         for gateway in before:
-            if gateway not in now:
+            if gateway not in kept:
                 is_idle = gateway.key in self._idle
                 if is_idle:
                     self._note("gateway_idle", who=gateway.name)
                 self._lifecycle.dismiss(gateway.name, seconds=IDLE_STOP_SECONDS if is_idle else 0.0)
         for gateway in now:
-            if gateway not in before:
-                record = GatewayRecord(spec.name, gateway, has_history=spec.history is not None)
-                record.is_first = False
-                self._lifecycle.adopt(record)
-        if now != before:
-            self._lifecycle.introduce_soon()
+            if gateway not in kept:
+                self._lifecycle.adopt(GatewayRecord(spec.name, gateway, is_first=False))
 
     def _find_idle(self, ids: dict[str, list[str]], usage: Usage) -> frozenset[str]:
         """`ids` maps each address to its Ray nodes."""
@@ -88,7 +92,8 @@ class GatewayController:
             machines[address] = Machine(
                 is_in_use=has_clients
                 or not usage.in_use.isdisjoint(live if gateway is None else ids[address]),
-                is_serving=gateway is not None and self._lifecycle.is_serving(gateway),
+                is_serving=gateway is not None and gateway.is_serving,
+                awaits_poll=gateway is not None and self._awaits_poll(gateway),
                 idle_seconds=min((usage.nodes[node].idle_seconds for node in live), default=inf),
                 is_shared=not usage.shared.isdisjoint(live),
             )
@@ -96,9 +101,15 @@ class GatewayController:
         self._policy = self._policy or IdleMachines(usage.timeout)
         return self._policy.update(machines, usage.time)
 
+    def _awaits_poll(self, gateway: GatewayRecord) -> bool:
+        """False for a gateway that does not answer, which would otherwise never be stopped."""
+        if not gateway.is_serving or gateway.status_calls > 1:
+            return False
+        return self._lifecycle.clock() - gateway.state.last_answer > FRESH_SECONDS
+
     def _has_clients(self, gateway: GatewayRecord) -> bool:
         """A starting gateway counts as having clients."""
-        state = self._lifecycle.supervision.states[gateway.name]
+        state = gateway.state
         if state.phase is not Phase.SERVING:
             return not state.problem
         return gateway.counters is None or gateway.counters.has_clients

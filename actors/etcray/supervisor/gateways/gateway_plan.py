@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import socket
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -20,8 +21,6 @@ from etcray.support.own_address import is_loopback, outer_address
 
 LOOPBACK: Final = "127.0.0.1"
 EVERY_IPV4: Final = "0.0.0.0"
-GATEWAYS_MAX: Final = 64
-"""Each gateway polls the members for events, and is polled by the supervisor. Further machines get none."""
 
 
 def is_every_address(host: str) -> bool:
@@ -43,7 +42,8 @@ def gateways_on(
     }
     gateways = [one for one in present if one.pin is not None and one.pin.address in machines]
     served = {one.reached for one in gateways}
-    numbers = (number for number in range(GATEWAYS_MAX) if number not in {one.index for one in gateways})
+    taken = {one.index for one in gateways}
+    numbers = (number for number in itertools.count() if number not in taken)
     for address, pin in machines.items():
         if len(gateways) < plan.limit and address not in served:
             host = plan.host or address

@@ -27,6 +27,9 @@ class Machine:
     """It has clients, a member, the history, or work of the user; or it is the head."""
     is_serving: bool = False
     """Its gateway serves."""
+    awaits_poll: bool = False
+    """Its gateway is one of many, and may have got a client since its last poll. It is not stopped before the
+    next one."""
     idle_seconds: float = 0.0
     """The idle time that Ray reports."""
     is_shared: bool = False
@@ -60,7 +63,8 @@ class IdleMachines:
         serving = {name for name, machine in machines.items() if machine.is_serving}
         serving -= {name for name, state in states.items() if state.is_idle}
         for name, state in reversed(states.items()):
-            if not state.is_idle and now - state.since >= self._timeout * state.backoff and serving - {name}:
+            is_due = now - state.since >= self._timeout * state.backoff and not machines[name].awaits_poll
+            if is_due and not state.is_idle and any(other != name for other in serving):
                 state.is_idle, state.since = True, now
                 serving.discard(name)
         return frozenset(name for name, state in states.items() if state.is_idle)

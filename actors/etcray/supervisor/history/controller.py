@@ -1,14 +1,17 @@
 """Keeps `--history-replicas` copies of the history, and one of them active. `history_plan` decides.
 
-Gateways send queries to the active copy, and it alone makes scheduled backups. A lost copy stays in the spec
-after it was replaced: if its disk returns, it is opened, repeats the erasures that it has missed, gives the
-others what they lack, and then one copy is surplus.
+Gateways send queries to the active copy, and it alone makes scheduled backups. They also know the other
+usable copies, in case the supervisor is lost with it.
+
+A lost copy stays in the spec after it was replaced: if its disk returns, it is opened, repeats the erasures
+that it has missed, gives the others what they lack, and then one copy is surplus.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from typing import Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -16,11 +19,18 @@ from etcray.protocol.history import SILENT_SECONDS
 from etcray.protocol.history_copies import copies_of, copy_name
 from etcray.protocol.spec import HISTORY_NAME, HistoryCopy, NodePin
 from etcray.protocol.status import ClusterStatus
-from etcray.runtime.ray_runtime import call_if_present, problem_of
-from etcray.supervisor.history.history_plan import ObservedCopy, choose_active, place_to_add, ranked, surplus
-from etcray.supervisor.lifecycle import CallResult, Lifecycle
+from etcray.supervisor.calls import DISCARD, CallError
+from etcray.supervisor.history.history_plan import (
+    CopyRole,
+    ObservedCopy,
+    choose_active,
+    place_to_add,
+    ranked,
+    surplus,
+)
+from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.placement.machines import Machines
-from etcray.supervisor.records import HistoryRecord, members_of
+from etcray.supervisor.records import ActorRecord, HistoryRecord, members_of
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
 from etcray.support.event_log import Note
@@ -41,8 +51,14 @@ DEATHS_MAX: Final = 3
 LOST_COPIES_MAX: Final = 4
 """The most replaced copies whose directories are still searched for."""
 
-PEERS: Final = "set_peers"
-DISCARD: Final = "discard"
+
+class Peers(NamedTuple):
+    """What a copy is told about the others."""
+
+    running: tuple[tuple[str, int], ...]
+    """Their names and generations, best first."""
+    is_active: bool
+    is_one_starting: bool
 
 
 class HistoryController:
@@ -64,10 +80,8 @@ class HistoryController:
         """Samples of the cluster's revision from the last `BEHIND_SECONDS`, and one earlier sample."""
         self._since: dict[tuple[str, str], float] = {}
         """By copy and condition: when the condition became true."""
-        self._told: dict[str, object] = {}
-        self._calls: dict[str, int] = {}
-        """By copy: the generation that has a call in flight. Ray may reorder two calls."""
-        self._retry_at = 0.0
+        self.roles: dict[str, CopyRole] = {}
+        """By copy, as of the last turn."""
         self._discarding = ""
 
     def turn(self) -> None:
@@ -82,34 +96,45 @@ class HistoryController:
         self._activate(choose_active(seen, self._active))
         usable = sum(copy.is_usable for copy in seen)
         self._has_served |= usable > 0
+        self.roles = {self._discarding: CopyRole("lost")} if self._discarding else {}
         for copy in seen:
-            record = copies[copy.name]
             is_replaced = not copy.has_process and usable > 0 and (copy.is_lost or usable >= history.replicas)
-            record.role = "active" if copy.name == self._active else "lost" if is_replaced else "standby"
-            if record.search is not None:
-                record.search.repeats = not is_replaced
-            if copy.has_process:
-                self._tell_peers(record, copies)
+            role = "active" if copy.name == self._active else "lost" if is_replaced else "standby"
+            self.roles[copy.name] = CopyRole(role, copy.is_usable)
+            self._lifecycle.repeat_search(copies[copy.name], not is_replaced)
         self._resize(copies, history.replicas)
         self._store()
 
-    def handle_result(self, result: CallResult) -> None:
-        if result.call == PEERS:
-            self._calls.pop(result.name, None)
-            if result.error is not None:
-                self._told.pop(result.name, None)
-                self._retry_at = self._now + RETRY_SECONDS
-        elif result.call == DISCARD and self._lifecycle.is_serving(self._lifecycle.records[result.name]):
-            if result.error is not None:
-                self._note("trouble", reason=f"files of {result.name} remain: {problem_of(result.error)}")
-            self._remove(result.name)
+    def active(self) -> ActorRecord | None:
+        """The active copy; None while none serves."""
+        active = self._lifecycle.records.get(self._active)
+        return active if active is not None and active.is_serving else None
+
+    def usable(self) -> list[HistoryRecord]:
+        """The copies that can answer queries, best first."""
+        serving = {one.name: one for one in self._copies() if one.is_serving}
+        return [serving[one.name] for one in ranked(self._seen) if one.is_usable and one.name in serving]
+
+    def peers_of(self, record: HistoryRecord) -> Peers:
+        others = {one.name: one for one in self._copies() if one is not record}
+        running = [others[one.name] for one in ranked(self._seen) if one.is_running and one.name in others]
+        return Peers(
+            running=tuple((one.name, one.state.generation) for one in running if one.knows_copies),
+            is_active=record.name == self._active,
+            is_one_starting=any(not one.is_serving and not one.state.problem for one in others.values()),
+        )
+
+    def arguments_for(self, peers: Peers) -> tuple[Any, ...]:
+        """The arguments of `set_peers`."""
+        handles = {name: self._lifecycle.records[name].handle for name, _ in peers.running}
+        return handles, peers.is_active, peers.is_one_starting
 
     def complete(self, status: ClusterStatus) -> ClusterStatus:
         """Add the history's warnings and its effect on readiness."""
-        history, states = self._spec_store.spec.history, self._lifecycle.supervision.states
+        history = self._spec_store.spec.history
         if history is None or status.history is None:
             return status
-        has_failed = any(states[one.name].problem for one in self._copies() if one.role != "lost")
+        has_failed = any(copy.problem for copy in status.histories)
         is_starting = self._now < self._starts_until and not has_failed
         usable = len({copy.place for copy in self._seen if copy.is_usable})
         if not usable and (self._has_served or not is_starting):
@@ -123,8 +148,8 @@ class HistoryController:
     # --- facts --------------------------------------------------------------------------------
 
     def _copies(self) -> list[HistoryRecord]:
-        record = self._lifecycle.records.values()
-        return [one for one in record if isinstance(one, HistoryRecord) and one.name != self._discarding]
+        records = self._lifecycle.records.values()
+        return [one for one in records if isinstance(one, HistoryRecord) and one.name != self._discarding]
 
     def _member_places(self) -> dict[str, NodePin | None]:
         """The members' pins, keyed by Ray node ID, or by the member's name if it has no node."""
@@ -149,9 +174,9 @@ class HistoryController:
         return self._now - self._since.setdefault((record.name, condition), self._now)
 
     def _observe(self, record: HistoryRecord, places: dict[str, NodePin | None]) -> ObservedCopy:
-        supervision, status = self._lifecycle.supervision, record.status
-        has_process = self._lifecycle.is_serving(record)
-        is_running = has_process and supervision.silent_seconds(record.name, self._now) < SILENT_SECONDS
+        status = record.status
+        has_process = record.is_serving
+        is_running = has_process and record.state.silent_seconds(self._now) < SILENT_SECONDS
         own = status.copy if status is not None else None
         extent = Extent(0)
         if status is not None:
@@ -160,11 +185,11 @@ class HistoryController:
         is_behind = (
             extent.position < self._revision_before(BEHIND_SECONDS) or erasing_seconds > BEHIND_SECONDS
         )
-        record.is_usable = is_running and not is_behind and not (own and own.building)
+        is_usable = is_running and not is_behind and not (own and own.building)
         is_steady = self._lasted(record, "running", is_running) >= STEADY_SECONDS
         has_caught_up = extent.position >= self._revision_before(STEADY_SECONDS) and erasing_seconds < 0
         place = places.get(record.placed_on, record.pin)
-        state = supervision.states[record.name]
+        state = record.state
         cannot_open = state.phase is Phase.REFUSED or state.deaths_in_a_row >= DEATHS_MAX
         is_away = record.gone_since is not None or cannot_open or (record.name, "away") in self._since
         away_seconds = self._lasted(record, "away", is_away and not has_process)
@@ -177,9 +202,9 @@ class HistoryController:
             extent=extent,
             has_process=has_process,
             is_running=is_running,
-            is_usable=record.is_usable,
+            is_usable=is_usable,
             is_steady=is_steady,
-            is_current=record.is_usable and is_steady and has_caught_up,
+            is_current=is_usable and is_steady and has_caught_up,
             is_draining=has_process and record.placed_on in self._machines.ending,
             is_alone=self._lasted(record, "alone", is_alone) >= ALONE_SECONDS,
             is_lost=0 < timeout <= away_seconds and (state.phase is not Phase.OPENING or cannot_open),
@@ -192,30 +217,17 @@ class HistoryController:
             if name and len(self._seen) > 1:
                 self._note("history_active", who=name)
             self._active = name
-            self._lifecycle.introduce_soon()
 
-    def _tell_peers(self, record: HistoryRecord, copies: dict[str, HistoryRecord]) -> None:
-        states = self._lifecycle.supervision.states
-        generation, others = states[record.name].generation, copies.keys() - {record.name}
-        running = [copy.name for copy in ranked(self._seen) if copy.is_running and copy.name in others]
-        peers = [name for name in running if copies[name].knows_copies]
-        is_one_starting = any(
-            states[name].phase is not Phase.SERVING and not states[name].problem for name in others
-        )
-        is_active = record.name == self._active
-        view = generation, [(name, states[name].generation) for name in peers], is_active, is_one_starting
-        is_free = self._calls.get(record.name) != generation and self._now >= self._retry_at
-        if is_free and self._told.get(record.name) != view:
-            self._told[record.name], self._calls[record.name] = view, generation
-            arguments = {name: copies[name].handle for name in peers}, is_active, is_one_starting
-            self._lifecycle.call(
-                record, PEERS, record.handle.__ray_call__, call_if_present(PEERS), *arguments
-            )
+    def _on_discarded(self, record: HistoryRecord, result: CallError | None) -> None:
+        if record.is_serving:
+            if result is not None:
+                self._note("trouble", reason=f"files of {record.name} remain: {result.problem}")
+            self._remove(record.name)
 
     def _resize(self, copies: dict[str, HistoryRecord], wanted: int) -> None:
         if self._discarding:
-            if not self._lifecycle.is_serving(self._lifecycle.records[self._discarding]):
-                self._discarding = ""  # it died first; decide again after its restart
+            if not self._lifecycle.records[self._discarding].is_serving:
+                self._discarding = ""  # it died first; its next process is judged anew
             return
         if not all(copies[copy.name].knows_copies for copy in self._seen if copy.has_process):
             return  # until `etcray restart` has upgraded it
@@ -223,8 +235,8 @@ class HistoryController:
         if len(lost) > LOST_COPIES_MAX:
             self._remove(lost[0])
         elif name := surplus(self._seen, self._active, wanted):
-            self._discarding, copies[name].role = name, "lost"
-            self._lifecycle.call(copies[name], DISCARD, copies[name].handle.discard)
+            self._discarding, self.roles[name] = name, CopyRole("lost")
+            self._lifecycle.call(copies[name], DISCARD, then=partial(self._on_discarded, copies[name]))
         else:
             self._add_if_needed(wanted)
 
@@ -232,7 +244,7 @@ class HistoryController:
         """Avoids the supervisor's node where possible: a failover would have to wait for the supervisor's
         restart."""
         lifecycle, staying = self._lifecycle, {node["NodeID"] for node in self._machines.staying}
-        members = [one for one in members_of(lifecycle.records) if lifecycle.is_serving(one)]
+        members = [one for one in members_of(lifecycle.records) if one.is_serving]
         members.sort(key=lambda one: one.placed_on == lifecycle.node)
         homes = {one.pin: one.placed_on for one in members if one.pin and one.placed_on in staying}
         pin = place_to_add(self._seen, list(homes), wanted)
@@ -244,9 +256,7 @@ class HistoryController:
             number += 1
         copy = HistoryCopy(name=copy_name(number), pin=pin)
         self._spec_store.record_history((*copies_of(spec), copy), number)
-        record = HistoryRecord(spec.name, spec.history, copy)
-        record.move_to(homes[pin], pin, (str(node["NodeID"]) for node in self._machines.living))
-        lifecycle.adopt(record)
+        lifecycle.adopt(HistoryRecord(spec.name, spec.history, copy), homes[pin], self._machines.living)
         self._new.add(copy.name)
         self._note("history_added", who=copy.name, node=pin.name)
 
@@ -254,14 +264,12 @@ class HistoryController:
         self._lifecycle.dismiss(name, seconds=0.0)
         self._since = {key: since for key, since in self._since.items() if key[0] != name}
         self._new.discard(name)
-        self._told.pop(name, None)
-        self._calls.pop(name, None)
         self._discarding = ""
         self._note("history_removed", who=name)
 
     def _store(self) -> None:
         """Store where each copy last opened."""
-        spec, record = self._spec_store.spec, self._lifecycle.records.values()
-        copies = tuple(HistoryCopy(name=w.name, pin=w.home) for w in record if isinstance(w, HistoryRecord))
+        spec, records = self._spec_store.spec, self._lifecycle.records.values()
+        copies = tuple(HistoryCopy(name=w.name, pin=w.home) for w in records if isinstance(w, HistoryRecord))
         if copies != copies_of(spec):
             self._spec_store.record_history(copies, spec.last_history_copy)

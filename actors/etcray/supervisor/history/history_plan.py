@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from etcray.protocol.spec import NodePin
 from etcray_storage.extents import Extent, has_all_of
@@ -35,6 +36,13 @@ class ObservedCopy:
     """Its node has had no member for a while."""
     is_lost: bool = False
     """Its directory has been away, or refused to open, for longer than `--replace-after`."""
+
+
+class CopyRole(NamedTuple):
+    """The fields of a `HistoryReport` that the supervisor decides."""
+
+    role: str = "standby"
+    is_usable: bool = False
 
 
 def ranked(copies: Sequence[ObservedCopy]) -> list[ObservedCopy]:

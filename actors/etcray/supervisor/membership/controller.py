@@ -8,31 +8,27 @@ from __future__ import annotations
 import random
 import threading
 from dataclasses import dataclass, field
-from math import inf
-from pathlib import Path
+from functools import partial
 from typing import Any, Final
 
-import msgspec
-
-from etcray.protocol.goals import Change, Goal, HandOver, StartActor, StopActor
+from etcray.protocol.goals import Change, Goal, HandOver, Replace, StartActor, StopActor
 from etcray.protocol.member import (
     Outcome,
     ProposeReply,
     TransferReply,
     TransferRequest,
-    decode_propose_reply,
-    decode_transfer_reply,
     encode,
 )
 from etcray.protocol.spec import MemberSpec, client_urls, cluster_directory
-from etcray.runtime import ray_runtime, state_file
+from etcray.supervisor import calls
+from etcray.supervisor.calls import CallError
 from etcray.supervisor.facts import Facts, Node, ObservedMember
-from etcray.supervisor.lifecycle import CallResult, Lifecycle
+from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.membership.reconciler import Plan, next_name, plan
 from etcray.supervisor.minimum_state import STORE_SECONDS
 from etcray.supervisor.placement import spread
 from etcray.supervisor.placement.machines import Machines
-from etcray.supervisor.placement.matching import pin_of, suited
+from etcray.supervisor.placement.matching import nodes_at, pin_of, suited
 from etcray.supervisor.records import MemberRecord, members_of
 from etcray.supervisor.report import find_leader, newest_status
 from etcray.supervisor.spec_store import SpecStore
@@ -50,9 +46,6 @@ SILENT_SECONDS: Final = 10.0
 
 RETRY_SECONDS: Final = 0.5
 """The pause after a transient refusal by the leader."""
-
-FOUNDERS_SECONDS: Final = 10.0
-"""A new cluster that has had a leader for this long is formed without the founders that have not opened."""
 
 UNFIT_DEATHS: Final = 3
 UNFIT_SECONDS: Final = 600.0
@@ -145,7 +138,6 @@ class MembershipController:
         """Queue a goal. Goals are pursued in order."""
         with self._pending_lock:
             self._pending.append(pending)
-        self._lifecycle.wake()
 
     def withdraw(self, pending: PendingGoal) -> None:
         """Drop a goal. Nothing is undone: a learner that was added is still promoted."""
@@ -171,19 +163,18 @@ class MembershipController:
     # --- a turn -------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        self._form_without_late_founders()
         self._note_nodes()
         self._store_minimums()
         self.facts = facts = self._facts()
         if facts is None:
             return
         now = self._lifecycle.clock()
+        self._end_doubts(facts)
         self.next_name = next_name(facts)
         pending = self._first_pending()
         decided = plan(facts, pending.goal if pending is not None else None)
         for step in decided.actors:
             self._act(step)
-        self._copy_book()
         in_flight = self._in_flight
         if in_flight is not None:
             if facts.leader not in (NOBODY, in_flight.leader):
@@ -205,34 +196,20 @@ class MembershipController:
 
     # --- facts --------------------------------------------------------------------------------
 
-    def _form_without_late_founders(self) -> None:
-        """Mark the cluster as formed once it has had a leader for `FOUNDERS_SECONDS`, even if some founders
-        have not opened. Until the cluster is formed, no member is replaced and no goal is pursued."""
-        if self._spec_store.spec.formed:
-            return
-        members, leader = members_of(self._lifecycle.records), find_leader(self._lifecycle)
-        since = next((member.leadership[1] for member in members if member.spec.id == leader), inf)
-        if self._lifecycle.clock() - since >= FOUNDERS_SECONDS:
-            late = [member for member in members if not member.has_opened and not member.minimum.incarnation]
-            self._spec_store.formed({member.name for member in late})
-            for member in late:
-                member.spec = msgspec.structs.replace(member.spec, joining=True)
-
     def _note_nodes(self) -> None:
         """Remember each member's zone, and the nodes on which a new member failed to start."""
         now, label = self._lifecycle.clock(), self._spec_store.spec.placement.zone_label
         ending = self._machines.ending  # read before `living`, which drops a node first
         zones = {node["NodeID"]: str(node.get("Labels", {}).get(label, "")) for node in self._machines.living}
         members = members_of(self._lifecycle.records)
+        self._lifecycle.note_drains(zones, ending)
         self._zones = {one.name: zones.get(one.placed_on, self._zones.get(one.name, "")) for one in members}
         self._joined_at = {node: self._joined_at.get(node, now) for node in zones}
         self._unfit_until = {node: until for node, until in self._unfit_until.items() if until > now}
         unopened = {member.name for member in members if not member.has_opened}
         self._failing_since = {name: at for name, at in self._failing_since.items() if name in unopened}
         for member in members:
-            if member.placed_on in zones:
-                member.is_drained = member.placed_on in ending
-            state = self._lifecycle.supervision.states[member.name]
+            state = member.state
             has_failed = state.phase is Phase.REFUSED or state.deaths_in_a_row >= UNFIT_DEATHS
             if member.spec.joining and not member.has_opened and has_failed:
                 self._failing_since.setdefault(member.name, now)
@@ -249,24 +226,48 @@ class MembershipController:
             self._spec_store.record(members)
         self._missing = missing
 
+    def _end_doubts(self, facts: Facts) -> None:
+        """The leader's list shows which of the doubted members vote. The others may start empty."""
+        doubted = {one.name for one in members_of(self._lifecycle.records) if one.is_in_doubt}
+        if doubted and facts.leader != NOBODY:
+            voters = doubted & {voter.actor for voter in facts.voters}
+            self._spec_store.require_directories(voters)
+            self._lifecycle.set_doubted(voters)
+
     def _nodes(self) -> tuple[Node, ...] | None:
         spec, members = self._spec_store.spec, members_of(self._lifecycle.records)
         if any(member.pin is None for member in spec.members):
             return None
-        label = spec.placement.zone_label
+        label, awaited = spec.placement.zone_label, self._nodes_awaiting_volumes(members)
         return tuple(
             Node(node_id, str(node.get("Labels", {}).get(label, "")), node_id not in self._unfit_until)
             for node in suited(self._machines.staying, spec.placement.members_on)
             if (node_id := node["NodeID"]) in self._joined_at
             if not any(self._may_bring_back(node_id, member) for member in members)
+            if node_id not in awaited
         )
+
+    def _nodes_awaiting_volumes(self, members: list[MemberRecord]) -> set[str]:
+        """The nodes of machines that have returned without a member, which is not given up yet. A new member
+        there would be built under the bare mount point, and be hidden when the volume is mounted."""
+        now, timeout = self._lifecycle.clock(), self._spec_store.spec.replace_after_seconds
+        pending = self._first_pending()
+        replaced = pending.goal.member if pending and isinstance(pending.goal, Replace) else NOBODY
+        return {
+            node
+            for one in members
+            if one.home is not None and one.has_had_directory and not one.is_quarantined
+            if one.spec.id != replaced and (one.gone_since is None or not 0 < timeout <= now - one.gone_since)
+            for node in nodes_at(one.home, self._machines.living)
+            if one.gone_since is not None or one.state.last_answer < self._joined_at.get(node, now)
+        }
 
     def _may_bring_back(self, node: str, member: MemberRecord) -> bool:
         """Whether a node may have the disk of a member that is missing, or that has not answered since its
         drain: a restarted pod often joins before Ray has noticed that the old one is dead."""
         if member.gone_since is not None and member.search is not None:
             return not member.search.has_covered(node, self._lifecycle.clock())
-        last_answer = self._lifecycle.supervision.states[member.name].last_answer
+        last_answer = member.state.last_answer
         return member.is_drained and last_answer < self._joined_at[node]
 
     def _facts(self) -> Facts | None:
@@ -275,15 +276,15 @@ class MembershipController:
         if newest is None or not self._spec_store.spec.formed:
             return None
         spec = self._spec_store.spec
-        record = {member.spec.id: member for member in members_of(self._lifecycle.records)}
+        records = {member.spec.id: member for member in members_of(self._lifecycle.records)}
         leader = find_leader(self._lifecycle)
-        led_by = record[leader].status if leader in record else None
+        led_by = records[leader].status if leader in records else None
         return Facts(
             cluster=spec.name,
             token=spec.token,
-            members=tuple(self._seen(member, record.get(member.id)) for member in newest.members),
+            members=tuple(self._observe(member, records.get(member.id)) for member in newest.members),
             removed=frozenset(newest.removed_ids),
-            actors=tuple((member.name, member_id) for member_id, member in record.items()),
+            actors=tuple((member.name, member_id) for member_id, member in records.items()),
             leader=leader,
             commit=led_by.commit_index if led_by is not None else newest.commit_index,
             client_urls=client_urls(self._lifecycle.gateways()),
@@ -294,7 +295,7 @@ class MembershipController:
             node_count=len(self._machines.living),
         )
 
-    def _seen(self, member: Any, record: MemberRecord | None) -> ObservedMember:
+    def _observe(self, member: Any, record: MemberRecord | None) -> ObservedMember:
         status = record.status if record is not None else None
         return ObservedMember(
             id=member.id,
@@ -316,9 +317,12 @@ class MembershipController:
         )
 
     def _gone_since(self, record: MemberRecord, is_learner: bool) -> float | None:
-        """A voter that cannot create its directory counts as missing, like one whose directory is gone."""
-        times = (record.gone_since, None if is_learner else self._failing_since.get(record.name))
-        return min((time for time in times if time is not None), default=None)
+        """A member that cannot create its directory counts as missing, like one whose directory is gone. A
+        missing learner may be given up at once, so it counts only if another node could do better."""
+        failing = self._failing_since.get(record.name)
+        if is_learner and failing is not None and not any(node.is_fit for node in self._nodes() or ()):
+            failing = None
+        return min((time for time in (record.gone_since, failing) if time is not None), default=None)
 
     def _may_lead(self, record: MemberRecord) -> bool:
         words = self._spec_store.spec.placement.leader_on
@@ -327,9 +331,8 @@ class MembershipController:
 
     def _answers(self, record: MemberRecord) -> bool:
         """False for a paused process, although its actor is alive."""
-        supervision = self._lifecycle.supervision
-        silent = supervision.silent_seconds(record.name, self._lifecycle.clock())
-        return self._lifecycle.is_serving(record) and silent < SILENT_SECONDS
+        silent = record.state.silent_seconds(self._lifecycle.clock())
+        return record.is_serving and silent < SILENT_SECONDS
 
     # --- actors -------------------------------------------------------------------------------
 
@@ -345,20 +348,23 @@ class MembershipController:
             return
         if self.problem.startswith(has_no_place):
             self.problem = ""
+        # Only a member that has served is published. The spec lacks it if an earlier supervisor added it.
+        listed = self.facts.member(step.member) if self.facts is not None else None
+        has_voted = node is not None and listed is not None and not listed.is_learner and listed.client_urls
         spec = MemberSpec(
             id=step.member,
             name=step.name,
             data_directory=f"{cluster_directory(self._spec_store.spec)}/{step.name}",
             pin=pin_of(node) if node is not None else None,
-            joining=True,
+            joining=not has_voted,
             is_replica=step.is_replica,
         )
         self._spec_store.add(spec)
         place = len(self._spec_store.spec.members) - 1
         record = MemberRecord(self._spec_store.spec.name, spec, place)
-        if node is not None:
-            record.move_to(node["NodeID"], pin_of(node), (one["NodeID"] for one in self._machines.living))
-        self._lifecycle.adopt(record)
+        self._lifecycle.adopt(
+            record, "" if node is None or has_voted else node["NodeID"], self._machines.living
+        )
         self._note_nodes()
 
     def _new_node(self, member_id: MemberId) -> dict[str, Any] | None:
@@ -379,86 +385,56 @@ class MembershipController:
         assert isinstance(record, MemberRecord), f"{name} is not a member"
         self._lifecycle.dismiss(name)
         self._spec_store.remove(name)
-        self._lifecycle.introduce_soon()
-        directory = Path(record.spec.data_directory)
-        node = self._lifecycle.node if record.pin is None else record.placed_on or record.ray_node
-        if node == self._lifecycle.node:
-            state_file.set_aside(directory)
-        elif any(one["NodeID"] == node for one in self._machines.living):
-            ray_runtime.run_on(node, state_file.set_aside, directory)
+        self._lifecycle.set_aside(record, [node["NodeID"] for node in self._machines.living])
 
-    def _copy_book(self) -> None:
-        for member in members_of(self._lifecycle.records):
-            if self._lifecycle.is_serving(member):
-                self._spec_store.copy_to(member, self._lifecycle.call)
+    def on_opened(self) -> None:
+        """Store that a member has opened. The cluster is formed as soon as a majority of its founders has:
+        they can acknowledge writes, so none of them may start empty again, and the others can be replaced."""
+        members = members_of(self._lifecycle.records)
+        self._spec_store.record(members)
+        late = {one.name for one in members if not one.has_opened and not one.minimum.incarnation}
+        if 2 * len(late) < len(members):
+            self._spec_store.formed(late - {one.name for one in members if one.is_in_doubt})
 
     # --- changes ------------------------------------------------------------------------------
 
     def _begin(self, change: Change, now: float, facts: Facts) -> None:
         leader = next(m for m in members_of(self._lifecycle.records) if m.spec.id == facts.leader)
         self._in_flight = _ChangeInFlight(change, facts.leader, now + CHANGE_SECONDS)
+        then = partial(self._on_reply, leader, self._in_flight)
         if isinstance(change, HandOver):
             request = encode(TransferRequest(change.to))
-            self._lifecycle.call(leader, "hand over", leader.handle.transfer_leadership, request)
+            self._lifecycle.call(leader, calls.TRANSFER_LEADERSHIP, request, then=then)
             return
         request = encode_member_command(change.content)
         sequence = self._random.getrandbits(62)
         batch = Batch(INTERNAL_SESSION, sequence, 0, bytes([change.kind]), [request])
-        self._lifecycle.call(leader, "propose", leader.handle.propose, encode_batch(batch))
+        self._lifecycle.call(leader, calls.PROPOSE, encode_batch(batch), then=then)
 
-    def handle_result(self, result: CallResult) -> None:
-        """Handle the results of this controller's calls, and of members' `open` calls."""
-        now = self._lifecycle.clock()
-        in_flight = self._in_flight
-        if result.call == "open" and result.error is None:
-            self._opened(result.name)
-        elif result.call == "copy" and result.error is not None:
-            self._spec_store.copy_failed(result.name)
-        elif result.call == "look":
-            if result.error is None:
-                self._lifecycle.records[result.name].answered(result.answer)
-            if in_flight is not None:
-                in_flight.until = now + (RETRY_SECONDS if self.problem else 0.0)
-        elif result.call in ("propose", "hand over") and in_flight is not None:
-            if result.error is not None:
-                in_flight.until = now + RETRY_SECONDS
-            elif result.call == "propose":
-                self._proposed(result, decode_propose_reply(result.answer), in_flight, now)
-            else:
-                self._handed_over(result, decode_transfer_reply(result.answer), in_flight, now)
-
-    def _opened(self, name: str) -> None:
-        self._spec_store.copy_failed(name)
-        members = members_of(self._lifecycle.records)
-        self._spec_store.record(members)
-        if all(member.has_opened for member in members):
-            self._spec_store.formed()
-
-    def _proposed(
-        self, result: CallResult, reply: ProposeReply, in_flight: _ChangeInFlight, now: float
+    def _on_reply(
+        self,
+        leader: MemberRecord,
+        in_flight: _ChangeInFlight,
+        reply: ProposeReply | TransferReply | CallError,
     ) -> None:
-        if reply.outcome != Outcome.ANSWERED or reply.answer is None:
-            in_flight.until = now + RETRY_SECONDS
+        """Fetch the leader's status before the next decision, so that the list shows the change."""
+        if in_flight is not self._in_flight:
             return
-        number = reply.answer.errors[0] if reply.answer.errors else errors.MALFORMED_REQUEST.number
-        self._settle(number, in_flight)
-        self._look(result, in_flight, now)
 
-    def _handed_over(
-        self, result: CallResult, reply: TransferReply, in_flight: _ChangeInFlight, now: float
-    ) -> None:
-        if reply.outcome != Outcome.ANSWERED:
-            in_flight.until = now + RETRY_SECONDS
-            return
-        self._settle(reply.error, in_flight)
-        self._look(result, in_flight, now)
+        def on_status() -> None:
+            in_flight.until = self._lifecycle.clock() + (RETRY_SECONDS if self.problem else 0.0)
 
-    def _settle(self, number: int, in_flight: _ChangeInFlight) -> None:
-        """Handle the leader's answer. A final error ends the pending goal only when it occurs twice:
+        number = _error_number(reply)
+        in_flight.until = self._lifecycle.clock() + (RETRY_SECONDS if number is None else CHANGE_SECONDS)
+        if number is not None:
+            self._settle(number, in_flight.change)
+            self._lifecycle.refresh(leader, on_status)
+
+    def _settle(self, number: int, change: Change) -> None:
+        """Handle the leader's error number. A final error ends the goal only when it comes twice:
         1. A leader commits a removal, and dies before it answers.
-        2. The next leader has not applied it when the list is read, so the removal is requested again.
-        3. That leader answers that there is no such member. By then the list shows the removal.
-        """
+        2. The next leader's status does not show the removal yet, so it is proposed again.
+        3. That leader answers that there is no such member. By then the list shows the removal."""
         if number == 0:
             self.problem, self._refused = "", None
             return
@@ -466,14 +442,19 @@ class MembershipController:
         pending = self._first_pending()
         if number in _TRANSIENT or pending is None:
             return
-        if self._refused == in_flight.change:
+        if self._refused == change:
             self._refused = None
             self._end(pending, self.problem)
         else:
-            self._refused = in_flight.change
+            self._refused = change
 
-    def _look(self, result: CallResult, in_flight: _ChangeInFlight, now: float) -> None:
-        """Fetch the leader's status after its answer, so that the member list shows the change."""
-        in_flight.until = now + CHANGE_SECONDS
-        leader = self._lifecycle.records[result.name]
-        self._lifecycle.call(leader, "look", leader.handle.status)
+
+def _error_number(reply: ProposeReply | TransferReply | CallError) -> int | None:
+    """0 for success; None if the outcome is unknown."""
+    if isinstance(reply, CallError) or reply.outcome != Outcome.ANSWERED:
+        return None
+    if isinstance(reply, TransferReply):
+        return reply.error
+    if reply.answer is None:
+        return None
+    return reply.answer.errors[0] if reply.answer.errors else errors.MALFORMED_REQUEST.number

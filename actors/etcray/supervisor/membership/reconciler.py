@@ -116,9 +116,8 @@ def _next(facts: Facts, goal: Goal | None) -> _Step | None:
         case Remove() | Promote() | Update() | Lead():
             return _toward(facts, goal)
         case Resize() | Add():
-            return _heal(facts) or (
-                _resize(facts, goal.voters) if isinstance(goal, Resize) else _add(facts, goal)
-            )
+            step = _resize(facts, goal.voters) if isinstance(goal, Resize) else _add(facts, goal)
+            return _heal(facts) or step or _drop_lost_replica(facts)  # the goal waits for all members
         case Replace():
             return _exchange(facts, goal)
     return (
@@ -305,12 +304,18 @@ def _bring_in(facts: Facts, coming: ObservedMember) -> _Step:
     return _Step(_removal(old, f"removing {old.name}, which {name} replaces"))
 
 
-def _replicate(facts: Facts) -> _Step | None:
-    """Keep the requested number of read replicas, and remove lost ones."""
-    surplus = len(facts.replicas) - facts.replicas_wanted
+def _drop_lost_replica(facts: Facts) -> _Step | None:
     gone = [replica for replica in facts.replicas if facts.is_lost(replica)]
     if gone:
         return _Step(_removal(gone[0], f"removing {gone[0].name}, a replica whose disk or node is lost"))
+    return None
+
+
+def _replicate(facts: Facts) -> _Step | None:
+    """Keep the requested number of read replicas, and remove lost ones."""
+    surplus = len(facts.replicas) - facts.replicas_wanted
+    if (step := _drop_lost_replica(facts)) is not None:
+        return step
     if surplus > 0:
         spare = min(facts.replicas, key=lambda replica: (replica.serves, -facts.members.index(replica)))
         return _Step(_removal(spare, f"removing {spare.name}, a surplus replica"))
@@ -433,7 +438,9 @@ def _exchange(facts: Facts, goal: Replace) -> _Step | None:
     replaces it instead."""
     old = facts.member(goal.member)
     if old is None:
-        return _heal(facts) if goal.member in facts.removed else _Step(refusal=_absent(goal.member))
+        if goal.member not in facts.removed:
+            return _Step(refusal=_absent(goal.member))
+        return _heal(facts) or _drop_lost_replica(facts)
     if old.is_learner:
         return _Step(refusal=f"{old.name} is a learner: remove it, and add another one")
     if any(member.name == goal.name and not member.is_learner for member in facts.members):

@@ -14,8 +14,6 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from etcray.runtime import ray_runtime
-
 ANSWER_SECONDS: Final = 45.0
 """A search does not wait longer than this for a node. A late answer still counts."""
 
@@ -26,6 +24,10 @@ directory is always asked at the shortest interval."""
 
 TASKS_MAX: Final = 64
 """The most tasks of one search that are awaited at once."""
+
+
+Inspect = Callable[[str, str], Future[Any]]
+"""Runs `inspector` for a node and a directory."""
 
 
 class Copy(NamedTuple):
@@ -77,6 +79,24 @@ def inspector() -> Callable[[str], tuple[Any, ...] | None]:
     return inspect
 
 
+def remover() -> Callable[[str, str], None]:
+    """A function that sets aside the directory of a removed member, given its ID in hexadecimal. Another
+    cluster of the same name uses the same paths, so a directory that names another owner is left alone. Ray
+    sends the function by value."""
+    inspect = inspector()
+
+    def set_aside(directory: str, member_id: str) -> None:
+        import pathlib
+
+        from etcray.runtime import state_file
+
+        found = inspect(directory)
+        if found is None or len(found) < 3 or found[2][1] == member_id:
+            state_file.set_aside(pathlib.Path(directory))
+
+    return set_aside
+
+
 @dataclass(slots=True)
 class _Probe:
     """One node's part in a search."""
@@ -91,12 +111,12 @@ class _Probe:
 class DiskSearch:
     """The search for one directory, from its loss until its actor has opened again. Never blocks."""
 
-    def __init__(self, directory: str, own_node: str, now: float) -> None:
+    def __init__(self, directory: str, inspect: Inspect, now: float) -> None:
         self.since: Final = now
         self.repeats = True
         """Whether nodes are asked again after their first answer."""
         self._directory = directory
-        self._own_node = own_node
+        self._inspect = inspect
         self._probes: dict[str, _Probe] = {}
         self._refused: dict[str, tuple[float, str]] = {}
         """By node: until when its copy is skipped, and why."""
@@ -143,12 +163,7 @@ class DiskSearch:
         return self.repeats and probe.task is None and now >= probe.asked_at + pause
 
     def _ask(self, node: str, probe: _Probe, now: float) -> None:
-        probe.asked_at = now
-        if node == self._own_node:
-            probe.task = Future()
-            probe.task.set_result(inspector()(self._directory))
-        else:
-            probe.task = ray_runtime.run_on(node, inspector(), self._directory).future()
+        probe.asked_at, probe.task = now, self._inspect(node, self._directory)
 
 
 def choose_copy(

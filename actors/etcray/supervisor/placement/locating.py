@@ -7,8 +7,9 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from etcray.protocol.spec import ClusterSpec
-from etcray.supervisor.minimum_state import is_heard
-from etcray.supervisor.placement.disks import DiskSearch, choose_copy
+from etcray.protocol.tuning import Durability
+from etcray.supervisor.minimum_state import implied_index, is_heard
+from etcray.supervisor.placement.disks import DiskSearch, Inspect, choose_copy
 from etcray.supervisor.placement.matching import choose_node, nodes_at, pin_of, suited
 from etcray.supervisor.records import ActorRecord, MemberRecord
 
@@ -22,7 +23,7 @@ def locate(
     others: Collection[ActorRecord],
     cluster: ClusterSpec,
     nodes: Sequence[dict[str, Any]],
-    own_node: str,
+    inspect: Inspect,
     now: float,
 ) -> str:
     """Choose the live node for an actor that has a pin. `others` are all actors. Raises LookupError if the
@@ -33,13 +34,14 @@ def locate(
     living = {str(node["NodeID"]): node for node in nodes}
     if record.placed_on not in living:
         record.placed_on = ""
-        if not cluster.formed and not record.has_opened and nodes_at(record.home, nodes):
+        is_new = not cluster.formed and not any(isinstance(m, MemberRecord) and m.is_in_doubt for m in others)
+        if is_new and not record.has_opened and nodes_at(record.home, nodes):
             found = choose_node(record.home, nodes, record.place)
         else:
             if isinstance(record, MemberRecord) and record.is_drained and nodes_at(record.home, nodes):
                 # Its machine is back, which ends the drain. The disk gets the usual timeout to reappear.
                 record.is_drained, record.search = False, None
-            record.search = record.search or DiskSearch(record.directory, own_node, now)
+            record.search = record.search or DiskSearch(record.directory, inspect, now)
             try:
                 found = _find(record, record.search, others, cluster, nodes, now)
             except LookupError:
@@ -47,6 +49,10 @@ def locate(
                 raise
         record.move_to(found, pin_of(living[found]), living)
         record.is_at_home = found in nodes_at(record.home, nodes)
+    if isinstance(record, MemberRecord):
+        statuses = [one.status for one in others if isinstance(one, MemberRecord) and one.status is not None]
+        is_checked = not record.is_at_home and cluster.tuning.durability is Durability.SYNCED
+        record.index_for_copy = implied_index(record.spec.id, statuses) if is_checked else 0
     record.pin = pin_of(living[record.placed_on])  # an actor that was taken over may have an older pin
     return record.placed_on
 
@@ -74,10 +80,15 @@ def _find(
     if not found.is_complete and not is_certain:
         raise SearchingError
     if chosen is None and home:
-        if found.copies.keys().isdisjoint(home) and _awaits_volume(record, members):
+        if found.copies.keys().isdisjoint(home) and _awaits_volume(record, members, home):
+            otherwise = (
+                "if that is lost, wait for --replace-after or use `etcray member replace`"
+                if cluster.formed
+                else "if this cluster has never served, use `etcray down`, and `etcray up` again"
+            )
             raise LookupError(
                 f"{record.home.hostname} ({record.home.name}) is up, but lacks {record.directory}. "
-                "Mount its volume; if that is lost, wait for --replace-after or use `etcray member replace`"
+                f"Mount its volume; {otherwise}"
             )
         return choose_node(record.home, nodes, record.place)  # the actor then reports its directory's problem
     if chosen is None:
@@ -101,13 +112,15 @@ def _find(
     return chosen
 
 
-def _awaits_volume(record: ActorRecord, members: Collection[MemberRecord]) -> bool:
-    """Whether the actor's missing directory may yet be mounted on its machine. A history copy may be new and
-    have no directory, so it waits only if a member of the same machine awaits its volume."""
-    if isinstance(record, MemberRecord):
-        return record.has_opened or not record.spec.joining
+def _awaits_volume(record: ActorRecord, members: Collection[MemberRecord], home: Collection[str]) -> bool:
+    """Whether a volume may yet be mounted on the actor's machine, which lacks its directory. An actor that
+    may be new waits only if a member of the same machine is missing too. `home` are the machine's nodes."""
+    if isinstance(record, MemberRecord) and record.has_had_directory:
+        return True
     return any(
-        one.home == record.home and one.gone_since is not None and _awaits_volume(one, ()) for one in members
+        one.gone_since is not None or one.placed_on not in ("", *home)
+        for one in members
+        if one.home == record.home and one.has_had_directory
     )
 
 

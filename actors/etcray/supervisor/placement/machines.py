@@ -7,15 +7,19 @@ import threading
 import time
 from typing import Any, Final
 
-from etcray.runtime import ray_private, ray_runtime
+from etcray.runtime import ray_private
+from etcray.supervisor.runtime import Runtime
 
 POLL_SECONDS: Final = 1.0
+HEAD_SILENT_SECONDS: Final = 5.0
+"""Ray's head is reported if no poll has succeeded for this long after one began."""
 
 
 class Machines:
     """Calls to the GCS block while it is unreachable, so the polling has a thread of its own."""
 
-    def __init__(self) -> None:
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
         self.living: tuple[dict[str, Any], ...] = ()
         """Ray's descriptions of the live nodes, replaced as a whole. Empty before the first poll."""
         self.ending: frozenset[str] = frozenset()
@@ -23,6 +27,8 @@ class Machines:
         self.warning = ""
         """Why drains cannot be detected; empty if they can."""
         self._drain_problem = ""
+        self._unanswered_since: float | None = None
+        """By `time.monotonic`: the control loop's clock stops while that waits for the head."""
 
     def start(self) -> None:
         """Poll for as long as this process lives."""
@@ -33,9 +39,22 @@ class Machines:
         """The live nodes that are not draining."""
         return tuple(node for node in self.living if node["NodeID"] not in self.ending)
 
+    @property
+    def head_warning(self) -> str:
+        """Empty while Ray's head answers. The text is constant, so that `up` prints it once."""
+        since = self._unanswered_since
+        if since is None or time.monotonic() - since < HEAD_SILENT_SECONDS:
+            return ""
+        return (
+            "Ray's head does not answer the supervisor, so nothing is restarted or replaced, and this status "
+            "may be outdated"
+        )
+
     def poll(self) -> None:
+        if self._unanswered_since is None:
+            self._unanswered_since = time.monotonic()
         try:
-            ending, self.warning = ray_private.draining_nodes(), ""
+            ending, self.warning = self._runtime.draining_nodes(), ""
         except ray_private.MissingNameError as error:
             ending, self.warning = frozenset(), str(error)
         except Exception as error:  # for example, the head is down; the nodes are still listed
@@ -43,7 +62,8 @@ class Machines:
             if self._drain_problem != (problem := f"{type(error).__name__}: {error}"):
                 self._drain_problem = problem
                 sys.stderr.write(f"cannot list Ray's draining nodes: {problem}\n")
-        living = tuple(ray_runtime.living_nodes())
+        living = tuple(self._runtime.live_nodes())
+        self._unanswered_since = None
         # Ray forgets a drain when the node ends: until `living` drops the node, it stays in `ending`.
         self.ending = ending | (self.ending & {node["NodeID"] for node in self.living})
         self.living = living or self.living

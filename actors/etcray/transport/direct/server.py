@@ -41,13 +41,13 @@ from etcray.transport.direct.sockets import listen_tcp, listen_unix, prepare, re
 from etcray.transport.direct.tls import TlsSocket, Wire, context_of
 from etcray.transport.link import Service
 from etcray_storage.errors import DataDirectoryError
-from etcray_storage.limits import STREAM_CALLS_MAX, STREAM_REQUEST_BYTES_MAX
+from etcray_storage.limits import GATEWAYS_MAX, STREAM_CALLS_MAX, STREAM_REQUEST_BYTES_MAX
 
 STREAM_HANDSHAKE_SECONDS: Final = 2.0
 """How long a caller may take to prove that it belongs to the cluster."""
 
-STREAM_CONNECTIONS_MAX: Final = 256
-"""Connections to one listener. Further ones are closed at once."""
+STREAM_CONNECTIONS_MAX: Final = GATEWAYS_MAX + 256
+"""Connections to one listener: one for each gateway, and the others. Further ones are closed at once."""
 
 STREAM_WORKERS_MAX: Final = 64
 """Threads for calls that block. Further calls wait."""

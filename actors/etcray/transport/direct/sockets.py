@@ -34,7 +34,7 @@ from etcray.transport.direct.handshake import (
 from etcray.transport.direct.tls import TlsSocket, Wire
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import DataDirectoryError, ListenError
-from etcray_storage.limits import STREAM_CONNECT_SECONDS, STREAM_HANDSHAKE_BYTES_MAX
+from etcray_storage.limits import GATEWAYS_MAX, STREAM_CONNECT_SECONDS, STREAM_HANDSHAKE_BYTES_MAX
 from etcray_storage.types import MemberId
 
 UNIX_PATH_BYTES_MAX: Final = 107
@@ -90,7 +90,7 @@ def listen_unix(path: Path) -> socket.socket:
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         listener.bind(str(path))
-        listener.listen(64)
+        listener.listen(GATEWAYS_MAX)  # all of them dial a member that has restarted
     except BaseException:
         listener.close()
         raise

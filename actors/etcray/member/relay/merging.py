@@ -1,0 +1,119 @@
+# etcray: pure
+"""Decides when a relay sends its next call of one kind, and which gateways' calls go into it.
+
+One merged call is in flight, and new calls wait for the next. Gateways that were just answered are about to
+call again, so the next call is held until as many calls wait as the last round had, or the hold time is over.
+A single gateway never waits, since it is all of the last round. The caller passes the time.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any, Final
+
+from etcray.support.waiters import Waiter
+from etcray_storage.limits import GATEWAYS_MAX, KIB
+
+WAITING_CALLS_MAX: Final = 4 * GATEWAYS_MAX
+"""Calls of one kind that wait to be sent. Further ones are answered BUSY."""
+MERGED_BYTES_MAX: Final = 512 * KIB
+"""The requests in one merged call. A larger request is sent alone."""
+HOLD_SECONDS_PER_CALL: Final = 0.0015
+"""The hold time for each expected call: about what it takes to answer one call and to receive the next."""
+HOLD_SECONDS_MAX: Final = 0.03
+RETRY_SECONDS: Final = 0.05
+"""The pause after a merged call has failed or was refused, unless the leader changes."""
+
+
+class GatewayCall:
+    """A gateway's call that waits at the relay."""
+
+    __slots__ = ("attempts", "deadline", "request", "size", "waiter")
+
+    def __init__(self, request: Any, size: int, waiter: Waiter[Any], deadline: float) -> None:
+        self.request = request
+        self.size = size
+        self.waiter = waiter
+        self.deadline = deadline
+        """When the gateway is told to try elsewhere. The call is not sent after that."""
+        self.attempts = 0
+
+
+Merged = list[GatewayCall]
+"""The calls in one merged call. The list's identity names the attempt."""
+
+
+class MergeQueue:
+    """The unanswered calls of one kind."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[GatewayCall] = deque()
+        self._waiting_bytes = 0
+        self._in_flight: Merged | None = None
+        self._expected = 0
+        """The calls that were answered or waiting at the end of the last round."""
+        self._hold_until = 0.0
+        self._retry_at = 0.0
+
+    def add(self, now: float, call: GatewayCall) -> bool:
+        """Queue a call. Returns False if too many wait."""
+        self._drop_expired(now)
+        if len(self._waiting) >= WAITING_CALLS_MAX:
+            return False
+        self._waiting.append(call)
+        self._waiting_bytes += call.size
+        return True
+
+    def due_at(self) -> float | None:
+        """When `take` has something to send; None while nothing waits or a call is in flight."""
+        if not self._waiting or self._in_flight is not None:
+            return None
+        is_full = len(self._waiting) >= self._expected or self._waiting_bytes >= MERGED_BYTES_MAX
+        return self._retry_at if is_full else max(self._retry_at, self._hold_until)
+
+    def take(self, now: float) -> Merged | None:
+        """Return the calls to send now, if any. They have to come back through `answered` or `failed`."""
+        self._drop_expired(now)
+        due_at = self.due_at()
+        if due_at is None or now < due_at:
+            return None
+        merged: Merged = []
+        size = 0
+        while self._waiting and (not merged or size + self._waiting[0].size <= MERGED_BYTES_MAX):
+            call = self._waiting.popleft()
+            call.attempts += 1
+            size += call.size
+            merged.append(call)
+        self._waiting_bytes -= size
+        self._in_flight = merged
+        return merged
+
+    def answered(self, now: float, merged: Merged) -> bool:
+        """Record the leader's answer. Returns False if it must be ignored, because these calls were queued
+        again after a leader change."""
+        if merged is not self._in_flight:
+            return False
+        self._in_flight = None
+        self._expected = len(merged) + len(self._waiting)
+        self._hold_until = now + min(HOLD_SECONDS_MAX, HOLD_SECONDS_PER_CALL * self._expected)
+        return True
+
+    def failed(self, now: float, merged: Merged) -> None:
+        """Queue these calls again, to be sent after a pause."""
+        if merged is self._in_flight:
+            self._put_back()
+            self._retry_at = now + RETRY_SECONDS
+
+    def leader_changed(self) -> None:
+        """Make all calls due at once, without waiting for the answer of the former leader."""
+        self._put_back()
+        self._retry_at = self._hold_until = 0.0
+
+    def _put_back(self) -> None:
+        merged, self._in_flight = self._in_flight or [], None
+        self._waiting.extendleft(reversed(merged))
+        self._waiting_bytes += sum(call.size for call in merged)
+
+    def _drop_expired(self, now: float) -> None:
+        while self._waiting and self._waiting[0].deadline <= now:
+            self._waiting_bytes -= self._waiting.popleft().size

@@ -1,0 +1,46 @@
+"""Keeps actor classes loadable by other versions of etcray.
+
+Ray stores a pickle of each actor's class, which refers to every method by name, including private ones. It
+loads that pickle for each handle, and when it restarts the supervisor. During an upgrade or a rollback
+another version does the loading. If that version lacks one of the names, Ray substitutes a class whose
+methods take no positional arguments and cannot run.
+"""
+
+from __future__ import annotations
+
+import inspect
+from typing import Any
+
+
+def portable(actor_class: type[Any]) -> type[Any]:
+    """Return a subclass whose pickle names only `actor_class`. It looks each method up when it is called."""
+    methods = inspect.getmembers(actor_class, inspect.isfunction)
+    namespace = {name: _forwarder(actor_class, name, method) for name, method in methods}
+    return type(actor_class.__name__, (actor_class,), {**namespace, "__module__": actor_class.__module__})
+
+
+def _forwarder(actor_class: type[Any], name: str, method: Any) -> Any:
+    def call(self: Any, *arguments: Any, **keywords: Any) -> Any:
+        return getattr(actor_class, name)(self, *arguments, **keywords)
+
+    async def call_async(self: Any, *arguments: Any, **keywords: Any) -> Any:
+        return await getattr(actor_class, name)(self, *arguments, **keywords)
+
+    forwarder = call_async if inspect.iscoroutinefunction(method) else call
+    forwarder.__name__ = name
+    # The options of `ray.method`. `functools.wraps` would add a reference to the method.
+    forwarder.__dict__.update({key: value for key, value in vars(method).items() if key.startswith("__ray_")})
+    return forwarder
+
+
+class ReleasedSupervisor:
+    """The private names in the pickles of 7824fbb's and 2d906fa4's supervisors, which were not `portable`.
+    The supervisor inherits those that it no longer defines, and never calls them."""
+
+    def _removed(self) -> None:
+        raise NotImplementedError
+
+    _run: Any = _removed
+    _hear: Any = _removed
+    _make_report: Any = _removed
+    _look: Any = _removed

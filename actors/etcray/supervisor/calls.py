@@ -1,0 +1,78 @@
+"""The actor methods that the supervisor calls, with the types of their results.
+
+During a rolling upgrade the actors are of an earlier release, and calling a method that an actor lacks kills
+it. So the names here never change, and newer methods go through `call_if_present`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+from etcray.protocol.member import ProposeReply, TransferReply, decode_propose_reply, decode_transfer_reply
+from etcray.protocol.spec import ClusterSpec, decode_spec
+from etcray.runtime.ray_runtime import Failure, call_if_present, locator
+from etcray.supervisor.book import read_copy, write_copy
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Method(Generic[T]):
+    """A method of an actor, and how its reply is decoded."""
+
+    name: str
+    decode: Callable[[Any], T]
+    function: Callable[..., Any] | None = None
+    """If set, this function runs in the actor's process instead, with the actor as its first argument."""
+
+
+@dataclass(frozen=True, slots=True)
+class CallError:
+    """The result of a call that failed."""
+
+    kind: Failure
+    problem: str
+    """The cause, in one line."""
+    error: BaseException
+
+
+class Location(NamedTuple):
+    """Where an actor runs, and which version of etcray."""
+
+    process_id: int
+    ray_node: str
+    version: str
+
+
+def _ignore(_reply: object) -> None:
+    return None
+
+
+def _setter(name: str, function: Callable[..., Any] | None = None) -> Method[bool]:
+    """A method that replaces some state of the actor. The result is False if the actor lacks the method."""
+    return Method(name, lambda reply: reply is not False, function)
+
+
+OPEN: Final[Method[Any]] = Method("open", lambda reply: reply)
+STATUS: Final[Method[bytes]] = Method("status", bytes)
+"""The replies of these two depend on the kind of actor, so its record decodes them."""
+LOCATE: Final[Method[Location]] = Method("locate", Location._make, locator())
+MEMBER_DIED: Final[Method[None]] = Method("member_died", _ignore)
+STOP: Final[Method[None]] = Method("stop", _ignore)
+PROPOSE: Final[Method[ProposeReply]] = Method("propose", decode_propose_reply)
+TRANSFER_LEADERSHIP: Final[Method[TransferReply]] = Method("transfer_leadership", decode_transfer_reply)
+DISCARD: Final[Method[None]] = Method("discard", _ignore)
+READ_SPEC: Final[Method[ClusterSpec | None]] = Method(
+    "read_spec", lambda reply: decode_spec(reply) if reply else None, read_copy
+)
+
+SET_STREAMS: Final = _setter("set_streams")
+SET_CLIENT_URLS: Final = _setter("set_client_urls")
+SET_HISTORY: Final = _setter("set_history")
+STORE_SPEC: Final = _setter("store_spec", write_copy)
+FENCE: Final = _setter("fence", call_if_present("fence"))
+CONFIGURE: Final = _setter("configure", call_if_present("configure"))
+SET_HISTORY_COPIES: Final = _setter("set_history_copies", call_if_present("set_history_copies"))
+SET_PEERS: Final = _setter("set_peers", call_if_present("set_peers"))

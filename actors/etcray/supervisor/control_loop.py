@@ -1,0 +1,85 @@
+"""The supervisor without Ray or threads: its parts, and the order in which they take their turns."""
+
+from __future__ import annotations
+
+import msgspec
+
+from etcray.protocol.spec import ClusterSpec
+from etcray.protocol.status import ClusterStatus
+from etcray.supervisor.gateways.controller import GatewayController
+from etcray.supervisor.history.controller import HistoryController
+from etcray.supervisor.leftovers import Leftovers
+from etcray.supervisor.lifecycle import Lifecycle
+from etcray.supervisor.links import Links
+from etcray.supervisor.membership.controller import MembershipController
+from etcray.supervisor.placement.autoscaling import Usage
+from etcray.supervisor.placement.machines import Machines
+from etcray.supervisor.push import Pusher
+from etcray.supervisor.records import GatewayRecord, MemberRecord, members_of, records_of
+from etcray.supervisor.report import make_report, with_broken_links
+from etcray.supervisor.runtime import Runtime
+from etcray.supervisor.settings import SettingsController
+from etcray.supervisor.spec_store import SpecStore
+from etcray.support.event_log import Note
+
+
+class ControlLoop:
+    """The caller runs `lifecycle.take_over` once, and then `turn`, `answer` and `lifecycle.wait` in a loop.
+    It also keeps `machines` polled."""
+
+    def __init__(self, runtime: Runtime, first_spec: ClusterSpec, note: Note, *, is_restarted: bool) -> None:
+        self.spec_store = store = SpecStore(runtime, first_spec)
+        store.find_newest()
+        store.find_gateways()
+        self.machines = Machines(runtime)
+        self.lifecycle: Lifecycle = Lifecycle(
+            runtime, records_of(store.spec), lambda: store.spec, lambda: self.membership.on_opened(), note
+        )
+        self.lifecycle.set_doubted(store.doubted(is_restarted=is_restarted))
+        self.membership: MembershipController = MembershipController(self.lifecycle, store, self.machines)
+        self.settings = SettingsController(store)
+        self._gateways = GatewayController(self.lifecycle, store, self.machines, note)
+        self._histories = HistoryController(self.lifecycle, store, self.machines, note)
+        self.leftovers = Leftovers(runtime, self.lifecycle, store, self.machines, note)
+        self._links = Links()
+        self._pusher = Pusher(self.lifecycle, store, self._histories)
+
+    def turn(self, usage: Usage | None = None) -> None:
+        """Do everything that is due. `usage` decides which machines are too idle for a gateway."""
+        self.settings.turn()
+        self._histories.turn()
+        self.lifecycle.turn()
+        self.membership.turn()
+        self._gateways.turn(usage)
+        self._links.turn(members_of(self.lifecycle.records), self.lifecycle.clock())
+        self.leftovers.turn()
+        self._pusher.turn()  # last, so that it sends the changes of this turn
+
+    def answer(self) -> None:
+        """Wake the callers whose requests have ended. Publish the `status` first, which they may read."""
+        self.membership.answer()
+        self.settings.answer(self._pusher.without_settings())
+
+    def status(self, autoscaling: str = "") -> ClusterStatus:
+        """`autoscaling` describes the nodes that are awaited."""
+        membership, histories = self.membership, self._histories
+        doing = "; ".join(filter(None, (membership.described, autoscaling)))
+        report = make_report(
+            self.lifecycle, self.spec_store.spec, doing, membership.next_name, histories.roles
+        )
+        report = histories.complete(report)
+        warning = report.warning or self.spec_store.problem or self.machines.warning
+        report = msgspec.structs.replace(
+            report,
+            quorum_warning=membership.quorum_warning,
+            warning=warning,
+            leftovers=self.leftovers.warnings,
+        )
+        return with_broken_links(report, self._links.broken)
+
+    def stop(self) -> None:
+        """Stop the gateways first, so that the history's last backup has every acknowledged write."""
+        records = list(self.lifecycle.records.values())
+        self.lifecycle.stop([one for one in records if isinstance(one, GatewayRecord)])
+        self.lifecycle.stop([one for one in records if not isinstance(one, MemberRecord)])
+        self.lifecycle.stop([one for one in records if isinstance(one, MemberRecord)])

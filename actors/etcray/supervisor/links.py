@@ -1,0 +1,45 @@
+"""Finds broken links between members that both answer the supervisor, on any transport."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from etcray.protocol.member import MemberStatus
+from etcray.supervisor.records import MemberRecord
+from etcray_storage.types import MemberId
+
+SILENT_SECONDS: Final = 3.0
+"""A member that owes the supervisor an answer for this long may be down, which says nothing about its links.
+A link has failed if the leader has heard nothing on it for this long, or its last call failed."""
+BROKEN_SECONDS: Final = 5.0
+"""A link is reported once it has failed for this long. A member that is down is silent before that."""
+
+
+class Links:
+    """Used only by the control loop."""
+
+    def __init__(self) -> None:
+        self.broken: dict[str, list[str]] = {}
+        """By member: the members that it cannot reach."""
+        self._failing_since: dict[tuple[str, str], float] = {}
+
+    def turn(self, members: Sequence[MemberRecord], now: float) -> None:
+        running = [one for one in members if one.is_serving and one.silent_seconds(now) < SILENT_SECONDS]
+        names = {one.spec.id: one.name for one in running}
+        self._failing_since = {
+            link: self._failing_since.get(link, now)
+            for one in running
+            if one.status is not None
+            for link in [(one.name, names[peer]) for peer in _unreached(one.status) if peer in names]
+        }
+        self.broken = {}
+        for (member, peer), since in sorted(self._failing_since.items()):
+            if now - since >= BROKEN_SECONDS:
+                self.broken.setdefault(member, []).append(peer)
+
+
+def _unreached(status: MemberStatus) -> Iterator[MemberId]:
+    yield from (peer.member for peer in status.peers if peer.heard_seconds_ago >= SILENT_SECONDS)
+    if status.counts is not None:
+        yield from (peer.member for peer in status.counts.peers if not peer.is_connected)

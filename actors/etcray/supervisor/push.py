@@ -1,0 +1,149 @@
+"""Pushes state to the serving actors: addresses, incarnations, settings, the spec, and the history's peers.
+
+Each piece of state has a version, and an idempotent method that replaces it in the actor. The rule is
+the same for all: send the newest version until the actor's current process has acknowledged it.
+At most one call for each actor and method is in flight. Ray does not order calls, so a paused process could
+otherwise apply two in reverse and keep the older state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
+
+from etcray.protocol.spec import encode_spec
+from etcray.supervisor import calls
+from etcray.supervisor.calls import CallError, Method
+from etcray.supervisor.gateways.gateway_plan import urls_in_member_order
+from etcray.supervisor.history.controller import HistoryController
+from etcray.supervisor.lifecycle import Lifecycle
+from etcray.supervisor.pacing import Pace
+from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
+from etcray.supervisor.spec_store import SpecStore, settings_in
+from etcray.transport.link import Address
+
+RETRY_SECONDS: Final = 0.25
+
+
+class _Update(NamedTuple):
+    """One piece of state that an actor should have."""
+
+    method: Method[bool]
+    version: object
+    """Compared for equality."""
+    arguments: Callable[[], tuple[Any, ...]]
+
+
+@dataclass(slots=True)
+class _Delivery:
+    """The progress of one method in one generation of an actor."""
+
+    acknowledged: object = None
+    is_blocked: bool = False
+    """A call is in flight, or the actor is of a release that lacks the method."""
+    retry_at: float = 0.0
+    sent_at: float | None = None
+
+
+class Pusher:
+    """Used only by the control loop."""
+
+    def __init__(self, lifecycle: Lifecycle, spec_store: SpecStore, histories: HistoryController) -> None:
+        self._lifecycle = lifecycle
+        self._spec_store = spec_store
+        self._histories = histories
+        self._deliveries: dict[tuple[str, int], dict[Method[bool], _Delivery]] = {}
+        """By actor name and generation."""
+        self._pace = Pace()
+        self._urls: tuple[str, ...] = ()
+        """Replaced only when they change, so that a thousand gateways' versions compare by identity."""
+
+    def turn(self) -> None:
+        now, before, self._deliveries = self._lifecycle.clock(), self._deliveries, {}
+        of_gateways = list(self._gateway_updates())
+        paced = []
+        for record in self._lifecycle.serving():
+            key = record.name, record.state.generation
+            deliveries = self._deliveries[key] = before.get(key, {})
+            for update in of_gateways if isinstance(record, GatewayRecord) else self._updates(record):
+                delivery = deliveries.get(update.method) or deliveries.setdefault(update.method, _Delivery())
+                is_current = (
+                    delivery.acknowledged is update.version or delivery.acknowledged == update.version
+                )
+                if is_current or delivery.is_blocked or delivery.retry_at > now:
+                    continue
+                if update.method is calls.SET_CLIENT_URLS and delivery.sent_at is not None:
+                    paced.append((delivery.sent_at, record, update, delivery))
+                else:
+                    self._send(record, update, delivery)
+        for _, record, update, delivery in self._pace.take(paced, now, itemgetter(0)):
+            self._send(record, update, delivery)
+
+    def _send(self, record: ActorRecord, update: _Update, delivery: _Delivery) -> None:
+        delivery.is_blocked, delivery.sent_at = True, self._lifecycle.clock()
+        then = partial(self._on_result, delivery, update.version)
+        self._lifecycle.call(record, update.method, *update.arguments(), then=then)
+
+    def without_settings(self) -> list[str]:
+        """The serving actors that have not acknowledged the current settings, as of the last `turn`."""
+        wanted = settings_in(self._spec_store.spec)
+        return [
+            name
+            for (name, _), deliveries in self._deliveries.items()
+            if calls.CONFIGURE in deliveries and deliveries[calls.CONFIGURE].acknowledged != wanted
+        ]
+
+    def _on_result(self, delivery: _Delivery, version: object, result: bool | CallError) -> None:
+        if isinstance(result, CallError):
+            # The call may have been executed, so the actor's version is unknown.
+            delivery.acknowledged, delivery.is_blocked = None, False
+            delivery.retry_at = self._lifecycle.clock() + RETRY_SECONDS
+        elif result:
+            delivery.acknowledged, delivery.is_blocked = version, False
+
+    def _gateway_updates(self) -> Iterator[_Update]:
+        """They are the same for all gateways."""
+        yield _Update(calls.SET_STREAMS, self._lifecycle.addresses_version, lambda: (self._addresses(),))
+        if (urls := self._client_urls()) != self._urls:
+            self._urls = urls
+        yield _Update(calls.SET_CLIENT_URLS, self._urls, lambda: (urls,))
+        if self._spec_store.spec.history is not None:
+            active = self._histories.active()
+            version = () if active is None else (active.name, active.state.generation)
+            yield _Update(calls.SET_HISTORY, version, lambda: (None if active is None else active.handle,))
+            usable = self._histories.usable()
+            version_of_copies = [(one.name, one.state.generation) for one in usable]
+            handles = {one.name: one.handle for one in usable}
+            yield _Update(calls.SET_HISTORY_COPIES, version_of_copies, lambda: (handles,))
+
+    def _updates(self, record: ActorRecord) -> Iterator[_Update]:
+        """For a member or a copy of the history."""
+        spec, addresses = self._spec_store.spec, self._lifecycle.addresses_version
+        if isinstance(record, MemberRecord) and record.pin is not None:
+            yield _Update(calls.FENCE, addresses, lambda: (self._incarnations(),))
+        yield _Update(calls.SET_STREAMS, addresses, lambda: (self._addresses(),))
+        # Also sent to a new process, which may have been created just before a change.
+        yield _Update(calls.CONFIGURE, settings_in(spec), lambda: (encode_spec(spec),))
+        if isinstance(record, HistoryRecord):
+            peers = self._histories.peers_of(record)
+            yield _Update(calls.SET_PEERS, peers, lambda: self._histories.arguments_for(peers))
+        elif spec.formed:  # a start from an unformed copy would let members begin with empty directories
+            yield _Update(calls.STORE_SPEC, spec.version, lambda: (record.directory, encode_spec(spec)))
+
+    def _addresses(self) -> dict[int, Address]:
+        transport = self._spec_store.spec.transport
+        found = {int(one.spec.id): one.address(transport) for one in members_of(self._lifecycle.records)}
+        return {member: address for member, address in found.items() if address is not None}
+
+    def _pinned(self) -> list[MemberRecord]:
+        return [member for member in members_of(self._lifecycle.records) if member.pin is not None]
+
+    def _incarnations(self) -> dict[int, int]:
+        return {int(member.spec.id): member.minimum.incarnation for member in self._pinned()}
+
+    def _client_urls(self) -> tuple[str, ...]:
+        homes = {member.name: member.pin for member in self._pinned()}
+        return urls_in_member_order(self._lifecycle.gateways(), homes)

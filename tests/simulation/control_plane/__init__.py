@@ -1,0 +1,29 @@
+"""Deterministic simulation of the control plane: the real supervisor and launch decision on a simulated Ray.
+
+    python -m tests.simulation.control_plane --seeds 2000
+    python -m tests.simulation.control_plane --seed 17           # one run, with its events
+    python -m tests.simulation.control_plane --planted "late volume" --seeds 200
+
+What is real
+    `ControlLoop` with everything below it, `identity.decide`, the placement of a new cluster, the replicated
+    member list, and the leader's rules for membership changes.
+
+What is simulated
+    *Ray* (`world`) implements the supervisor's `Runtime`. Time advances in steps of one second. Calls are
+    delayed, reordered and lost, and a dead node stays listed for a few seconds.
+    *Actors* (`actors`) are models. A member's log holds only committed entries, and a quorum is reached or
+    missed within one step. Members reach each other only at the addresses that the supervisor has pushed.
+    *Faults* (`scenario`): actors and the supervisor crash; hosts pause, reboot, are renamed, drained and
+    lost; volumes are mounted late, wiped, damaged, cloned or read-only; the whole Ray cluster is lost, and
+    starts again before its disks are back. An operator resizes the cluster and changes its settings.
+
+What is checked
+    One cluster for each name: no launch opens one cluster while another's writes are visible, unless the
+    operator selects it. No acknowledged write is lost. No intact copy is destroyed: only the directories of
+    removed members are set aside, the most complete history is never discarded, no member with an intact disk
+    is replaced before `--replace-after`, and none is built on a machine whose volume is awaited. In the end
+    the membership is full and spread, the history has its copies, and every actor has the current state.
+
+Out of scope
+    Raft itself (`tests.simulation`), partitions between live nodes, the autoscaler, and real files.
+"""

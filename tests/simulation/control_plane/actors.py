@@ -1,0 +1,352 @@
+"""Models of disks and actors. An actor's public methods are those that the supervisor calls."""
+
+from __future__ import annotations
+
+import copy
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from etcray.member.consensus.reconfiguration import LeaderView, check_change
+from etcray.protocol import member as api
+from etcray.protocol.counts import Durations, MemberCounts, PeerCounts
+from etcray.protocol.gateway import GatewayStatus
+from etcray.protocol.history import CopyStatus, HistoryStatus
+from etcray.protocol.spec import ClusterSpec, decode_spec, encode_spec, peer_url
+from etcray.support.process_usage import ProcessUsage
+from etcray_storage import commands
+from etcray_storage.commands import BatchAnswer, CommandKind
+from etcray_storage.errors import DataDirectoryError, EtcdError, QuarantinedError
+from etcray_storage.machine.members import ListedMember, Members
+
+if TYPE_CHECKING:
+    from tests.simulation.control_plane.world import Host, World
+
+COMMANDS = {
+    CommandKind.MEMBER_ADD: (Members.add, commands.decode_member_add),
+    CommandKind.MEMBER_PROMOTE: (Members.promote, commands.decode_member_promote),
+    CommandKind.MEMBER_REMOVE: (Members.remove, commands.decode_member_remove),
+    CommandKind.MEMBER_UPDATE: (Members.update, commands.decode_member_update),
+    CommandKind.MEMBER_PUBLISH: (Members.publish, commands.decode_member_publish),
+}
+
+NO_DURATIONS = Durations(0.0, [], 0.0)
+NO_COUNTS = MemberCounts(
+    **dict.fromkeys(MemberCounts.__struct_fields__, 0)
+    | dict.fromkeys(("log_writes", "table_writes", "defragmentations"), NO_DURATIONS)
+    | {"peers": [], "process": ProcessUsage(0, 0, 0.0, 0.0, 0, 0)}
+)
+
+
+class ViolationError(AssertionError):
+    """An invariant does not hold."""
+
+
+@dataclass(eq=False)
+class Entry:
+    """A committed log entry, with the member list after it."""
+
+    members: Members
+
+
+@dataclass(eq=False)
+class Directory:
+    cluster: int
+    member: int
+    """0 for a copy of the history."""
+    inode: int
+    incarnation: int = 0
+    term: int = 0
+    log: tuple[Entry, ...] = ()
+    written_at: float = 0.0
+    spec: ClusterSpec | None = None
+    is_damaged: bool = False
+
+
+@dataclass
+class Disk:
+    """The cluster's directory on one file system."""
+
+    directories: dict[str, Directory] = field(default_factory=dict)
+    spec: ClusterSpec | None = None
+    is_read_only: bool = False
+    aside: dict[str, Directory | ClusterSpec] = field(default_factory=dict)
+    """What was set aside, by path."""
+
+    def specs(self) -> list[ClusterSpec]:
+        """The cluster files that are in use."""
+        return [spec for spec in (self.spec, *(one.spec for one in self.directories.values())) if spec]
+
+
+class Actor:
+    def __init__(self, world: World, host: Host, ray_name: str, spec: bytes) -> None:
+        self.world, self.host, self.ray_name, self.node = world, host, ray_name, host.node
+        self.name = ray_name.rpartition("/")[2]
+        self.process_id = next(world.numbers)
+        self.cluster: Any = spec and decode_spec(spec)
+        self.is_alive, self.is_open = True, False
+        self.directory: Any = None
+        self.addresses: dict[int, int] = {}
+        """Process IDs, by member."""
+
+    @property
+    def is_running(self) -> bool:
+        return self.is_open and self.is_alive and not self.host.is_paused
+
+    def locate(self) -> tuple[int, str, str]:
+        return self.process_id, self.node, "1"
+
+    def set_streams(self, addresses: dict[int, api.StreamAddress]) -> None:
+        self.addresses = {member: address.port for member, address in addresses.items()}
+
+    def configure(self, spec: bytes) -> None:
+        self.cluster = decode_spec(spec)
+
+    def member_died(self, _member: int) -> None:
+        pass
+
+    def stop(self) -> None:
+        self.is_open = False
+
+    def _open_directory(self, member: int) -> None:
+        disk, cluster = self.host.disk, self.cluster.cluster_id
+        if disk.is_read_only:
+            raise DataDirectoryError("read-only file system")
+        if self.name not in disk.directories:
+            self.world.check_creation(self)
+            disk.directories[self.name] = Directory(cluster, member, next(self.world.numbers))
+        found = disk.directories[self.name]
+        if (found.cluster, found.member) != (cluster, member):
+            raise DataDirectoryError("the directory belongs to another cluster")
+        if found.is_damaged:
+            raise QuarantinedError("the log is damaged")
+        self.directory = found
+
+
+class Gateway(Actor):
+    history: Any = None
+    urls: tuple[str, ...] = ()
+
+    def __init__(self, world: World, host: Host, ray_name: str, _spec: bytes) -> None:
+        super().__init__(world, host, ray_name, b"")
+
+    def open(self) -> str:
+        self.is_open = True
+        return ""
+
+    def set_client_urls(self, urls: tuple[str, ...]) -> None:
+        self.urls = urls
+
+    def set_history(self, handle: Any) -> None:
+        self.history = handle
+
+    def set_history_copies(self, _handles: dict[str, Any]) -> None:
+        pass
+
+    def status(self) -> bytes:
+        return api.encode(GatewayStatus(index=0, endpoint="", process_id=self.process_id, counters=None))
+
+
+class History(Actor):
+    is_active = False
+
+    def open(self) -> bytes:
+        self._open_directory(0)
+        self.is_open = True
+        return self.status()
+
+    def set_peers(self, _peers: dict[str, Any], is_active: bool, _is_one_starting: bool) -> None:
+        self.is_active = is_active
+
+    def discard(self) -> None:
+        own = self.directory
+        others = [one for one in self.world.directories() if one.cluster == own.cluster and one is not own]
+        if not any(not one.member and len(one.log) >= len(own.log) for one in others):
+            raise ViolationError(f"{self.name}, the most complete copy of the history, is discarded")
+        self.host.disk.directories.pop(self.name, None)
+        self.is_open = False
+
+    def follow(self, members: list[Member]) -> None:
+        for member in members:
+            if self.addresses.get(member.id) == member.process_id and len(member.log) > len(
+                self.directory.log
+            ):
+                self.directory.log, self.directory.written_at = member.log, self.world.time
+
+    def status(self) -> bytes:
+        zeros = (
+            "first_revision",
+            "lag_revisions",
+            "source",
+            "rows",
+            "parts",
+            "size_bytes",
+            "queries",
+            "query_count",
+        )
+        status = HistoryStatus(
+            process_id=self.process_id,
+            revision=len(self.directory.log),
+            is_following=True,
+            problem="",
+            damage=[],
+            copy=CopyStatus(),
+            **dict.fromkeys(zeros, 0),
+        )
+        return api.encode(status)
+
+
+class Member(Actor):
+    def __init__(self, world: World, host: Host, ray_name: str, spec: bytes) -> None:
+        super().__init__(world, host, ray_name, spec)
+        self.spec = next(one for one in self.cluster.members if one.name == self.name)
+        self.id = self.spec.id
+        self.leader = 0
+        self.peers: list[Member] = []
+        """The running members with which this one is connected."""
+        name = self.cluster.name
+        self._founders = Members(
+            [
+                ListedMember(one.id, one.name, (peer_url(name, one.name),), ())
+                for one in self.cluster.first_members
+            ]
+        )
+
+    @property
+    def log(self) -> tuple[Entry, ...]:
+        return self.directory.log if self.directory else ()
+
+    @property
+    def members(self) -> Members:
+        return self.log[-1].members if self.log else self._founders
+
+    def open(self) -> bytes:
+        """Refuses what `member.recovery` refuses."""
+        if not self.is_open:
+            found, minimum = self.host.disk.directories.get(self.name), self.spec.minimum
+            if found is None and self.cluster.formed and not self.spec.joining:
+                raise QuarantinedError("the data is lost")
+            if found is not None and found.member == self.id and found.incarnation < minimum.incarnation:
+                raise QuarantinedError("an outdated copy")
+            self._open_directory(self.id)
+            self.directory.incarnation += 1
+            if len(self.log) < minimum.index:
+                raise QuarantinedError("an outdated copy")
+            self.is_open = True
+        return self.status()
+
+    def fence(self, _incarnations: dict[int, int]) -> None:
+        """Two processes of one member never run at once here."""
+
+    def store_spec(self, _directory: str, spec: bytes) -> None:
+        if self.host.disk.is_read_only:
+            raise DataDirectoryError("read-only file system")
+        self.directory.spec = decode_spec(spec)
+
+    def read_spec(self, _directory: str) -> bytes:
+        found = self.host.disk.directories.get(self.name)
+        return encode_spec(found.spec) if found and found.spec else b""
+
+    def status(self) -> bytes:
+        index, leads = len(self.log), self.leader == self.id
+        status = api.MemberStatus(
+            member=self.id,
+            name=self.name,
+            role="closed" if not self.is_open else "leader" if leads else "follower",
+            term=self.directory.term if self.is_open else 0,
+            leader=self.leader,
+            last_index=index,
+            commit_index=index,
+            applied_index=index,
+            revision=index,
+            compact_revision=0,
+            membership=self.members.membership,
+            incarnation=self.directory.incarnation if self.is_open else 0,
+            process_id=self.process_id,
+            ray_node=self.node,
+            data_directory=self.spec.data_directory,
+            size_bytes=0,
+            size_in_use_bytes=0,
+            ready=self.is_open,
+            members=self.members.all,
+            removed_ids=tuple(self.members.removed),
+            peers=tuple(api.PeerView(one.id, len(one.log), 0.0, False) for one in self.peers if leads),
+            counts=self._counts() if self.is_open else None,
+            stream=api.StreamAddress(hostname=self.host.name, unix_path="", port=self.process_id),
+        )
+        return api.encode(status)
+
+    def _counts(self) -> MemberCounts:
+        """Only the state of its links."""
+        reached = {self.id, *(one.id for one in self.peers)}
+        peers = [PeerCounts(one, one in reached, 0, 0, 0, NO_DURATIONS, 0, 0) for one in self.addresses]
+        return replace(NO_COUNTS, peers=peers)
+
+    def propose(self, encoded: bytes) -> bytes:
+        batch = commands.decode_batch(encoded)
+        kind, request, number = batch.kinds[0], batch.requests[0], 0
+        if self.leader != self.id or not self._is_quorum(self._followers()):
+            return api.encode(api.ProposeReply(api.Outcome.NOT_LEADER, 0, 0, self.id, None))
+        matched = {one.id: len(one.log) for one in self._followers()}
+        view = LeaderView(self.id, self.members.all, len(self.log), matched, frozenset([self.id, *matched]))
+        apply, decode = COMMANDS[kind]
+        try:
+            if (error := check_change(kind, request, view)) is not None:
+                raise error
+            changed = copy.copy(self.members)
+            apply(changed, decode(request))
+        except EtcdError as error:
+            number = error.number
+        else:
+            self.world.check_change(self, decode(request))
+            self._commit(changed, self._followers())
+        answer = BatchAnswer(0, 0, [0], [number], [b""])
+        return api.encode(api.ProposeReply(api.Outcome.ANSWERED, self.id, 0, self.id, answer))
+
+    def transfer_leadership(self, request: bytes) -> bytes:
+        target, outcome = api.decode_transfer_request(request).target, api.Outcome.NOT_LEADER
+        for successor in self._followers() if self.leader == self.id else ():
+            if successor.id == target:
+                successor.directory.log = self.log
+                if successor.campaign():
+                    outcome = api.Outcome.ANSWERED
+        return api.encode(api.TransferReply(outcome, self.leader, 0, self.id, 0))
+
+    def campaign(self) -> bool:
+        voters = [one for one in self._followers() if len(one.log) <= len(self.log)]
+        if self.id not in self.members.membership.voters or not self._is_quorum(voters):
+            return False
+        term = 1 + max(one.directory.term for one in (self, *voters))
+        for one in (self, *voters):
+            one.directory.term, one.leader = term, self.id
+        self._commit(self.members, voters)
+        return True
+
+    def lead(self) -> None:
+        """Commit a client's write, which some followers miss; or step down."""
+        followers = self._followers()
+        is_current = all(one.directory.term <= self.directory.term for one in followers)
+        if not (is_current and self._is_quorum(followers) and self.id in self.members.membership.voters):
+            self.leader = 0
+            return
+        if not self.world.has_clients and all(one.log is self.log for one in followers):
+            return
+        quick = [one for one in followers if self.world.random.random() < 0.8]
+        self._commit(self.members, quick if self.world.has_clients and self._is_quorum(quick) else followers)
+
+    def _followers(self) -> list[Member]:
+        listed = {one.id for one in self.members.all}
+        return [one for one in self.peers if one.id in listed and one.is_running]
+
+    def _is_quorum(self, others: list[Member]) -> bool:
+        voters = self.members.membership.voters
+        return 2 * sum(one.id in voters for one in (self, *others)) > len(voters)
+
+    def _commit(self, members: Members, followers: list[Member]) -> None:
+        log = (*self.log, Entry(members))
+        self.world.acknowledge(self.cluster.cluster_id, log)
+        for one in (self, *followers):
+            one.leader = self.id
+            one.directory.log, one.directory.term = log, self.directory.term
+            one.directory.written_at = self.world.time

@@ -1,0 +1,44 @@
+"""Faults that the control plane has had. The simulation must find each one when it is put back."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Any, NamedTuple
+from unittest import mock
+
+from etcray.runtime import identity
+from etcray.supervisor.placement import locating
+from etcray.supervisor.spec_store import SpecStore
+
+
+class Planted(NamedTuple):
+    patch: Any
+    """A context manager."""
+    symptom: str
+    """Part of the violation's message."""
+
+
+def _highest_version_wins(entries: Iterable[identity.Entry], **options: Any) -> Any:
+    found = [one for one in identity.clusters_in(entries) if one.record is not None]
+    if options["selected"] or not found:
+        return _decide(entries, **options)
+    highest = max(found, key=lambda one: one.record.age)
+    return identity.Open(highest, tuple(one for one in found if one is not highest))
+
+
+def _formed_only_with_all(store: SpecStore, unopened: Collection[str]) -> None:
+    if not unopened:
+        _formed(store, unopened)
+
+
+_decide, _formed = identity.decide, SpecStore.formed
+
+PLANTED = {
+    "two clusters": Planted(
+        mock.patch.object(identity, "decide", _highest_version_wins), "chose between two clusters"
+    ),
+    "late founder": Planted(mock.patch.object(SpecStore, "formed", _formed_only_with_all), "did not heal"),
+    "late volume": Planted(
+        mock.patch.object(locating, "_awaits_volume", return_value=False), "before --replace-after"
+    ),
+}

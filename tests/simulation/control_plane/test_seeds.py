@@ -1,0 +1,39 @@
+"""Random runs of the control plane, and that they find the faults that it has had."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.rings import sample_choice
+from tests.simulation.control_plane.actors import ViolationError
+from tests.simulation.control_plane.planted import PLANTED
+from tests.simulation.control_plane.scenario import run_seed
+
+CAMPAIGN = 2000
+GROUP = 40
+"""The seeds of one test."""
+LONG = pytest.mark.long("the whole campaign")
+
+
+def run_seeds(seeds: range) -> None:
+    for seed in seeds:
+        run_seed(seed)
+
+
+@pytest.mark.parametrize(
+    "first", [0, *(pytest.param(one, marks=LONG) for one in range(GROUP, CAMPAIGN, GROUP))]
+)
+def test_the_invariants_hold_and_the_cluster_heals(first: int) -> None:
+    run_seeds(range(first, first + GROUP))
+
+
+def test_a_seed_repeats_its_run() -> None:
+    seed = sample_choice() % GROUP
+    assert run_seed(seed).world.events == run_seed(seed).world.events
+
+
+@pytest.mark.parametrize("fault", PLANTED)
+def test_a_fault_that_is_put_back_is_found(fault: str) -> None:
+    patch, symptom = PLANTED[fault]
+    with patch, pytest.raises(ViolationError, match=symptom):
+        run_seeds(range(200))
