@@ -97,6 +97,17 @@ class OpenStream:
         self.rest = payload[at:]
 
 
+class _Upload:
+    """A request that is sent as far as the windows of its stream and of the connection allow."""
+
+    __slots__ = ("body", "credit", "sent_bytes")
+
+    def __init__(self, message: bytes, credit: int) -> None:
+        self.body = b"\0" + len(message).to_bytes(4, "big") + message
+        self.credit = credit
+        self.sent_bytes = 0
+
+
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Connection(asyncio.Protocol):
     """Start calls once `ready` is done. When the connection is lost, all calls fail and `lost` has the
@@ -128,14 +139,16 @@ class Connection(asyncio.Protocol):
         self._is_flush_scheduled = False
         self._parked: deque[tuple[Call, str, bytes]] = deque()
         """Calls that wait for the send window or a free stream, or that need several frames."""
+        self._uploads: dict[int, _Upload] = {}
+        """By stream, the pending calls whose request is not sent whole yet."""
         self._credit: i64 = frames.WINDOW_BYTES
         self._streams_max: i64 = frames.STREAM_MAX
         self._received_bytes: i64 = 0
         self._decoder = hpack.Decoder()
         self._steady_headers: set[bytes] = set()
         self._fault: Exception | None = None
-        self.stream_credit = frames.WINDOW_BYTES
-        """The initial stream window, which a single message must not exceed."""
+        self._stream_credit = frames.WINDOW_BYTES
+        """The initial stream window."""
         self.ready: asyncio.Future[None] = self._loop.create_future()
         self.lost: asyncio.Future[None] = self._loop.create_future()
         for future in (self.ready, self.lost):
@@ -248,21 +261,28 @@ class Connection(asyncio.Protocol):
         write_i32_be(out, length)
 
     def _send_parked(self) -> None:
-        """Send parked calls in order, as far as the window and the stream limit allow."""
-        while self._parked and len(self._pending) < self._streams_max:
-            call, path, message = self._parked[0]
-            size = len(message) + GRPC_PREFIX_BYTES
-            if size > self._credit:
-                return
-            self._parked.popleft()
-            self._credit -= size
+        """Send unfinished requests, then parked calls, as far as the windows and the stream limit allow."""
+        for stream, upload in list(self._uploads.items()):
+            self._send_upload(stream, upload)
+        while self._parked and self._credit > 0 and len(self._pending) < self._streams_max:
+            call, path, message = self._parked.popleft()
             stream = self._open(path)
             self._pending[stream] = call
-            body = b"\0" + len(message).to_bytes(4, "big") + message
-            for at in range(0, size, frames.FRAME_BYTES_MAX):
-                after = at + frames.FRAME_BYTES_MAX
-                flags = frames.END_STREAM if after >= size else 0
-                self._out.write(frames.frame(frames.DATA, flags, stream, body[at:after]))
+            upload = self._uploads[stream] = _Upload(message, self._stream_credit)
+            self._send_upload(stream, upload)
+
+    def _send_upload(self, stream: int, upload: _Upload) -> None:
+        while self._credit > 0 and upload.credit > 0:
+            most = min(frames.FRAME_BYTES_MAX, int(self._credit), upload.credit)
+            payload = upload.body[upload.sent_bytes : upload.sent_bytes + most]
+            self._credit -= len(payload)
+            upload.credit -= len(payload)
+            upload.sent_bytes += len(payload)
+            is_last = upload.sent_bytes == len(upload.body)
+            self._out.write(frames.frame(frames.DATA, frames.END_STREAM if is_last else 0, stream, payload))
+            if is_last:
+                del self._uploads[stream]
+                return
 
     def _flush_soon(self) -> None:
         if not self._is_flush_scheduled:
@@ -279,7 +299,7 @@ class Connection(asyncio.Protocol):
 
     def open(self, path: str, reader: Reader) -> OpenStream:
         number = self._open(path)
-        stream = self._streams[number] = OpenStream(self, number, reader, self.stream_credit)
+        stream = self._streams[number] = OpenStream(self, number, reader, self._stream_credit)
         return stream
 
     def send_now(self, stream: OpenStream, message: bytes) -> bool:
@@ -320,6 +340,7 @@ class Connection(asyncio.Protocol):
         calls = [*self._pending.values(), *(call for call, _, _ in self._parked)]
         self._pending.clear()
         self._parked.clear()
+        self._uploads.clear()
         now = perf_counter()
         for call in calls:
             call.parts.clear()
@@ -368,7 +389,7 @@ class Connection(asyncio.Protocol):
             else:
                 self._on_control(kind, flags, stream, payload, now)
         self._rest = data[at:]
-        if self._parked:
+        if self._parked or self._uploads:
             self._send_parked()
         if self._received_bytes >= CREDIT_RENEWED_BYTES:
             self._out.write(_window_update(0, self._received_bytes))
@@ -395,7 +416,8 @@ class Connection(asyncio.Protocol):
         return 0
 
     def _forget(self, stream: int) -> None:
-        """Drop the state of a reused stream that has ended."""
+        """Drop the state of a call's stream that has ended."""
+        self._uploads.pop(stream, None)
         if stream in self._kept:
             del self._kept_by[self._kept.pop(stream)]
             self._kept_bytes.pop(stream, None)
@@ -421,7 +443,7 @@ class Connection(asyncio.Protocol):
         return None
 
     def _over(self, stream: int, now: float, error: str | None) -> None:
-        if self._kept:
+        if self._kept or self._uploads:
             self._forget(stream)
         call = self._pending.get(stream)
         if call is None:
@@ -456,6 +478,8 @@ class Connection(asyncio.Protocol):
             self._credit += more
         elif stream in self._streams:
             self._streams[stream].credit += more
+        elif stream in self._uploads:
+            self._uploads[stream].credit += more
         self._send_short()
 
     def _send_short(self) -> None:
@@ -468,10 +492,12 @@ class Connection(asyncio.Protocol):
             self._encoder.header_table_size = min(values[frames.HEADER_TABLE_SIZE], HEADER_TABLE_BYTES_MAX)
             self._heads.clear()
         self._streams_max = values.get(frames.MAX_CONCURRENT_STREAMS, self._streams_max)
-        more = values.get(frames.INITIAL_WINDOW_SIZE, self.stream_credit) - self.stream_credit
-        self.stream_credit += more
+        more = values.get(frames.INITIAL_WINDOW_SIZE, self._stream_credit) - self._stream_credit
+        self._stream_credit += more
         for stream in self._streams.values():
             stream.credit += more
+        for upload in self._uploads.values():
+            upload.credit += more
         self._out.write(frames.frame(frames.SETTINGS, frames.ACK, 0, b""))
         self._send_short()
         if not self.ready.done():

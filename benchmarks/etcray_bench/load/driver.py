@@ -154,13 +154,6 @@ class Driver:
     async def connect(self) -> None:
         for link in self._links:
             await link.connect()
-            connection = link.connection
-            _, most = self.load.value_sizes
-            if connection is not None and most * 2 >= connection.stream_credit:
-                raise LoadError(
-                    f"values of {most} bytes are too large: the server lets a client send"
-                    f" {connection.stream_credit} bytes at once"
-                )
 
     # --- operations ---------------------------------------------------------------------------------
 

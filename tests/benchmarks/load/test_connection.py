@@ -70,6 +70,20 @@ def test_settings_widen_the_streams_that_are_open(socket: Socket) -> None:
     assert not stream.waiting
 
 
+def test_a_large_request_waits_for_both_windows_and_ends_with_its_stream(socket: Socket) -> None:
+    def sent_after(kind: int, stream: int, number: int) -> int:
+        socket.connection.data_received(frames.frame(kind, 0, stream, number.to_bytes(4, "big")))
+        return socket.written.count(b"~") + 5
+
+    call = Outcomes()
+    socket.connection.begin(call, "/put", b"~" * 200_000)
+    assert sent_after(frames.WINDOW_UPDATE, 0, 1_000) == frames.WINDOW_BYTES
+    assert sent_after(frames.WINDOW_UPDATE, 1, 1 << 20) == frames.WINDOW_BYTES + 1_000
+    sent_after(frames.RST_STREAM, 1, frames.CANCEL)
+    assert sent_after(frames.WINDOW_UPDATE, 0, 1 << 20) == frames.WINDOW_BYTES + 1_000
+    assert call.errors == ["stream reset, code 8"]
+
+
 def test_an_error_is_not_taken_for_the_success_that_had_its_place_in_the_table(socket: Socket) -> None:
     encoder, call = hpack.Encoder(), Outcomes()
     for number, status in enumerate(["0", "0", "14", "14"]):

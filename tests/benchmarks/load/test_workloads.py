@@ -52,6 +52,14 @@ def test_every_workload_is_answered_and_its_data_is_there(server: str, workload:
     assert sum(result.series.completions) == result.operations
 
 
+@pytest.mark.parametrize("value_bytes", [100_000, 1_000_000])
+def test_values_may_be_larger_than_the_servers_window(server: str, value_bytes: int) -> None:
+    result, _, _ = run_answered(short_load(server, "put", value_bytes=value_bytes, keys=4, seconds=0.5))
+    assert result.failures == {}
+    assert result.operations > 0
+    assert result.checked.keys > 0
+
+
 def in_turns(*workloads: str) -> pytest.MarkDecorator:
     """For what the generator does in the same way whoever answers: one server for each workload."""
     cases = [(("etcd", "etcray")[number % 2], workload) for number, workload in enumerate(workloads)]
