@@ -9,7 +9,7 @@ summary=()
 failed=0
 declare -A background
 
-export ETCRAY_TEST_NO_SKIPS=1
+export ETCRAY_TEST_NO_SKIPS=1 ETCRAY_TEST_FAILED_LIST=$work/failed-tests
 export PYTEST_ADDOPTS="--durations=40 ${PYTEST_ADDOPTS:-}"
 
 record() {
@@ -50,6 +50,7 @@ finish() {
 conclude() {
     echo "=== summary after $SECONDS s"
     printf '%s\n' "${summary[@]}"
+    [ ! -e "$ETCRAY_TEST_FAILED_LIST" ] || head -n 10 "$ETCRAY_TEST_FAILED_LIST"
     exit $failed
 }
 

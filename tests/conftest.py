@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 # programs whose end by Ctrl-C is tested would not end.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# CI ends its output with this file. Removed, because tests that run pytest themselves make it fail on purpose.
+FAILED_LIST = os.environ.pop("ETCRAY_TEST_FAILED_LIST", None)
+
 # The tests start hundreds of Python processes: each would compile all sources anew.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
@@ -118,6 +121,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
     build = "compiled" if is_compiled() else "uncompiled"
     choice = f"; {rings.SAMPLE_VARIABLE}={rings.sample_choice()} repeats this choice of samples"
     terminalreporter.write_line(f"etcray is {build}{'' if takes_everything(config) else choice}")
+    if FAILED_LIST:
+        with open(FAILED_LIST, "a") as file:
+            for report in (*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")):
+                reason = " ".join(str(getattr(report.longrepr, "reprcrash", report.longrepr)).split())
+                print(f"FAILED {report.nodeid}: {reason[:300]}", file=file)
 
 
 def takes_everything(config: pytest.Config) -> bool:
