@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 # programs whose end by Ctrl-C is tested would not end.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# CI ends its output with this file. Removed, because tests that run pytest themselves make it fail on purpose.
+# CI ends its output with this file. Removed, because a pytest within a test may fail on purpose.
 FAILED_LIST = os.environ.pop("ETCRAY_TEST_FAILED_LIST", None)
 
 # The tests start hundreds of Python processes: each would compile all sources anew.
