@@ -23,7 +23,8 @@ def names(machine):
 
 @pytest.mark.long("changes the membership several times, as tests/cluster does")
 def test_transport_membership_and_loss_of_quorum(machine):
-    assert "transport direct" in machine.run(example("ray-cluster.md", "up --detach --transport"))
+    machine.run(example("ray-cluster.md", "up --detach --transport"))
+    assert status(machine)["transport"] == "direct"
     machine.run("etcray put greeting hello")
 
     machine.run(example("membership.md", "etcray resize"))
@@ -155,7 +156,8 @@ def test_on_a_ray_cluster_that_is_lost_and_started_again(tmp_path):
 @pytest.mark.long("starts a Ray cluster for one example; tests/cluster/test_hosts.py tests the ports")
 def test_ports_of_the_direct_transport(machine):
     machine.run(example("ray-cluster.md", "ray start --head"))
-    assert "transport direct" in machine.run(example("ray-cluster.md", "--transport-ports 2380"))
+    machine.run(example("ray-cluster.md", "--transport-ports 2380"))
+    assert status(machine, "--name jobs")["transport"] == "direct"
     assert "2380-2389" in machine.run("etcray config show --name jobs")
 
 
