@@ -121,21 +121,22 @@ def test_waiters_get_the_lock_in_the_order_of_their_keys(gateway: ServingGateway
 def test_one_client_at_a_time_holds_the_lock(gateway: ServingGateway) -> None:
     """Each holds it from the revision of its answer to that of its unlock; no two spans overlap."""
     clients, rounds = 6, 8
-    inside = 0
+    inside: list[int] = []
+    overlaps: list[list[int]] = []
     spans: list[tuple[int, int]] = []
 
     def client(number: int) -> None:
-        nonlocal inside
         lease = number + 1
         rng = random.Random(number)
         with grpc.insecure_channel(gateway.address) as channel:
             for _ in range(rounds):
                 held = lock.LockResponse.FromString(unary(channel, LOCK + "Lock")(lock_request(b"x", lease)))
-                assert inside == 0
-                inside += 1
+                inside.append(number)
+                if len(inside) > 1:  # a client that failed here would keep the lock, and block the others
+                    overlaps.append(inside.copy())
                 for _ in range(rng.randrange(3)):
                     unary(channel, KV + "Put")(rpc.PutRequest(key=b"noise").SerializeToString())
-                inside -= 1
+                inside.remove(number)
                 request = lock.UnlockRequest(key=held.key).SerializeToString()
                 freed = lock.UnlockResponse.FromString(unary(channel, LOCK + "Unlock")(request))
                 spans.append((held.header.revision, freed.header.revision))
@@ -146,6 +147,7 @@ def test_one_client_at_a_time_holds_the_lock(gateway: ServingGateway) -> None:
         done: list[Future[None]] = [pool.submit(client, number) for number in range(clients)]
         for future in done:
             future.result(60)
+    assert not overlaps
     spans.sort()
     assert len(spans) == clients * rounds
     assert all(before[1] <= after[0] for before, after in pairwise(spans))

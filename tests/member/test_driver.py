@@ -36,6 +36,7 @@ from etcray_storage.types import (
 )
 from tests.raft.cluster import Disk
 from tests.storage.machine_driver import MEMBERS, MemoryTables
+from tests.waiting import wait_for
 
 ME, OTHER = MemberId(1), MemberId(2)
 SESSION = 9
@@ -91,14 +92,14 @@ class NoStreams:
 class Bench:
     """One member's driver with everything around it, and one peer."""
 
-    def __init__(self, *voters: MemberId) -> None:
+    def __init__(self, *voters: MemberId, election_s: float = 1.0) -> None:
         self.now = 0.0
         self.disk = Disk()
         self.writer = HeldWriter(self.disk)
         self.applier = Applier(
             StateMachine(MemoryTables(), MEMBERS), lambda *_: None, lambda *_: None, no_failure
         )
-        config = RaftConfig(member=ME, election_s=1.0, heartbeat_s=0.1)
+        config = RaftConfig(member=ME, election_s=election_s, heartbeat_s=0.1)
         raft = Raft(config, self.disk, HardState(), Membership(voters), Index(0), random.Random(1), 0.0)
         streams = NoStreams()
         self.driver = Driver(
@@ -144,6 +145,20 @@ def append(term: int, index: int) -> AppendRequest:
     previous_term = Term(term if index > 1 else 0)
     entry = Entry(Index(index), Term(term), EntryKind.COMMANDS, opening())
     return AppendRequest(OTHER, ME, Term(term), Index(index - 1), previous_term, Index(0), 0, (entry,))
+
+
+def test_a_deadline_that_comes_closer_wakes_the_timer() -> None:
+    bench = Bench(ME, OTHER, MemberId(3), election_s=3_600.0)
+    driver = bench.driver
+    driver.step([append(1, 1)])
+    driver.start_timer(pause_max=3_600.0)
+    try:
+        wait_for(lambda: driver._timer_due > 0 or None, "a sleeping timer")
+        driver.peer_unreachable(OTHER)
+        bench.now += 1.0
+        wait_for(lambda: driver.soft_state.role is Role.PRE_CANDIDATE or None, "a campaign")
+    finally:
+        driver.close()
 
 
 def test_a_vote_leaves_when_its_record_is_durable() -> None:

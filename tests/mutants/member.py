@@ -65,9 +65,7 @@ MUTANTS = (
                 "        if False:\n",
             ),
         ),
-        (
-            "tests/member/test_member.py::test_members_that_are_told_of_the_leaders_death_do_not_wait_for_the_timeout",
-        ),
+        (_DRIVER + "a_deadline_that_comes_closer_wakes_the_timer",),
     ),
     Mutant(
         "a read is answered before its index is applied",

@@ -153,6 +153,9 @@ def test_a_key_that_changes_twice_in_a_revision_is_what_it_became(tmp_path: Path
     ]
     with restored(write(tmp_path / "db", {b"key": keys, b"meta": []}), tmp_path / "tables") as stored:
         state = state_of(stored)
+        with stored.tables.reading() as engine:
+            rows = engine.query("SELECT main, key FROM revisions ORDER BY ALL")
+    assert rows == [(2, b"a"), (3, b"a"), (3, b"b"), (4, b"c")]
     b, c = (b"b", 3, 3, 1, b"v", 0), (b"c", 4, 4, 1, b"v", 0)
     assert state.pairs == {1: [], 2: [(b"a", 2, 2, 1, b"v", 0)], 3: [b], 4: [b, c]}
 
