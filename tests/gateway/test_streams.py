@@ -176,7 +176,7 @@ def test_client_that_ignores_its_window_loses_its_stream_and_no_other(
 ) -> None:
     message = b"\0\0\0\x3e\0" + b"x" * 0x3E00
     with RawHttp2(gateway.port) as client:
-        for taken in range(1, 12):
+        for taken in range(1, 20):  # each holds half a stream's window or more: together, the connection's
             stream = client.open(method)
             client.send_data(stream, b"\0\0\0\0\x04hold", end=False)
             wait_for(lambda taken=taken: service.taken == taken)  # type: ignore[misc]

@@ -69,6 +69,7 @@ def test_watcher_of_a_future_revision_gets_nothing_before_it() -> None:
         if revision > 5:
             hub.polled(events(b"other", revision))
         hub.request_progress(stream)
+        assert taken(hub, stream) == []
         interval(hub, stream)
         assert interval(hub, stream) == []
     hub.polled(events(b"other", 7))
