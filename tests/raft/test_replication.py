@@ -336,6 +336,21 @@ def test_probe_sends_one_message_a_heartbeat_interval() -> None:
     assert leader.raft.status().peers[0].state is ProgressState.REPLICATE
 
 
+def test_a_probe_is_not_repeated_while_it_may_be_on_its_way() -> None:
+    """Each heartbeat would add a copy of the entries to a link that is too slow for one."""
+    cluster = cluster_with_logs({1: [1, 1, 1], 2: [1, 1, 1], 3: [1]})
+    cluster.elect(1)
+    cluster.suspect(1, 3)
+    index = cluster.propose(1, b"large")
+    for _ in range(3):
+        cluster.tick(1)
+    sent = [m for m in cluster.take() if m.recipient == 3]
+    assert [len(m.entries) for m in sent] == [0, 0, 0]
+    cluster.tick(1)
+    cluster.settle()
+    assert cluster[3].raft.status().last_index == index
+
+
 def test_lost_append_is_found_by_the_next_heartbeat() -> None:
     """5.3: the leader retries until all followers store all entries."""
     cluster = Cluster()

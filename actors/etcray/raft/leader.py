@@ -265,7 +265,8 @@ def tick(state: State, leading: Leadership) -> None:
             progress.heartbeat_due = True
         if state.now >= progress.sent_at + config.heartbeat_s:
             progress.heartbeat_due = True
-            progress.probe_sent = False
+            if progress.next_index <= state.log.base_index:
+                progress.probe_sent = False  # ask for a snapshot again; otherwise the heartbeat is the probe
             if leading.transfer is not None and leading.transfer.target == peer:
                 leading.transfer.timeout_now_sent = False
     flush(state, leading)

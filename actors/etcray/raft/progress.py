@@ -1,8 +1,8 @@
 # etcray: pure, compiled
 """The leader's view of one peer's log, and the flow control of appends to it.
 
-PROBE      The end of the peer's log is unknown: one message at a time, and at most one in each
-           heartbeat interval unless the peer responds.
+PROBE      The end of the peer's log is unknown: one append, then only heartbeats until the peer
+           responds. Repeating the entries would fill a link that is merely slow.
 REPLICATE  The end is known: appends are pipelined, up to a window of messages and bytes.
 SNAPSHOT   The entries that the peer needs are compacted: only heartbeats are sent until the snapshot
            has arrived, failed or timed out.
