@@ -212,7 +212,7 @@ MUTANTS = (
             ),
             Edit(
                 "leader.next_deadline",
-                "        deadline = min(deadline, state.quorum_heard_at() + state.config.election_s)\n",
+                "        deadline = min(deadline, state.quorum_heard_at() + state.silence_s())\n",
                 "        pass\n",
             ),
         ),

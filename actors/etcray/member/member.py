@@ -157,7 +157,7 @@ class Member:
         hint: an election still needs a quorum."""
         opened = self._opened
         if opened is not None and member != self.spec.id:
-            opened.driver.peer_unreachable(member, "its process ended")
+            opened.driver.peer_unreachable(member, is_dead=True)
 
     def close(self) -> None:
         with self._opening:

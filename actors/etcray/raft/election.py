@@ -77,6 +77,7 @@ def leader_suspected(state: State) -> None:
 def _become_pre_candidate(state: State) -> None:
     assert state.leading is None, "a leader does not campaign"
     if state.leader != NOBODY:
+        state.note_timeout()
         state.cause = Cause(f"leader was silent for {1000 * (state.now - state.leader_heard_at):.0f} ms")
     state.role = Role.PRE_CANDIDATE
     state.leader = NOBODY

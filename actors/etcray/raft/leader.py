@@ -250,7 +250,8 @@ def _confirm_reads(state: State, leading: Leadership) -> None:
 
 def tick(state: State, leading: Leadership) -> None:
     config = state.config
-    if leading.voter_progress and state.now >= state.quorum_heard_at() + config.election_s:
+    if leading.voter_progress and state.now >= state.quorum_heard_at() + state.silence_s():
+        state.note_timeout()
         state.cause = Cause(
             f"no response from a quorum for {1000 * (state.now - state.quorum_heard_at()):.0f} ms"
         )
@@ -282,7 +283,7 @@ def next_deadline(state: State, leading: Leadership) -> float:
         lacks_since = min((progress.lacks_since for progress in leading.progress.values()), default=inf)
         deadline = min(deadline, lacks_since + state.config.append_delay_s)
     if leading.voter_progress:
-        deadline = min(deadline, state.quorum_heard_at() + state.config.election_s)
+        deadline = min(deadline, state.quorum_heard_at() + state.silence_s())
     if leading.transfer is not None:
         deadline = min(deadline, leading.transfer.deadline)
     return deadline

@@ -213,14 +213,15 @@ class Raft:
             raise NotLeaderError(NOBODY)
         return state.leading
 
-    def leader_suspected(self, member: MemberId, why: str, now: float) -> None:
+    def leader_suspected(self, member: MemberId, why: str, now: float, *, is_dead: bool = False) -> None:
         """`member` is probably down, for the reason `why`. Its followers stop protecting it and campaign
-        after a short delay; a leader probes it."""
+        after a short delay; a leader probes it. In a slow cluster calls fail for lack of time, so followers
+        then react only if it `is_dead`."""
         state = self.state
         state.advance_clock(now)
         if state.leading is not None:
             leader.peer_suspected(state, state.leading, member)
-        elif state.leader == member:
+        elif state.leader == member and (is_dead or not state.is_slow()):
             state.cause = Cause(why)
             election.leader_suspected(state)
 

@@ -11,9 +11,10 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Sequence
+from math import inf
 
 from etcray.raft import quorum
-from etcray.raft.config import RaftConfig
+from etcray.raft.config import SLOW_PERIOD_ELECTION_TIMEOUTS, SLOW_TIMEOUT_FACTOR, RaftConfig
 from etcray.raft.log import LogReader, RaftLog
 from etcray.raft.messages import Message
 from etcray.raft.progress import Progress
@@ -125,6 +126,9 @@ class State:
         self.snapshots_wanted: list[SnapshotWanted] = []
         self.snapshot_to_hand_out: SnapshotMeta | None = None
 
+        self.timed_out_at = -inf
+        """When this member last gave up on a silent leader, or as the leader on a silent quorum."""
+        self.slow_until = -inf
         self.election_timeout = 0.0
         self.election_deadline = 0.0
         self.draw_election_timeout()
@@ -170,14 +174,31 @@ class State:
         """Record a message from the current term's leader, and restart the election timer."""
         self.leader = leader
         self.leader_heard_at = self.now
-        self.election_deadline = self.now + self.election_timeout
+        self.election_deadline = self.now + self.election_timeout * self.timeout_factor()
+
+    def note_timeout(self) -> None:
+        period = SLOW_PERIOD_ELECTION_TIMEOUTS * self.config.election_s
+        if self.now < self.timed_out_at + period:
+            self.slow_until = self.now + period
+        self.timed_out_at = self.now
+
+    def is_slow(self) -> bool:
+        """Whether repeated timeouts have shown that the cluster is slower than its election timeout."""
+        return self.now < self.slow_until
+
+    def timeout_factor(self) -> float:
+        return SLOW_TIMEOUT_FACTOR if self.is_slow() else 1.0
+
+    def silence_s(self) -> float:
+        """How long a leader, or its quorum, may be silent and still count as alive."""
+        return self.config.election_s * self.timeout_factor()
 
     def protects_leader(self) -> bool:
         """Whether to ignore vote requests because a leader is alive (end of section 6; thesis 4.2.3). A
         leader ignores them as long as a quorum responds to it."""
         if self.leading is not None:
-            return self.now < self.quorum_heard_at() + self.config.election_s
-        return self.leader != NOBODY and self.now < self.leader_heard_at + self.config.election_s
+            return self.now < self.quorum_heard_at() + self.silence_s()
+        return self.leader != NOBODY and self.now < self.leader_heard_at + self.silence_s()
 
     def quorum_heard_at(self) -> float:
         """The latest time T such that a quorum, counting this leader, has responded at or after T."""

@@ -193,10 +193,11 @@ class Driver:
                 self._raft.step(message, now)
             self._perform(settles=settles)
 
-    def peer_unreachable(self, member: MemberId, why: str = "a call to it failed") -> None:
+    def peer_unreachable(self, member: MemberId, *, is_dead: bool = False) -> None:
+        why = "its process ended" if is_dead else "a call to it failed"
         with self._mutex:
             if not self._retired:
-                self._raft.leader_suspected(member, why, self._clock())
+                self._raft.leader_suspected(member, why, self._clock(), is_dead=is_dead)
                 self._perform()
 
     def peers_found(self) -> None:
