@@ -59,6 +59,22 @@ def test_only_small_values_are_compressed_and_any_of_them_are_found(tmp_path: Pa
         tables.rows(points)
 
 
+def test_long_keys_are_found_without_passing_them_to_duckdb_in_a_list(tmp_path: Path, monkeypatch):
+    """With a hundred megabytes of them, that took minutes."""
+    rows = [
+        put(2 + n // 4, b"\xff" * (n % 2 * 50_000) + b"%d" % (n % 4), b"%d" % n, sub=n % 4) for n in range(12)
+    ]
+    tables = written(Tables.open(tmp_path), rows)
+    passed, query = [], Engine.query_often
+    monkeypatch.setattr(Engine, "query_often", lambda *call: passed.append(call[2]) or query(*call))
+    some = [rows[n] for n in (11, 1, 5, 2, 4)]
+    points = [Point(row.key, row.main) for row in some]
+    assert tables.rows(points) == some
+    assert tables.references(points) == [reference_of(row) for row in some]
+    assert 100 < len(repr(passed)) < 2_000
+    tables.close()
+
+
 def test_the_file_is_reopened_after_a_checkpoint_of_large_values_unless_a_long_read_is_under_way(
     tmp_path: Path,
 ):

@@ -9,6 +9,7 @@ mask of the row ids, which is evaluated inside the scan. For 200 random values o
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from hashlib import sha256
 from typing import Any, Final
 
 from librt.strings import BytesWriter
@@ -20,12 +21,16 @@ from etcray_storage.mvcc.tables.schema import REVISIONS
 
 SINGLY_MAX: Final = 3
 """Up to this many rows, a statement for each is faster."""
+LISTED_KEY_BYTES_MAX: Final = 1024
+"""Longer keys are looked up by their digests: DuckDB takes 50 ms for each megabyte of a list parameter."""
 _BATCH_ROWS: Final = 256
 
 _ONE: Final = f"{REVISIONS} main = ? AND key = ?"
 _WITHOUT_VALUES: Final = """
     SELECT rowid, main, sub, key, create_revision, version, lease, tombstone, time_ms, author FROM revisions
-    WHERE main IN (SELECT unnest(?)) AND key IN (SELECT unnest(?))"""
+    WHERE main IN (SELECT unnest(?)) AND {} IN (SELECT unnest(?))"""
+_BY_KEY: Final = _WITHOUT_VALUES.format("key")
+_BY_DIGEST: Final = _WITHOUT_VALUES.format("sha256(key)")
 
 
 def read_rows(engine: Engine, points: Collection[Point]) -> dict[Point, RevisionRow]:
@@ -54,8 +59,11 @@ def read_references(engine: Engine, points: Collection[Point]) -> dict[Point, by
 
 def _with_column(engine: Engine, points: Collection[Point], column: str) -> Iterator[tuple[Any, Any]]:
     """Each row's columns other than its value, and one more column of a table with the same row ids."""
-    wanted = [sorted({main for _, main in points}), sorted({key for key, _ in points})]
-    found = engine.query_often(_WITHOUT_VALUES, wanted)
+    mains, keys = sorted({main for _, main in points}), {key for key, _ in points}
+    if max(map(len, keys)) <= LISTED_KEY_BYTES_MAX:
+        found = engine.query_often(_BY_KEY, [mains, sorted(keys)])
+    else:
+        found = engine.query_often(_BY_DIGEST, [mains, [sha256(key).hexdigest() for key in keys]])
     rows = {row[0]: row[1:] for row in found if (row[3], row[1]) in points}
     if not rows:
         return
