@@ -57,3 +57,16 @@ def test_past_events_are_served_when_no_member_answers_status_calls(cluster, mon
 
         link.call = slowly
     assert watched(cluster) == VALUES
+
+
+def test_past_events_are_served_when_every_read_takes_longer_than_the_timeout(cluster, monkeypatch):
+    monkeypatch.setattr("etcray.gateway.watch.feed.HISTORY_TIMEOUT_SECONDS", 0.1)
+    for link in cluster._streams.by_member.values():
+
+        async def slowly(kind, request, call=link.call):
+            if kind is Kind.HISTORY:
+                await asyncio.sleep(0.5)
+            return await call(kind, request)
+
+        link.call = slowly
+    assert watched(cluster) == VALUES

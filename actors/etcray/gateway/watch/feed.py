@@ -41,6 +41,9 @@ from etcray_storage.types import NOBODY, ClusterId, MemberId
 
 POLL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 1.0
 HISTORY_TIMEOUT_SECONDS: Final = 10.0
+HISTORY_TIMEOUT_DOUBLINGS_MAX: Final = 5
+"""The timeout doubles with each read of the past that misses it, until one succeeds. A revision is read
+whole, and may have a gigabyte."""
 LEADER_CHECK_SECONDS: Final = 0.25
 AVOID_SECONDS: Final = 5.0
 """A member that failed is not asked for so long, if another one answers."""
@@ -81,6 +84,8 @@ class WatchFeed:
         """Callbacks that wait for the hub to have a position."""
         self._soon: dict[Callable[[], None], None] = {}
         """Callbacks of streams that have responses to send."""
+        self._history_timeouts = 0
+        """Since the last read of the past that succeeded."""
         self._stopped = False
         self._auth_changes = 0
         self.when_auth_changed: Callable[[], None] = lambda: None
@@ -277,6 +282,7 @@ class WatchFeed:
             if reply is not None and reply.held:
                 reply = await self._dispatcher.large_answers.events_of(reply)
             if reply is not None and reply.outcome is api.Outcome.ANSWERED:
+                self._history_timeouts = 0
                 responses = None
                 if reply.held:
                     watchers = [(watcher, watcher.bucket) for watcher in catch_up.watchers]
@@ -298,9 +304,13 @@ class WatchFeed:
         if link is None:
             return None
         call = asyncio.ensure_future(link.call(Kind.HISTORY, request))
-        deadline = dispatcher.clock() + HISTORY_TIMEOUT_SECONDS
+        doublings = min(self._history_timeouts, HISTORY_TIMEOUT_DOUBLINGS_MAX)
+        deadline = dispatcher.clock() + HISTORY_TIMEOUT_SECONDS * 2**doublings
         try:
-            while not call.done() and dispatcher.clock() < deadline:
+            while not call.done():
+                if dispatcher.clock() >= deadline:
+                    self._history_timeouts += 1
+                    break
                 await asyncio.wait((call,), timeout=SILENCE_SECONDS)
                 if not call.done() and member != self._poll_member and not await dispatcher.status_of(member):
                     self._failed_at[member] = self._loop.time()
