@@ -88,6 +88,9 @@ LONG_WRITE_SECONDS: Final = 0.5
 BATCH_ROWS: Final = 64
 """The default number of rows that are converted to Python objects at once."""
 
+WIDE_BATCH_ROWS: Final = 128
+"""So many of the largest keys or values fit into an Arrow array, which holds 2 GiB."""
+
 ROW_GROUP_ROWS: Final = 122_880
 """DuckDB's default."""
 
@@ -258,14 +261,25 @@ class Engine:
             yield from self._with_enough_memory(read)
 
     def stream(self, sql: str, rows_per_batch: int) -> Generator[pa.RecordBatch, None, None]:
-        """As `query_batches`, but yields Arrow batches."""
+        """As `query_batches`, but yields Arrow batches. From the first that Arrow cannot hold, they have only
+        WIDE_BATCH_ROWS."""
 
         def read() -> Iterator[pa.RecordBatch]:
             with self._connection.sql(sql).to_arrow_reader(rows_per_batch) as reader:
                 yield from reader
 
+        given = 0
         with translated(sql):
-            yield from self._with_enough_memory(read)
+            try:
+                for batch in self._with_enough_memory(read):
+                    given += len(batch)
+                    yield batch
+                return
+            except (duckdb.Error, OSError) as e:
+                if "arrow_large_buffer_size" not in str(e):
+                    raise
+            rows_per_batch = WIDE_BATCH_ROWS
+            yield from _beyond(self._with_enough_memory(read), given)
 
     def _with_enough_memory(self, read: Callable[[], Iterator[_Batch]]) -> Iterator[_Batch]:
         """Where the memory limit is too low for a statement, read on with a higher one.

@@ -117,3 +117,15 @@ def test_a_scan_waits_for_a_long_write_only(engine: Engine, monkeypatch) -> None
             waiting = pool.submit(engine.wait_for_long_write)
             assert not wait([waiting], timeout=0.1).done
         waiting.result()
+
+
+@pytest.mark.long("needs 5 GB")
+def test_a_stream_goes_on_where_a_batch_exceeds_an_arrow_array(engine: Engine) -> None:
+    """As when a member loads 2,048 keys of a megabyte, or a restore sorts as many values."""
+    size = "CASE WHEN i < 2048 THEN 1 ELSE 1 << 20 END"
+    numbers, total = [], 0
+    for batch in engine.stream(f"SELECT i, repeat('k', {size}) AS key FROM range(4096) t(i)", 2_048):
+        numbers += batch["i"].to_pylist()
+        total += batch["key"].buffers()[2].size
+    assert numbers == list(range(4096))
+    assert total >= 2**31
