@@ -40,7 +40,11 @@ def rows(keys, mains, *, is_deleted):
     [
         (160, MIB),
         pytest.param(1_000_000, 80, marks=pytest.mark.long("a million keys")),
-        pytest.param(2_200, MIB, marks=pytest.mark.long("more than an Arrow array holds; needs 6 GB")),
+        pytest.param(
+            2_200,
+            MIB,
+            marks=[pytest.mark.long("more than an Arrow array holds; needs 6 GB"), pytest.mark.timeout(900)],
+        ),
     ],
 )
 def test_one_revision_deletes_all_keys(tmp_path, monkeypatch, count, key_bytes):
