@@ -13,7 +13,8 @@ included. Members of two versions serve together during an upgrade, so messages 
 defragmented tables, a compaction, leases and a history. That of 8399d82 has a DuckDB write-ahead log and
 history parts; that of 7824fbb has users, a TLS certificate, a prefix quota, an audit log and backups; that of
 2d906fa4 also has an export, and maps, queues and the other objects of Ray programs in use (`objects`). Its
-`expected.json` has the responses that clients got.
+`expected.json` has the responses that clients got. f40fae55 is no release, and has only this file: the same
+data at cluster version 7.
 
 Recorded files never change; a new release adds its own.
 """

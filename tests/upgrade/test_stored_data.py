@@ -25,6 +25,11 @@ def name_of(archive: Path) -> str:
     return archive.name.partition(".")[0]
 
 
+def cases(archives: list[Path]) -> list[Any]:
+    unreleased = pytest.mark.long("today's formats, which every restart of a cluster reads")
+    return [pytest.param(one, marks=[unreleased] if "f40fae55" in one.name else []) for one in archives]
+
+
 def assert_users_hold(cluster: Cluster, expected: dict[str, Any]) -> None:
     with cluster.client(30, "root", PASSWORDS["root"]) as root:
         assert stored.auth_of(root) == expected["auth"]
@@ -46,7 +51,7 @@ def assert_the_export_is_extended(kv: Client, directory: Path, exported: list[li
     assert len(rows) > len(exported) > 0
 
 
-@pytest.mark.parametrize("archive", ARCHIVES, ids=name_of)
+@pytest.mark.parametrize("archive", cases(ARCHIVES), ids=name_of)
 def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_path: Path) -> None:
     expected = stored.unpack(archive, tmp_path)
     login = ("root", PASSWORDS["root"]) if "auth" in expected else ()
@@ -71,7 +76,7 @@ def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_p
                 objects.check(cluster, kv, expected["objects"])
 
 
-@pytest.mark.parametrize("archive", WITH_BACKUPS, ids=name_of)
+@pytest.mark.parametrize("archive", cases(WITH_BACKUPS), ids=name_of)
 def test_a_backup_of_a_released_version_is_restored(archive: Path, tmp_path: Path) -> None:
     expected = stored.unpack(archive, tmp_path / "old")["backup"]
     backup = BackupMoment(str(tmp_path / "old" / "backups"))
