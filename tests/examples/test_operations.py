@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from etcray_bench import failures
 from tests.etcd_tools import require_etcd, require_etcdctl
 from tests.examples.blocks import example
 from tests.examples.machine import ADDRESS, Machine
@@ -31,6 +32,7 @@ def test_transport_membership_and_loss_of_quorum(machine):
     assert names(machine) == ["member1", "member3", "member5", "member6", "member7"]
     assert re.search(r"replace-after\W.*5m", machine.run(example("membership.md", "--replace-after")))
 
+    failures.expect("died", matching=r"who=member[135]\b")  # a member exits when its directory is gone
     machine.run("mkdir lost && mv etcray-data/default/member[135] lost")
     machine.run(example("failures.md", "etcray recover"))
     assert len(names(machine)) == 3
