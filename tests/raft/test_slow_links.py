@@ -6,7 +6,7 @@ from collections import defaultdict, deque
 
 import pytest
 
-from etcray.raft.config import SLOW_PERIOD_ELECTION_TIMEOUTS, SLOW_TIMEOUT_FACTOR
+from etcray.raft.config import BACKOFF_ELECTION_TIMEOUTS, BACKOFF_FACTOR
 from etcray.raft.messages import AppendRequest
 from etcray.raft.ready import Role
 from etcray_storage.types import NOBODY
@@ -63,13 +63,13 @@ def timeout_of(cluster):
 
 
 def test_single_timeouts_change_nothing():
-    assert timeout_of(follower_after_timeouts(3, SLOW_PERIOD_ELECTION_TIMEOUTS * ELECTION_S)) < 2
+    assert timeout_of(follower_after_timeouts(3, BACKOFF_ELECTION_TIMEOUTS * ELECTION_S)) < 2
 
 
 def test_repeated_timeouts_lengthen_the_timeout_for_one_period():
     cluster = follower_after_timeouts(4)
-    assert SLOW_TIMEOUT_FACTOR <= timeout_of(cluster) < 2 * SLOW_TIMEOUT_FACTOR
-    cluster.now += SLOW_PERIOD_ELECTION_TIMEOUTS * ELECTION_S
+    assert BACKOFF_FACTOR <= timeout_of(cluster) < 2 * BACKOFF_FACTOR
+    cluster.now += BACKOFF_ELECTION_TIMEOUTS * ELECTION_S
     cluster.arrive(append(1, (0, 0), sender=2))
     assert timeout_of(cluster) < 2
 

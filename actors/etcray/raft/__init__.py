@@ -4,7 +4,8 @@ Guarantees
     Every member applies the same entries in the same order. An entry that any member was given to apply
     is durable on a quorum, and is never lost while a majority of the disks survives. A read that
     `read_index` confirms sees everything that was applied anywhere before it began. While a quorum is
-    running and connected, a leader is elected and makes progress.
+    running and connected, a leader is elected and makes progress. After repeated timeouts the election
+    timeout backs off (config.py), so that an entry may take several times as long to reach a follower.
 
 Usage
     `Raft` (raft.py) does nothing by itself. A driver passes it each event, with the time:

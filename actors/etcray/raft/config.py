@@ -20,9 +20,9 @@ SNAPSHOT_REPORT_SECONDS_MAX: Final = 60.0
 UNCOMMITTED_BYTES_MAX: Final = 64 * MIB
 """Maximum size of the leader's uncommitted proposals. Beyond it, clients get "too many requests"."""
 
-SLOW_TIMEOUT_FACTOR: Final = 5.0
-SLOW_PERIOD_ELECTION_TIMEOUTS: Final = 100.0
-"""A member that times out twice within this period waits SLOW_TIMEOUT_FACTOR times as long for the next such
+BACKOFF_FACTOR: Final = 5.0
+BACKOFF_ELECTION_TIMEOUTS: Final = 100.0
+"""A member that times out twice within this period waits BACKOFF_FACTOR times as long for the next such
 period. Heartbeats travel behind entries, and gateways resend their batches to each new leader. So if one
 batch takes longer than the election timeout, every leader would be deposed before it commits anything."""
 
@@ -33,7 +33,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     member: MemberId
     election_s: float
     """A follower campaigns after a random time in [election_s, 2 * election_s) without a leader;
-    a leader steps down after `election_s` without a majority. See also SLOW_TIMEOUT_FACTOR."""
+    a leader steps down after `election_s` without a majority. See also BACKOFF_FACTOR."""
     heartbeat_s: float
     """A peer that was sent nothing for this long is sent an empty append."""
     append_delay_s: float = 0.0

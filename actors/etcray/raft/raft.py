@@ -215,13 +215,13 @@ class Raft:
 
     def leader_suspected(self, member: MemberId, why: str, now: float, *, is_dead: bool = False) -> None:
         """`member` is probably down, for the reason `why`. Its followers stop protecting it and campaign
-        after a short delay; a leader probes it. In a slow cluster calls fail for lack of time, so followers
-        then react only if it `is_dead`."""
+        after a short delay; a leader probes it. During the election timeout's backoff, calls fail for lack
+        of time, so followers react only if it `is_dead`."""
         state = self.state
         state.advance_clock(now)
         if state.leading is not None:
             leader.peer_suspected(state, state.leading, member)
-        elif state.leader == member and (is_dead or not state.is_slow()):
+        elif state.leader == member and (is_dead or not state.is_backing_off()):
             state.cause = Cause(why)
             election.leader_suspected(state)
 

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from math import inf
 
 from etcray.raft import quorum
-from etcray.raft.config import SLOW_PERIOD_ELECTION_TIMEOUTS, SLOW_TIMEOUT_FACTOR, RaftConfig
+from etcray.raft.config import BACKOFF_ELECTION_TIMEOUTS, BACKOFF_FACTOR, RaftConfig
 from etcray.raft.log import LogReader, RaftLog
 from etcray.raft.messages import Message
 from etcray.raft.progress import Progress
@@ -128,7 +128,7 @@ class State:
 
         self.timed_out_at = -inf
         """When this member last gave up on a silent leader, or as the leader on a silent quorum."""
-        self.slow_until = -inf
+        self.backoff_until = -inf
         self.election_timeout = 0.0
         self.election_deadline = 0.0
         self.draw_election_timeout()
@@ -177,17 +177,17 @@ class State:
         self.election_deadline = self.now + self.election_timeout * self.timeout_factor()
 
     def note_timeout(self) -> None:
-        period = SLOW_PERIOD_ELECTION_TIMEOUTS * self.config.election_s
+        period = BACKOFF_ELECTION_TIMEOUTS * self.config.election_s
         if self.now < self.timed_out_at + period:
-            self.slow_until = self.now + period
+            self.backoff_until = self.now + period
         self.timed_out_at = self.now
 
-    def is_slow(self) -> bool:
+    def is_backing_off(self) -> bool:
         """Whether repeated timeouts have shown that the cluster is slower than its election timeout."""
-        return self.now < self.slow_until
+        return self.now < self.backoff_until
 
     def timeout_factor(self) -> float:
-        return SLOW_TIMEOUT_FACTOR if self.is_slow() else 1.0
+        return BACKOFF_FACTOR if self.is_backing_off() else 1.0
 
     def silence_s(self) -> float:
         """How long a leader, or its quorum, may be silent and still count as alive."""
