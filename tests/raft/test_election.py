@@ -276,6 +276,18 @@ def test_votes_are_refused_while_a_leader_is_heard() -> None:
     assert answers(cluster, vote_request(9, (9, 9), sender=3)) == [voted(3, 9, True)]
 
 
+def test_a_leader_that_has_stepped_down_is_not_protected_from_its_own_pre_vote() -> None:
+    """Only a pre-vote of the leader's term shows that: the one that elected it may arrive again."""
+    cluster = Cluster()
+    cluster.elect(2)
+    assert answers(cluster, pre_vote_request(0, (9, 9))) == []
+    assert cluster[1].raft.status().leader == 2
+    (response,) = answers(cluster, pre_vote_request(1, (1, 1)))
+    assert isinstance(response, PreVoteResponse)
+    assert response.granted
+    assert answers(cluster, vote_request(2, (1, 1))) == [voted(2, 2, True)]
+
+
 def test_leader_refuses_votes_while_it_hears_a_majority() -> None:
     """6, thesis 4.2.3: the leader itself hears a leader."""
     cluster = Cluster()
