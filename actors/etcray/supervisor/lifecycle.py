@@ -23,7 +23,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final, TypeVar
 
-from etcray.protocol.spec import ClusterSpec, GatewaySpec, Transport
+from etcray.protocol.spec import ClusterSpec, GatewaySpec, NodePin, Transport
 from etcray.protocol.tuning import Durability
 from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
 from etcray.supervisor import calls
@@ -101,6 +101,8 @@ class Lifecycle:
         self._gateway_starts, self._polls = Pace(), Polls()
         self._live_nodes: list[dict[str, Any]] | None = None
         """Fetched at most once in a turn."""
+        self._first_pins: dict[str, NodePin] = {}
+        """By Ray node that was alive at `take_over`."""
         self._results: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         """Handlers of finished calls. Every kind of call limits how many of it are in flight."""
         for record in self.records.values():
@@ -120,8 +122,8 @@ class Lifecycle:
 
     def take_over(self) -> None:
         """Adopt the actors that an earlier supervisor created. `open` returns at once in an open actor."""
-        own = (node for node in self._runtime.live_nodes() if node["NodeID"] == self.node)
-        self.node_name = next((pin_of(node).name for node in own), "")
+        self._first_pins = {node["NodeID"]: pin_of(node) for node in self._runtime.live_nodes()}
+        self.node_name = own.name if (own := self._first_pins.get(self.node)) else ""
         for record in self.records.values():
             self._take_over(record)
 
@@ -352,6 +354,11 @@ class Lifecycle:
             return
         record.process_id, record.ray_node, record.version = result
         record.placed_on = record.ray_node
+        if record.directory and record.pin is not None:
+            # An earlier supervisor may have moved the actor, and ended before it stored that.
+            record.pin = self._first_pins.get(record.ray_node, record.pin)
+            if record.is_serving:
+                self._update_home(record)
         if record.is_placed_on(self.node) and not self._runtime.watch_process(record.name, record.process_id):
             self._on_death(record, f"process {record.process_id} ended")
 
@@ -360,15 +367,19 @@ class Lifecycle:
             self._on_open_error(record, result)
             return
         record.opened(result)
-        if record.home is not None and record.pin is not None and record.pin != record.home:
-            self._note("found", who=record.name, node=record.pin.name, before=record.home.name)
+        self._update_home(record)
         record.has_opened = record.is_at_home = True
-        record.home, record.search = record.pin, None
+        record.search = None
         self._raise_minimums(record)
         record.state.opened(self.clock())
         if isinstance(record, MemberRecord):
             self.addresses_version += 1
             self._on_opened()
+
+    def _update_home(self, record: ActorRecord) -> None:
+        if record.home is not None and record.pin is not None and record.pin != record.home:
+            self._note("found", who=record.name, node=record.pin.name, before=record.home.name)
+        record.home = record.pin
 
     def _on_open_error(self, record: ActorRecord, failed: CallError) -> None:
         if failed.kind is Failure.UNAVAILABLE:  # the actor may still be opening

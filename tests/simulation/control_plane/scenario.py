@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from etcray.config.option_table import LaunchOptions
 from etcray.errors import OptionsError
 from etcray.protocol.goals import Goal, Lead, Resize
+from etcray.protocol.history_copies import copies_of
 from etcray.protocol.spec import (
     ClusterSpec,
     GatewayPlan,
@@ -25,7 +26,7 @@ from etcray.protocol.spec import (
 from etcray.supervisor.control_loop import ControlLoop
 from etcray.supervisor.gateways.gateway_plan import gateways_on
 from etcray.supervisor.membership.controller import UNFIT_SECONDS, PendingGoal
-from etcray.supervisor.placement.matching import pins_of, place_members
+from etcray.supervisor.placement.matching import pin_of, pins_of, place_members
 from etcray.supervisor.settings import Request
 from etcray.supervisor.spec_store import settings_in
 from etcray_storage.errors import DataDirectoryError
@@ -201,6 +202,12 @@ class Scenario:
             if not is_current or actor.addresses != addresses:
                 return f"{actor.name} has outdated state"
         status = self.loop.status()
+        reported = {one.name: one.node for one in status.actors}
+        stored = {one.name: one.pin for one in (*spec.members, *copies_of(spec))}
+        for actor in (*members, *copies):
+            pin = pin_of(world.nodes[actor.node])
+            if (reported.get(actor.name), stored.get(actor.name)) != (pin.name, pin):
+                return f"the supervisor has an outdated machine for {actor.name}"
         return "" if status.ready else "the status is not ready"
 
     def heal(self) -> None:

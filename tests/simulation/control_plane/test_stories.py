@@ -15,7 +15,7 @@ from etcray.supervisor.pacing import GATEWAY_CALLS_PER_SECOND
 from etcray.supervisor.placement import locating
 from etcray.supervisor.polling import IDLE_AFTER_SECONDS
 from etcray.supervisor.spec_store import SpecStore
-from tests.simulation.control_plane.actors import Directory, Disk, Gateway, Member
+from tests.simulation.control_plane.actors import Directory, Disk, Gateway, History, Member
 from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.world import REPLACE_AFTER, Host
 
@@ -190,6 +190,21 @@ def test_a_machine_that_awaits_its_volume_keeps_its_member_and_gets_no_other() -
     member.host.bare = None
     scenario.run(8)
     assert hosts_of_members(scenario)[member.name] is member.host
+
+
+@pytest.mark.parametrize("seconds", range(1, 7))
+def test_a_new_supervisor_learns_where_the_last_one_found_a_directory(seconds: int) -> None:
+    scenario = started()
+    world = scenario.world
+    host = next(one.host for one in world.running(History) if one.node != world.own_node)
+    world.halt(host)
+    scenario.run(3)
+    host.name = "renamed"
+    world.boot(host)
+    scenario.run(seconds)
+    scenario.crash_supervisor(host)
+    scenario.heal()
+    assert "renamed" in {member.pin.hostname for member in scenario.loop.spec_store.spec.members}
 
 
 def test_member_replace_uses_the_machine_whose_volume_is_lost() -> None:
