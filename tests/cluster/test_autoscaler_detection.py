@@ -91,14 +91,19 @@ def ray(monkeypatch):
 )
 def test_a_launch_waits_for_enough_nodes_and_briefly_for_the_others(ray, least, scales, joins, seconds):
     ray.scales, ray.joins = scales, joins
-    awaiting_nodes.wait_for_nodes("c", least, 3, ["disk"], ray.told.append)
-    assert ray.now == seconds
+    with awaiting_nodes.awaited_nodes("c", least, 3, ["disk"], ray.told.append) as are_requested:
+        assert ray.now == seconds
+        assert "cancelled" not in ray.requests, "the autoscaler would remove the nodes during a slow launch"
+        assert are_requested == bool(ray.requests)
     assert ray.requests == ([(max(least or 0, 3), "disk"), "cancelled"] if scales and seconds else [])
     assert bool(ray.told) == bool(seconds)
 
 
 def test_nodes_that_never_come_end_the_launch_and_the_request(ray):
     ray.scales, ray.joins = True, [5]
-    with pytest.raises(NotReadyError, match="only 1 of 2 Ray nodes that match disk are alive after 600 s"):
-        awaiting_nodes.wait_for_nodes("c", None, 3, ["disk"], ray.told.append)
+    with (
+        pytest.raises(NotReadyError, match="only 1 of 2 Ray nodes that match disk are alive after 600 s"),
+        awaiting_nodes.awaited_nodes("c", None, 3, ["disk"], ray.told.append),
+    ):
+        pass
     assert ray.requests[-1] == "cancelled"

@@ -4,8 +4,8 @@ cannot miss one, even if the launching machine has no data and one disk was repl
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from math import inf
 from typing import Final
 
@@ -23,16 +23,21 @@ TELL_SECONDS: Final = 5.0
 """The interval of progress lines. `etcray up` reacts to Ctrl-C only when it prints one."""
 
 
-def wait_for_nodes(
+@contextmanager
+def awaited_nodes(
     cluster: str, least: int | None, members: int, words: Sequence[str], tell: Callable[[str], None]
-) -> None:
-    """Return when `least` nodes match the selectors of `--members-on`. Without `least`, wait only if none
-    matches and an autoscaler can start some, and then for a majority of `members`. Raises NotReadyError."""
+) -> Iterator[bool]:
+    """Enter when `least` nodes match the selectors of `--members-on`. Without `least`, wait only if none
+    matches and an autoscaler can start some, and then for a majority of `members`. Raises NotReadyError.
+
+    Yields whether nodes were requested from the autoscaler. They are kept until the block ends, because an
+    installation or a restore can take longer than the autoscaler's idle timeout."""
     nodes = ray_runtime.living_nodes()
     present = len(suited(nodes, words))
     if present >= (1 if least is None else max(least, members)):
+        yield False
         return
-    selector = autoscaler.requestable(words, nodes)
+    selector, is_requested = autoscaler.requestable(words, nodes), False
     with ExitStack() as undo:
         if selector is not None and _has_autoscaler(autoscaler.head_of(nodes), tell):
             least = least or members // 2 + 1
@@ -41,10 +46,12 @@ def wait_for_nodes(
             tell(f"requesting nodes for members from Ray's autoscaler: {count} {_matching(words)}".rstrip())
             try:
                 undo.callback(autoscaler.NodeRequest(cluster, count, selector).cancel)
+                is_requested = True
             except MissingNameError as error:
                 tell(f"warning: {error}")
         if least is not None:
             _wait(least, members, words, tell)
+        yield is_requested
 
 
 def _has_autoscaler(head: str, tell: Callable[[str], None]) -> bool:

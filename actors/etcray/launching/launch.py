@@ -16,8 +16,8 @@ from __future__ import annotations
 import os
 import secrets
 import threading
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -46,7 +46,7 @@ from etcray.config.options import (
 from etcray.config.settings import changes
 from etcray.errors import ClusterRunningError
 from etcray.launching import auto_restore, environments, existing_data, restoring, selecting, survivors
-from etcray.launching.awaiting_nodes import wait_for_nodes
+from etcray.launching.awaiting_nodes import awaited_nodes
 from etcray.launching.platforms import check_platform
 from etcray.protocol.spec import (
     ClusterSpec,
@@ -192,8 +192,10 @@ def launch(
             run_file.write(record)
             launched = Launched(stored, directory, lock, session, supervisor, record)
         else:
-            with ray_runtime.using(_prepare_nodes(options, stored, new, session, before, tell)):
+            with _prepared_nodes(options, stored, new, session, before, tell) as are_requested:
                 launched = _start(options, stored, new, directory, lock, session, record, tell, factories)
+                if are_requested:  # the nodes are idle until the supervisor has started the members
+                    ray_runtime.wait_for([launched.supervisor.spec.remote()], ray_runtime.STATUS_SECONDS)
         undo.pop_all()
         return launched
 
@@ -251,27 +253,34 @@ def _abandoned(stored: ClusterSpec, before: RunRecord | None, now: RunRecord, se
     return supervisor if any(spec.cluster_id == stored.cluster_id for spec in running) else None
 
 
-def _prepare_nodes(
+@contextmanager
+def _prepared_nodes(
     options: LaunchOptions,
     stored: ClusterSpec | None,
     new: ClusterSpec,
     session: RaySession,
     before: RunRecord | None,
     tell: Callable[[str], None],
-) -> environments.Environment:
-    """Wait for the nodes of a joined Ray, and return the runtime environment in which they can run etcray."""
+) -> Iterator[bool]:
+    """Wait for the nodes of a joined Ray, and use the runtime environment in which they can run etcray.
+    Yields whether the block keeps nodes that were requested from an autoscaler."""
     if session.is_own:
         environments.refuse_in_own_ray(options)
         if options.wait_for_nodes is not None:
             tell("warning: --wait-for-nodes has no effect without --address")
-        return {}
+        with ray_runtime.using({}):
+            yield False
+        return
     _refuse_running(options.name)
     if stored is not None:
         survivors.check(stored, () if before is None else before.endpoints, tell)
     spec = stored or new
     words = placement_of(spec.placement, options).members_on
-    wait_for_nodes(options.name, options.wait_for_nodes, spec.nodes, words, tell)
-    return environments.prepare(options, spec.placement, tell)
+    with (
+        awaited_nodes(options.name, options.wait_for_nodes, spec.nodes, words, tell) as are_requested,
+        ray_runtime.using(environments.prepare(options, spec.placement, tell)),
+    ):
+        yield are_requested
 
 
 def _refuse_running(name: str) -> None:
