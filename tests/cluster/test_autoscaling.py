@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -11,6 +12,9 @@ from ray.autoscaler._private.fake_multi_node.node_provider import FAKE_HEAD_NODE
 from tests.cluster.hosts import PROGRAMS, RAY_PORT, Hosts
 
 pytestmark = pytest.mark.cluster
+
+SCALING = re.compile(r"Launching|Terminating|last used|took \d\d+\.|took [2-9]\.")
+"""The autoscaler's log lines about new nodes, removed nodes and its own delays."""
 
 
 @pytest.fixture
@@ -30,7 +34,9 @@ def drive(hosts: Hosts, name: str) -> None:
         *hosts.disk(1).glob("data/*/supervisor.log"),
         *hosts.disk(1).glob("ray/session_2*/logs/monitor.*"),
     ]
-    assert program.returncode == 0, "\n".join([err[-6000:], *(log.read_text()[-3000:] for log in logs)])
+    texts = [log.read_text() for log in logs]
+    print(*(line for text in texts for line in text.splitlines() if SCALING.search(line)), sep="\n")
+    assert program.returncode == 0, "\n".join([err[-6000:], *(text[-3000:] for text in texts)])
 
 
 def test_an_unused_machine_becomes_idle_and_has_its_endpoint_again_for_new_work(hosts: Hosts) -> None:
@@ -50,7 +56,8 @@ def start_autoscaler(hosts: Hosts, version: str, monkeypatch: pytest.MonkeyPatch
     config = {
         "cluster_name": "fake",
         "max_workers": 8,
-        "idle_timeout_minutes": 0.25,
+        # A node is idle until a worker has started, and the workers of all nodes share this machine's cores.
+        "idle_timeout_minutes": 0.75,
         "upscaling_speed": 10,
         "provider": {
             "type": "external",
