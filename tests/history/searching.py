@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import duckdb
+import pyarrow as pa
 import pyarrow.parquet as parquet
 
 ATTEMPTS = 50
@@ -40,8 +41,8 @@ def _copy_holds(path, wanted):
     content = path.read_bytes()
     if wanted in content:
         return True
-    if content[:4] == content[-4:] == b"PAR1":
-        return _has(parquet.read_table(path), wanted)
+    if content.startswith(b"PAR1") and content[4:].endswith(b"PAR1"):  # a new file has only the first
+        return _has(parquet.read_table(pa.BufferReader(content)), wanted)
     if content[8:12] == b"DUCK":
         with tempfile.TemporaryDirectory() as scratch:
             copy = Path(scratch, "copy.duckdb")
