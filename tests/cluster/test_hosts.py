@@ -176,7 +176,9 @@ def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(
         return len(copies) == 2 and copies[0]["node"] == Hosts.address(1) and copies[1]
 
     standby = wait_for(standby_of_the_head, "the active copy of the history on the head, and a standby")
-    wait_for(lambda: ask("view")["history"]["backup"]["revision"], "a backup")
+    # Gateways need the head to connect to the standby, and learn of it just after the status shows it.
+    ((current,),) = ask("by_http", "SELECT max(mod_revision) FROM kv")
+    wait_for(lambda: ask("view")["history"]["backup"]["revision"] > current, "a backup of a later write")
     count = "SELECT count(*) FROM kv"
 
     # 2. Ray's control service is gone for good: the other hosts serve on, and no call fails.
