@@ -75,7 +75,8 @@ class Raft:
         if isinstance(message, PreVoteRequest | VoteRequest):
             is_from_leader = message.sender == state.leader and message.term == state.term
             if is_from_leader and isinstance(message, PreVoteRequest):
-                state.leader = NOBODY  # It has stepped down: the pre-vote that elected it had an older term.
+                # The pre-vote that elected it had an older term.
+                state.leader, state.cause = NOBODY, Cause("leader has stepped down")
             wanted_by_leader = isinstance(message, VoteRequest) and message.transfer
             if not wanted_by_leader and state.protects_leader():
                 return  # The leader is alive, so ignore even the request's term (section 6).
