@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
+from etcray.config.option_table import LaunchOptions
 from etcray.errors import NotReadyError
-from etcray.launching import awaiting_nodes
+from etcray.launching import awaiting_nodes, launch
 from etcray.runtime import autoscaler, ray_runtime
 
 
@@ -107,3 +110,16 @@ def test_nodes_that_never_come_end_the_launch_and_the_request(ray):
     ):
         pass
     assert ray.requests[-1] == "cancelled"
+
+
+def test_a_launch_that_is_interrupted_while_it_keeps_nodes_ends_its_supervisor(tmp_path, monkeypatch):
+    supervisor, ended = mock.Mock(), []
+    monkeypatch.setattr(launch, "_open_session", mock.Mock())
+    monkeypatch.setattr(launch.ray_connection, "leave", lambda _session: ended.append("session"))
+    monkeypatch.setattr(launch, "_prepared_nodes", lambda *_: nullcontext(True))
+    monkeypatch.setattr(launch, "_start", lambda *_: SimpleNamespace(supervisor=supervisor))
+    monkeypatch.setattr(ray_runtime, "wait_for", mock.Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr(ray_runtime, "end_actor", ended.append)
+    with pytest.raises(KeyboardInterrupt):
+        launch.launch(LaunchOptions(name="interrupted", data_dir=tmp_path, address="auto"))
+    assert ended == [supervisor, "session"]

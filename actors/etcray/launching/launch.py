@@ -195,6 +195,7 @@ def launch(
             with _prepared_nodes(options, stored, new, session, before, tell) as are_requested:
                 launched = _start(options, stored, new, directory, lock, session, record, tell, factories)
                 if are_requested:  # the nodes are idle until the supervisor has started the members
+                    undo.callback(ray_runtime.end_actor, launched.supervisor)
                     ray_runtime.wait_for([launched.supervisor.spec.remote()], ray_runtime.STATUS_SECONDS)
         undo.pop_all()
         return launched
