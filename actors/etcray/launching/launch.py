@@ -269,8 +269,7 @@ def _prepared_nodes(
         environments.refuse_in_own_ray(options)
         if options.wait_for_nodes is not None:
             tell("warning: --wait-for-nodes has no effect without --address")
-        with ray_runtime.using({}):
-            yield False
+        yield False
         return
     _refuse_running(options.name)
     if stored is not None:
