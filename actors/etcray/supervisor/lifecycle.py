@@ -101,8 +101,8 @@ class Lifecycle:
         self._gateway_starts, self._polls = Pace(), Polls()
         self._live_nodes: list[dict[str, Any]] | None = None
         """Fetched at most once in a turn."""
-        self._first_pins: dict[str, NodePin] = {}
-        """By Ray node that was alive at `take_over`."""
+        self._pins_at_take_over: dict[str, NodePin] = {}
+        """By Ray node ID. Every actor that is taken over runs on one of these nodes."""
         self._results: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         """Handlers of finished calls. Every kind of call limits how many of it are in flight."""
         for record in self.records.values():
@@ -122,8 +122,8 @@ class Lifecycle:
 
     def take_over(self) -> None:
         """Adopt the actors that an earlier supervisor created. `open` returns at once in an open actor."""
-        self._first_pins = {node["NodeID"]: pin_of(node) for node in self._runtime.live_nodes()}
-        self.node_name = own.name if (own := self._first_pins.get(self.node)) else ""
+        self._pins_at_take_over = {node["NodeID"]: pin_of(node) for node in self._runtime.live_nodes()}
+        self.node_name = own.name if (own := self._pins_at_take_over.get(self.node)) else ""
         for record in self.records.values():
             self._take_over(record)
 
@@ -356,7 +356,7 @@ class Lifecycle:
         record.placed_on = record.ray_node
         if record.directory and record.pin is not None:
             # An earlier supervisor may have moved the actor, and ended before it stored that.
-            record.pin = self._first_pins.get(record.ray_node, record.pin)
+            record.pin = self._pins_at_take_over.get(record.ray_node, record.pin)
             if record.is_serving:
                 self._update_home(record)
         if record.is_placed_on(self.node) and not self._runtime.watch_process(record.name, record.process_id):
