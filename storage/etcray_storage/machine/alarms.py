@@ -27,6 +27,9 @@ ALARMS_MAX: Final = 1_024
 because a client may raise alarms for member ids that do not exist."""
 
 
+SUPERSEDED: Final = 100
+"""etcray's own kind: the backups continue another cluster, or hold revisions that this one lacks."""
+
 PART = "alarm"
 
 Alarm = tuple[int, int]
