@@ -12,6 +12,7 @@ and the older release can still open every directory.
     5   commands are refused beyond `machine.budget`; sessions do not keep very large responses
     6   the command SOURCE_CHANGES, and the state that it leaves
     7   four times as many sessions are remembered; a member that supports it also takes a relay's calls
+    8   the replicated clock can go back; backups of format 4
 """
 
 from __future__ import annotations
@@ -30,7 +31,11 @@ COMMAND_BUDGET: Final = 5
 SOURCE_CHANGES: Final = 6
 MANY_GATEWAYS: Final = 7
 """More sessions, relays, and reads that gateways confirm with followers."""
-NEWEST: Final = 7
+CLOCK_STEPS: Final = 8
+"""The replicated clock follows a leader's clock that was set back."""
+INLINE_BACKUPS: Final = 8
+"""Backups of format 4, whose manifests may contain small parts."""
+NEWEST: Final = 8
 """The highest that this release supports."""
 
 COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {
