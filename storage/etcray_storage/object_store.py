@@ -2,12 +2,18 @@
 
 An object store has no locks and no rename, and `pyarrow.fs` has no conditional write. Callers may rely on one
 property that all three stores have: a listing shows every write that finished before it began.
+
+Arrow lets a program limit the wait for a silent store on S3 only; the SDKs of Google and Azure wait for
+minutes. Every operation begins with a listing, so listings have a limit of their own. A write is never
+abandoned in that way, because it could take effect after a later one.
 """
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -22,8 +28,15 @@ from etcray_storage.limits import MIB
 TEMPORARY: Final = ".etcray-upload-"
 """The prefix of the objects through which `replace` writes."""
 PIECE_BYTES: Final = 8 * MIB
-GCS_RETRY_SECONDS: Final = 20
+GCS_RETRY_SECONDS: Final = 8
 """Google's SDK retries for 15 minutes by default."""
+S3_STALL_SECONDS: Final = 5
+"""An attempt ends when no byte has moved for this long, so a slow transfer may take any time."""
+S3_RETRIES: Final = 3
+"""Arrow's default is 30."""
+PROBE_AFTER_SECONDS: Final = 5
+SILENCE_SECONDS: Final = 15
+"""A listing fails if a probe gets no answer for this long."""
 
 
 class ObjectStoreError(DataDirectoryError):
@@ -43,11 +56,9 @@ class ObjectStore:
     for a missing object."""
 
     def __init__(self, url: str, opened: tuple[Any, str] | None = None) -> None:
-        from pyarrow import fs  # loads the SDKs
-
         self.url: Final = url
         with self._requesting("open"):
-            self._files, path = opened or fs.FileSystem.from_uri(with_retry_limit(url))
+            self._files, path = opened or open_file_system(url)
         self._path: str = path.rstrip("/")
 
     def __str__(self) -> str:
@@ -57,17 +68,55 @@ class ObjectStore:
         return ObjectStore(urls.joined(self.url, name), (self._files, self._at(name)))
 
     def entries(self, directory: str = "") -> dict[str, Entry]:
-        """All pages of a listing. A directory without objects is empty; a missing bucket is an error."""
+        """The files and directories in a directory. One without objects is empty; a missing bucket is an
+        error."""
+        # On GCS, Arrow lists no directory that lacks a marker object.
+        found = {}
+        for path, entry in self._list(directory, recursive=self._files.type_name == "gcs").items():
+            name, below, _ = path.partition("/")
+            found[name] = Entry(0, 0, True) if below else entry
+        return found
+
+    def tree(self) -> dict[str, Entry]:
+        """All files at any depth, by relative path. This takes one request for 1,000 objects on S3 and GCS,
+        and one for each directory on Azure. A missing bucket is an error."""
+        return {path: one for path, one in self._list("", recursive=True).items() if not one.is_directory}
+
+    def _list(self, directory: str, *, recursive: bool) -> dict[str, Entry]:
         from pyarrow import fs
 
+        base, bucket = self._at(directory), self._path.partition("/")[0]
+
+        def listing() -> list[Any]:
+            selector = fs.FileSelector(base, allow_not_found=True, recursive=recursive)
+            found: list[Any] = self._files.get_file_info(selector)
+            if not found and not directory:
+                with suppress(OSError):  # a policy may allow the prefix alone
+                    if self._files.get_file_info(bucket).type == fs.FileType.NotFound:
+                        raise ObjectStoreError(f"cannot list {self}: the bucket {bucket!r} does not exist")
+            return found
+
         with self._requesting("list"):
-            found = self._files.get_file_info(fs.FileSelector(self._at(directory), allow_not_found=True))
-        if not found and not directory:
-            bucket = self._path.partition("/")[0]
-            with suppress(OSError):  # a policy may allow the prefix alone
-                if self._files.get_file_info(bucket).type == fs.FileType.NotFound:
-                    raise ObjectStoreError(f"cannot list {self}: the bucket {bucket!r} does not exist")
-        return {one.base_name: Entry(one.size or 0, one.mtime_ns or 0, not one.is_file) for one in found}
+            found = self._unless_silent(listing)
+        return {
+            one.path[len(base) + 1 :]: Entry(one.size or 0, one.mtime_ns or 0, not one.is_file)
+            for one in found
+        }
+
+    def _unless_silent(self, listing: Callable[[], list[Any]]) -> list[Any]:
+        """A long listing and a silent store look alike. A probe, the listing of an empty directory, tells
+        them apart."""
+        from pyarrow import fs
+
+        if "retry_limit_seconds" in urls.options_of(self.url):  # the user has said how long to wait
+            return listing()
+        empty = fs.FileSelector(self._at(TEMPORARY), allow_not_found=True)
+        answer = _in_background(listing)
+        while not wait([answer], PROBE_AFTER_SECONDS).done:
+            probe = _in_background(lambda: self._files.get_file_info(empty))
+            if not wait([answer, probe], SILENCE_SECONDS, FIRST_COMPLETED).done:
+                raise TimeoutError(f"no answer for {PROBE_AFTER_SECONDS + SILENCE_SECONDS} s")
+        return answer.result()
 
     def download(self, name: str, target: Path) -> None:
         """After an error `target` does not exist."""
@@ -115,11 +164,9 @@ class ObjectStore:
 
     def remove_if_empty(self) -> None:
         """Remove the directory markers that Arrow leaves, unless there is a file below them."""
-        from pyarrow import fs
-
-        with suppress(FileNotFoundError), self._requesting("remove", may_be_missing=True):
-            below = self._files.get_file_info(fs.FileSelector(self._path, recursive=True))
-            if not any(one.is_file for one in below):
+        below = self._list("", recursive=True)
+        if all(one.is_directory for one in below.values()):
+            with suppress(FileNotFoundError), self._requesting("remove", may_be_missing=True):
                 self._files.delete_dir(self._path)
 
     def _at(self, name: str) -> str:
@@ -137,7 +184,36 @@ class ObjectStore:
             raise ObjectStoreError(f"cannot {verb} {place}: {reason}") from None  # the cause may hold the URL
 
 
-def with_retry_limit(url: str) -> str:
-    if urls.scheme_of(url) not in ("gs", "gcs") or "retry_limit_seconds=" in url:
-        return url
-    return f"{url}{'&' if '?' in url else '?'}retry_limit_seconds={GCS_RETRY_SECONDS}"
+def open_file_system(url: str) -> tuple[Any, str]:
+    """Arrow's file system and the path in it, with etcray's defaults where the URL has no option."""
+    from pyarrow import fs  # loads the SDKs
+
+    if urls.scheme_of(url) in ("gs", "gcs"):
+        url = urls.with_default(url, "retry_limit_seconds", str(GCS_RETRY_SECONDS))
+    files, path = fs.FileSystem.from_uri(url)
+    if files.type_name != "s3":
+        return files, path
+    # A URL cannot set timeouts, and the constructor lacks some of a URL's options.
+    _, (arguments,) = files.__reduce__()
+    if "allow_delayed_open" in arguments:  # newer than the oldest pyarrow that is allowed
+        url = urls.with_default(url, "allow_delayed_open", "true")
+        files, _ = fs.FileSystem.from_uri(url)
+        _, (arguments,) = files.__reduce__()
+    if urls.options_of(url).keys() <= arguments.keys():
+        arguments |= {"connect_timeout": S3_STALL_SECONDS, "request_timeout": S3_STALL_SECONDS}
+        files = fs.S3FileSystem(**arguments, retry_strategy=fs.AwsDefaultS3RetryStrategy(S3_RETRIES))
+    return files, path
+
+
+def _in_background(call: Callable[[], list[Any]]) -> Future[list[Any]]:
+    """The thread ends at the SDK's own timeout at the latest, and the process does not wait for it."""
+    future: Future[list[Any]] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(call())
+        except BaseException as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, name="etcray-listing", daemon=True).start()
+    return future

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 from typing import Final
+from urllib.parse import parse_qsl
 
 OBJECT_SCHEMES: Final = ("s3", "gs", "gcs", "abfs", "abfss")
 
@@ -32,6 +33,14 @@ def joined(url: str, name: str) -> str:
     """The URL of a file or directory below `url`, with the same options."""
     base, separator, options = url.partition("?")
     return f"{base.rstrip('/')}/{name}{separator}{options}"
+
+
+def options_of(url: str) -> dict[str, str]:
+    return dict(parse_qsl(url.partition("?")[2], keep_blank_values=True))
+
+
+def with_default(url: str, option: str, value: str) -> str:
+    return url if option in options_of(url) else f"{url}{'&' if '?' in url else '?'}{option}={value}"
 
 
 def without_options(url: str) -> str:

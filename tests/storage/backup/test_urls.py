@@ -53,7 +53,6 @@ def test_credentials_are_not_shown() -> None:
     )
     assert urls.shown("abfs://box@account/x?sv=1&sig=secret&sp=r") == "abfs://box@account/x?sv=1&sig=***&sp=r"
     assert urls.without_options("s3://key:secret@b/x/?region=r") == "s3://b/x"
-    assert object_store.with_retry_limit("gs://b/x") == "gs://b/x?retry_limit_seconds=20"
 
 
 @needs_s3
