@@ -164,8 +164,7 @@ class ObjectStore:
 
     def remove_if_empty(self) -> None:
         """Remove the directory markers that Arrow leaves, unless there is a file below them."""
-        below = self._list("", recursive=True)
-        if all(one.is_directory for one in below.values()):
+        if self._files.type_name != "gcs" and not self.tree():  # on GCS it leaves none
             with suppress(FileNotFoundError), self._requesting("remove", may_be_missing=True):
                 self._files.delete_dir(self._path)
 
