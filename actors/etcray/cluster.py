@@ -26,7 +26,12 @@ from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_
 from etcray.launching.readiness import Waiting
 from etcray.maps import calls
 from etcray.maps.calls import Programs
-from etcray.operations.backing_up import back_up, wait_for_continuous_backups, wait_for_history
+from etcray.operations.backing_up import (
+    back_up,
+    scheduled_location,
+    wait_for_continuous_backups,
+    wait_for_history,
+)
 from etcray.operations.cluster_membership import CHANGE_SECONDS, Membership, Teller, free_name, silent
 from etcray.operations.reconfiguring import reconfigure
 from etcray.operations.restarting import restart
@@ -308,15 +313,23 @@ class Cluster(Membership, Programs):
             lambda: ray_connection.calls(self._session), ray_options, ray_connection.hides_logs()
         )
 
-    def backup(self, directory: str | PathLike[str], *, keep: int | None = None) -> BackupReply:
+    def backup(
+        self,
+        directory: str | PathLike[str] | None = None,
+        *,
+        keep: int | None = None,
+        take_over: bool = False,
+    ) -> BackupReply:
         """Back up the history to the URL of an object store, or into a directory on the history's machine.
-        With `keep`, only that many of the newest backups are kept there.
+        The default is the cluster's `backup_dir`. With `keep`, only that many of the newest backups are kept.
 
-        The reply's `warnings` list damage found in earlier backups."""
+        `take_over` makes this the cluster that the backups there continue: after it was superseded, or after
+        the location has lost its backups. The reply's `warnings` list damage found in earlier backups."""
         wait_for_history(self.status)
         with ray_connection.calls(self._session):
-            ray_client.check_absolute(directory)
-            return back_up(self.name, lasting_location(directory), keep)
+            location = scheduled_location(self.name) if directory is None else directory
+            ray_client.check_absolute(location)
+            return back_up(self.name, lasting_location(location), keep, take_over=take_over)
 
     def status(self) -> ClusterStatus:
         """The status of all actors. Raises ClusterNotFoundError if the cluster was stopped."""

@@ -187,6 +187,11 @@ TOO_MUCH_DELETED: Final = _define(
 READ_ONLY: Final = _define(
     69, Code.FAILED_PRECONDITION, "etcray: this cluster is a read-only copy (--follow); write to its source"
 )
+SUPERSEDED_CLUSTER: Final = _define(
+    70,
+    Code.FAILED_PRECONDITION,
+    "etcray: this cluster is superseded, and a restore would lose its writes; see `etcray status`",
+)
 
 
 class OperatingError(Exception):

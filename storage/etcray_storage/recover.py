@@ -34,6 +34,7 @@ from etcray_storage.commands import (
     encode_member_command,
     encode_payload,
 )
+from etcray_storage.engine import peek
 from etcray_storage.errors import (
     DataDirectoryError,
     DataDirectoryInUseError,
@@ -117,6 +118,13 @@ def survey(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember
         raise
     except OperatingError as error:
         return Survivor(path, name, member_id, str(error))
+
+
+def stored_revision(path: Path) -> int:
+    """The revision in a member's tables, without opening its directory; 0 if they cannot be read. Its log may
+    have later ones."""
+    newest = sorted(path.glob("tables/mvcc-*.duckdb"))[-1:]
+    return max((row[0] for file in newest for row in peek(file, "SELECT revision FROM meta")), default=0)
 
 
 def _look(directory: DataDirectory, founders: list[ListedMember]) -> Survivor:

@@ -54,7 +54,7 @@ def test_a_standby_makes_the_backups_while_the_active_copy_is_cut_off(copies, tm
     monkeypatch.setattr(active_role, "LEASE_SECONDS", 0.5)
     monkeypatch.setattr(lease_grants, "LEASE_SECONDS", 0.5)
     monkeypatch.setattr(lease_grants, "CLAIM_SECONDS", 1.0)
-    monkeypatch.setattr("etcray.history.maintenance.backups.CONTINUOUS_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.history.maintenance.backup_schedule.CONTINUOUS_SECONDS", 0.1)
     shared = tmp_path / "backups"
     copies.settings["backups"] = BackupPlan(directory=str(shared), every_seconds=3600, is_continuous=True)
     first, second = copies.start(A), copies.start(B)

@@ -58,6 +58,8 @@ DIFFERENCES = {
         # That of a new cluster; the old one applies when an old spec is decoded.
         r"Upkeep\(cluster_version=1\)",
     ),
+    # A new cluster starts at the newest version.
+    "e5b45ba8": (r"Upkeep\(cluster_version=7\)",),
 }
 """Lines of a release that do not hold any more, each for a reason."""
 

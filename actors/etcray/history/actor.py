@@ -177,6 +177,10 @@ class HistoryActor:
         """Back up into a directory of this machine. Returns an encoded `api.BackupReply`."""
         return api.encode(self._service.backup(directory, keep))
 
+    def take_over_backups(self, directory: str, keep: int | None) -> bytes:
+        """As `backup`, for `etcray backup --take-over`."""
+        return api.encode(self._service.backup(directory, keep, takes_over=True))
+
     def erase(self, request: bytes) -> bytes:
         """Take an encoded `EraseRequest`, and return an encoded `EraseReply`."""
         return api.encode(self._service.erase(decode_erase_request(request)))

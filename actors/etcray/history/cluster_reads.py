@@ -1,4 +1,4 @@
-"""Reads from the leader for the history: the current revision, and the state that has no revisions.
+"""The history's calls to the leader: for the current revision, the state that has no revisions, and commands.
 
 Leases and members are not rows of the store. They are fetched when a query begins, and only if it names their
 tables.
@@ -6,6 +6,7 @@ tables.
 
 from __future__ import annotations
 
+import secrets
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -14,16 +15,34 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from etcray.history.links import MemberLinks
-from etcray.protocol.member import Outcome, ReadReply, ReadRequest, decode_read_reply, encode
+from etcray.protocol.member import (
+    Outcome,
+    ReadReply,
+    ReadRequest,
+    decode_propose_reply,
+    decode_read_reply,
+    encode,
+)
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.backup.manifests import Users
-from etcray_storage.commands import OWN, ReadKind, decode_credentials, read_by
+from etcray_storage.commands import (
+    INTERNAL_SESSION,
+    OWN,
+    Batch,
+    CommandKind,
+    ReadKind,
+    decode_credentials,
+    encode_batch,
+    read_by,
+)
 from etcray_storage.errors import error_by_number
 from etcray_storage.history.rows import LEASES_SCHEMA, MEMBERS_SCHEMA, SideTables, empty_sides
 from etcray_storage.machine.auth import ROOT
 from etcray_storage.proto.auth_pb2 import Role, User
 from etcray_storage.proto.rpc_pb2 import (
+    AlarmRequest,
+    AlarmResponse,
     AuthRoleGetRequest,
     AuthRoleGetResponse,
     AuthRoleListResponse,
@@ -49,6 +68,7 @@ STALE_TIMEOUT_SECONDS: Final = 0.5
 """A stale query asks each member once, with this timeout."""
 
 READ_TIMEOUT_SECONDS: Final = 2.0
+PROPOSE_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 0.05
 
 _REVISION: Final = (ReadKind.RANGE, RangeRequest(key=b"\0", count_only=True).SerializeToString())
@@ -128,6 +148,36 @@ class ClusterReads:
         if reply.errors[0]:
             raise error_by_number(reply.errors[0])
         return RangeResponse.FromString(reply.bodies[0])
+
+    def set_alarm(
+        self, kind: int, is_raised: bool, deadline: float, is_cancelled: Callable[[], bool]
+    ) -> None:
+        """Raise or clear an alarm of the whole cluster, unless it is so already. Raises NoAnswerError."""
+        request = AlarmRequest(action=AlarmRequest.GET)
+        request.alarm = kind  # type: ignore[assignment]
+        reply = self._read([(ReadKind.ALARMS, request.SerializeToString())], True, deadline, is_cancelled)
+        if any(not one.memberID for one in AlarmResponse.FromString(reply.bodies[0]).alarms) != is_raised:
+            request.action = AlarmRequest.ACTIVATE if is_raised else AlarmRequest.DEACTIVATE
+            self.propose(CommandKind.ALARM, request.SerializeToString(), is_cancelled)
+
+    def propose(self, kind: CommandKind, request: bytes, is_cancelled: Callable[[], bool]) -> bytes:
+        """Apply a command of the cluster's own, and return the body of its answer. Each member is tried once,
+        so applying it twice must change nothing. Raises NoAnswerError or EtcdError."""
+        batch = encode_batch(Batch(INTERNAL_SESSION, secrets.randbits(62), 0, bytes([kind]), [request]))
+        for member in sorted(self._links.members, key=lambda one: one != self._leader):
+            if is_cancelled():
+                break
+            try:
+                reply = decode_propose_reply(self._links.call(member, Kind.PROPOSE, batch, PROPOSE_SECONDS))
+            except MemberUnreachableError:
+                continue
+            if reply.outcome is Outcome.ANSWERED and reply.answer is not None:
+                with self._lock:
+                    self._leader = member
+                if number := reply.answer.errors[0]:
+                    raise error_by_number(number)
+                return reply.answer.bodies[0]
+        raise NoAnswerError("there is no leader")
 
     def users(self, deadline: float, is_cancelled: Callable[[], bool]) -> Users:
         """Return all users and roles, with password hashes. Raises NoAnswerError."""

@@ -26,6 +26,8 @@ from etcray.protocol.member import HistoryRowsRequest
 from etcray.protocol.spec import ClusterSpec
 from etcray.support.event_log import FILE_NAME, EventLog, own_output
 from etcray.support.tick_clock import wall_ms
+from etcray_storage import versions
+from etcray_storage.backup.receipts import Receipt, Receipts
 from etcray_storage.backup.writing import Origin
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.pruning import make_reserve
@@ -37,6 +39,15 @@ from etcray_storage.query.pool import QueryPool
 
 TROUBLE_SECONDS: Final = 5.0
 """A problem is logged once it has lasted this long, which is longer than a leader election."""
+
+
+def receipts_of(cluster: ClusterSpec, store: HistoryStore) -> Receipts:
+    receipts = Receipts(store.directory)
+    store.damage += filter(None, [receipts.damage])
+    if cluster.first_backup is not None:
+        location, generation = cluster.first_backup
+        receipts.adopt([Receipt(location=location, generation=generation)])
+    return receipts
 
 
 class Opened:
@@ -67,6 +78,7 @@ class Opened:
             if self.keeps_requests or (directory / REQUESTS).is_dir():  # old records stay queryable
                 self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
             make_reserve(self.store)
+            receipts = receipts_of(cluster, self.store)
             follow_spec(self.store, cluster)
             self.pool = QueryPool(directory, limits=cluster.query_limits)
         except BaseException:
@@ -77,12 +89,13 @@ class Opened:
         self.log.note("opened", process=os.getpid(), revision=self.store.position, output=own_output())
         self.copying = Copying(self.store, peers)
         self.following = Following(self.store, links, on_failure, self.copying, number)
-        self.syncing = Syncing(self.store, self.following, self.copying, peers, on_failure)
+        self.syncing = Syncing(self.store, self.following, self.copying, peers, receipts, on_failure)
         self.copying.note = self.syncing.note = self.log.note
         self.following.start()
         self.syncing.start()
         named = Origin(cluster.name, f"{cluster.cluster_id:x}")
-        self.backups = Backups(named, self.store, self.following, reads, role, on_failure)
+        self.backups = Backups(named, self.store, self.following, reads, role, receipts, on_failure)
+        self.backups.may_inline = cluster.upkeep.cluster_version >= versions.INLINE_BACKUPS
         self._backup_told = self.backups.status
         self._attempts_told = 0
         self._well_at = time.monotonic()

@@ -52,7 +52,7 @@ from etcray.protocol.spec import ClusterSpec
 from etcray.support.event_log import FILE_NAME, own_output
 from etcray.support.quantities import show_key
 from etcray.transport.link import Link
-from etcray_storage import urls
+from etcray_storage import urls, versions
 from etcray_storage.files.disk_space import directory_bytes, free_bytes
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.receiving import extent_in
@@ -137,6 +137,7 @@ class HistoryService:
         opened.store.retention = Retention(
             spec.retention_seconds, spec.retention_revisions, spec.retention_bytes
         )
+        opened.backups.may_inline = newer.upkeep.cluster_version >= versions.INLINE_BACKUPS
         self._apply_role()
         follow_spec(opened.store, newer)
 
@@ -171,7 +172,7 @@ class HistoryService:
             follows = active_from is not None and bool(self._cluster.source.endpoints)
             if opened is not None and follows and self._source is None:
                 self._source = SourceThread(
-                    self._cluster.source, self._links, self._reads, self._role, self.fail, opened.log.note
+                    self._cluster.source, self._reads, self._role, self.fail, opened.log.note
                 )
             elif (opened is None or not follows) and self._source is not None:
                 self._source.stop()
@@ -382,14 +383,14 @@ class HistoryService:
 
     # --- backups and status -----------------------------------------------------------------------
 
-    def backup(self, directory: str, keep: int | None = None) -> BackupReply:
+    def backup(self, directory: str, keep: int | None = None, *, takes_over: bool = False) -> BackupReply:
         """Back up into a directory of this machine. With `keep`, only that many of the newest backups are
-        kept.
+        kept. For `takes_over` see `Backups.make`.
         """
         opened = self._opened
         if opened is None:
             return BackupReply(problem="the history is starting: retry in a moment")
-        return opened.backups.make(directory, keep)
+        return opened.backups.make(directory, keep, takes_over=takes_over)
 
     def finish_backups(self) -> None:
         """Make the last continuous backup. Call before a clean stop, once the gateways accept no more

@@ -9,12 +9,13 @@ Storage modules are imported inside the functions, because they load DuckDB and 
 
 from __future__ import annotations
 
-import shlex
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
 
 from etcray.config.option_table import LaunchOptions
 from etcray.config.restore_options import BackupMoment, RestoreOptions
@@ -47,8 +48,13 @@ def location_of(spec: ClusterSpec) -> str:
     return spec.history.backups.directory if spec.history and spec.history.backups else ""
 
 
+def is_visible(location: str) -> bool:
+    """False for a path that this machine lacks. It may be new, or exist on the history's machine alone."""
+    return bool(location) and (bool(urls.scheme_of(location)) or Path(location).exists())
+
+
 @contextmanager
-def _listed(location: str) -> Iterator[Generations]:
+def listed(location: str) -> Iterator[Generations]:
     """Raises DataDirectoryError."""
     from etcray_storage.backup.directories import open_directory
     from etcray_storage.backup.generations import Generations
@@ -77,12 +83,12 @@ def has_backups(location: str, name: str) -> bool:
     from etcray_storage.backup.manifests import newest_part_number
 
     refusal = f"no node has the data of {name!r}, and --auto-restore cannot tell whether it has backups"
-    if not urls.scheme_of(location) and not Path(location).exists():
+    if not is_visible(location):
         raise DataDirectoryError(
             f"{refusal}: {location} does not exist. Mount it, or create it if this is the first start"
         )
     try:
-        with _listed(location) as generations:
+        with listed(location) as generations:
             current = generations.current
             has_parts = not current.has_manifests and any(
                 newest_part_number(one.directory) for one in generations.all
@@ -102,46 +108,28 @@ def has_backups(location: str, name: str) -> bool:
     return current.has_manifests
 
 
-def check_disks(spec: ClusterSpec, directory: Path, tell: Tell) -> None:
-    """Runs before a stored cluster starts. Raises OptionsError if its backups show that it was superseded."""
-    from etcray_storage.backup.generations import SupersededError
-
-    try:
-        with _listed(location_of(spec)) as generations:
-            generations.check_not_superseded(f"{spec.cluster_id:x}")
-            _warn_of_other_owner(generations, spec, tell)
-    except SupersededError as error:
-        where = f"--name {spec.name} --data-dir {shlex.quote(str(directory.parent))}"
-        raise OptionsError(
-            f"the data in {directory} is out of date: {error}. To restore that cluster, first remove this "
-            f"data with `etcray delete {where}`, adding --address on a Ray cluster. Writes that this data "
-            "has and its backups lacked are lost then. To start the old one, leave out --auto-restore and "
-            "give another --backup-dir"
-        ) from error
-    except DataDirectoryError as error:
-        tell(f"warning: cannot check that no restored cluster has superseded this one: {error}")
-    tell(f"auto-restore: using the data in {directory}")
-
-
 def check_restored(spec: ClusterSpec, tell: Tell) -> None:
     """Warns, after `--from-backup` or `--from-snapshot`, if scheduled backups will not work."""
     location = location_of(spec)
-    if not location or (not urls.scheme_of(location) and not Path(location).exists()):
+    if not is_visible(location):
         return
     try:
-        with _listed(location) as generations:
-            _warn_of_other_owner(generations, spec, tell)
+        with listed(location) as generations:
+            warn_of_other_owner(generations, spec, tell)
     except DataDirectoryError as error:
         tell(f"warning: scheduled backups may fail: {error}")
 
 
-def _warn_of_other_owner(generations: Generations, spec: ClusterSpec, tell: Tell) -> None:
+def warn_of_other_owner(generations: Generations, spec: ClusterSpec, tell: Tell) -> None:
     current = generations.current
     if not current.backups or (newest := current.backups[-1]).cluster_id == f"{spec.cluster_id:x}":
         return
     owner = f"cluster {newest.cluster} ({newest.cluster_id})"
     if newest.precedes(spec.ancestors):
-        tell(f"this cluster takes over the backups in {generations.root}, unless {owner} adds one first")
+        tell(
+            f"this cluster takes over the backups in {generations.root}, unless {owner} adds one first. If "
+            "that cluster still runs, it then refuses writes"
+        )
     else:
         tell(
             f"warning: scheduled backups will fail: {generations.root} has those of {owner}. Use another "
@@ -149,15 +137,16 @@ def _warn_of_other_owner(generations: Generations, spec: ClusterSpec, tell: Tell
         )
 
 
-def create(spec: ClusterSpec, tell: Tell) -> None:
-    """Write the first, empty backup of a new cluster. Raises OperatingError."""
-    with _listed(location_of(spec)) as generations, tempfile.TemporaryDirectory() as empty:
+def create(spec: ClusterSpec, tell: Tell) -> ClusterSpec:
+    """Write the first, empty backup of a new cluster, and return its spec. Raises OperatingError."""
+    with listed(location_of(spec)) as generations, tempfile.TemporaryDirectory() as empty:
         if generations.current.has_manifests:
             raise DataDirectoryError(
                 f"another cluster has just made a backup in {generations.root}: try again"
             )
-        _take_over(generations, spec, Path(empty), None)
+        spec = _take_over(generations, spec, Path(empty), None)
         tell(f"auto-restore: created a new cluster: no node has data, and {generations.root} has no backup")
+    return spec
 
 
 def restore(
@@ -219,10 +208,10 @@ def _restore_here(spec: ClusterSpec, directory: Path, accept_data_loss: bool, te
         generations = Generations(open_directory(location, staging / restoring.DOWNLOADS))
         tell(f"verifying the newest backup in {generations.root}")
         found = find(generations.root, Point(), show_time, accept_data_loss=accept_data_loss)
-        bump = generations.next_revision(found.newest.revision) - found.revision
+        bump = generations.next_revision() - found.revision
         options = RestoreOptions(bump, True, accept_data_loss)
         spec = restoring.restore(BackupMoment(location), spec, directory, tell, options, found)
-        _take_over(generations, spec, staging / HISTORY_NAME, found)
+        spec = _take_over(generations, spec, staging / HISTORY_NAME, found)
         later = [
             one for one in read_backups(generations.current.directory)[0] if one.number > found.newest.number
         ]
@@ -239,9 +228,14 @@ def _restore_here(spec: ClusterSpec, directory: Path, accept_data_loss: bool, te
     return spec
 
 
-def _take_over(generations: Generations, spec: ClusterSpec, history: Path, found: Found | None) -> None:
-    """Back up the history in this directory as the first backup of a new generation."""
-    from etcray_storage.backup.writing import Content, Origin, begin_generation
+def _take_over(
+    generations: Generations, spec: ClusterSpec, history: Path, found: Found | None
+) -> ClusterSpec:
+    """Back up the history in this directory as the first backup of a new generation. Returns the spec with a
+    record of that."""
+    from etcray_storage.backup.location import Location
+    from etcray_storage.backup.receipts import key_of
+    from etcray_storage.backup.writing import Content, Origin
     from etcray_storage.history.retention import Retention
     from etcray_storage.history.store import HistoryStore
 
@@ -252,7 +246,8 @@ def _take_over(generations: Generations, spec: ClusterSpec, history: Path, found
         if found is not None:
             leases, users = found.backup.leases, found.newest.users
             content = content._replace(leases=leases, users=users, current_values=_redacted_values(found))
-        begin_generation(generations, content)
+        begun = Location(generations.root, location_of(spec), cluster.id).begin(generations, content)
+    return msgspec.structs.replace(spec, first_backup=(key_of(location_of(spec)), begun))
 
 
 def _redacted_values(found: Found) -> Iterator[pa.Table]:

@@ -45,7 +45,15 @@ from etcray.config.options import (
 )
 from etcray.config.settings import changes
 from etcray.errors import ClusterRunningError
-from etcray.launching import auto_restore, environments, existing_data, restoring, selecting, survivors
+from etcray.launching import (
+    auto_restore,
+    environments,
+    existing_data,
+    outdated_data,
+    restoring,
+    selecting,
+    survivors,
+)
 from etcray.launching.awaiting_nodes import awaited_nodes
 from etcray.launching.platforms import check_platform
 from etcray.protocol.spec import (
@@ -331,9 +339,11 @@ def _start(
     elif is_restored:
         spec = auto_restore.restore(spec, directory, nodes, options.accept_data_loss, tell)
     elif options.auto_restore and stored is None:
-        auto_restore.create(spec, tell)
-    elif options.auto_restore:
-        auto_restore.check_disks(spec, directory, tell)
+        spec = auto_restore.create(spec, tell)
+    elif stored is not None:
+        outdated_data.check(spec, directory, nodes, tell)
+        if options.auto_restore:
+            tell(f"auto-restore: using the data in {directory}")
     state_file.save(directory, spec)
     record = msgspec.structs.replace(
         record,

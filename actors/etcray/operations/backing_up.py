@@ -9,8 +9,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from etcray.errors import CommandFailedError, OptionsError
+from etcray.launching.auto_restore import location_of
 from etcray.protocol.history import BackupReply, decode_backup_reply
-from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, history_actor_name, supervisor_actor_name
+from etcray.protocol.spec import (
+    HISTORY_NAME,
+    ClusterSpec,
+    decode_spec,
+    history_actor_name,
+    supervisor_actor_name,
+)
 from etcray.protocol.status import ClusterStatus, decode_status
 from etcray.runtime import ray_runtime
 from etcray.runtime.ray_runtime import STATUS_SECONDS
@@ -54,6 +61,15 @@ def _active_copy(cluster: str) -> Any:
     return ray_runtime.find_actor(history_actor_name(cluster, history.name if history else HISTORY_NAME))
 
 
+def scheduled_location(cluster: str) -> str:
+    """The cluster's `--backup-dir`. Raises OptionsError if it has none."""
+    supervisor = ray_runtime.find_actor(supervisor_actor_name(cluster))
+    answers = ray_runtime.wait_for([supervisor.spec.remote()] if supervisor else [], STATUS_SECONDS)
+    if not answers or not (location := location_of(decode_spec(answers[0]))):
+        raise OptionsError(f"no --backup-dir of cluster {cluster} is known: name the directory")
+    return location
+
+
 def check_plan(before: ClusterSpec, after: ClusterSpec) -> None:
     """Raises CommandFailedError if the running history is too old for a new backup schedule."""
     old, new = (spec.history and spec.history.backups for spec in (before, after))
@@ -71,7 +87,7 @@ def _check_version(history: Any) -> None:
         )
 
 
-def back_up(cluster: str, directory: str, keep: int | None = None) -> BackupReply:
+def back_up(cluster: str, directory: str, keep: int | None = None, *, take_over: bool = False) -> BackupReply:
     """Needs a connection to Ray. Waits until the backup is complete. Raises CommandFailedError."""
     if keep is not None and keep < 1:
         raise OptionsError(f"--keep must be at least 1, not {keep}")
@@ -87,7 +103,12 @@ def back_up(cluster: str, directory: str, keep: int | None = None) -> BackupRepl
     # `erase` came in the same version as `keep`.
     if keep is not None and ray_runtime.answer_of(ray_runtime.has_method(history, "erase")) is False:
         raise CommandFailedError("--keep needs a newer version of the history: `etcray restart` upgrades it")
-    call = history.backup.remote(path) if keep is None else history.backup.remote(path, keep)
+    if not take_over:
+        call = history.backup.remote(path) if keep is None else history.backup.remote(path, keep)
+    elif ray_runtime.answer_of(ray_runtime.has_method(history, "take_over_backups")) is False:
+        raise CommandFailedError("--take-over needs a newer version of the history: run `etcray restart`")
+    else:
+        call = history.take_over_backups.remote(path, keep)
     answer = ray_runtime.answer_of(call)
     if answer is None:
         raise CommandFailedError("backup failed: the history stopped. Try again in a moment")

@@ -420,6 +420,8 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     members that come back."""
     ancestors: tuple[Ancestor, ...] = ()
     """The clusters from which this one was restored or recovered."""
+    first_backup: tuple[str, int] | None = None
+    """The location and the generation of the backup that `--auto-restore` wrote before the first start."""
     replace_after_seconds: float = 60.0
     """A member whose Ray node has been gone for this long is replaced on another node; 0: never."""
     replicas: int = 0

@@ -36,7 +36,7 @@ OWN_PATHS: Final = "|".join(
         r"tables/mvcc-(\d{8}\.duckdb|[a-z]+\.(building|work))(\.(wal|checkpoint|recovery|tmp))*",
         r"incoming/incoming-[0-9a-f]+\.part|(outgoing|backups)/snapshot-\d+-\d+\.tar|backups/db",
         r"(outgoing|backups)/mvcc-[a-z]+\.work",
-        r"(manifest|prunings)\.json(\.new)?|tail-\d{8}\.rows|backup-staging-[0-9a-f]{8}",
+        r"(manifest|prunings|backups)\.json(\.new)?|tail-\d{8}\.rows|backup-staging-[0-9a-f]{8}",
         r"parts/\d{8}-((\d+|base)-\d+\.(parquet|new)|\d+\.keys)|spill/\d+/duckdb_temp_[^/]*",
         r"requests/(tail\.(arrow|new)|\d{10}\.(parquet|new))",
     )
@@ -306,12 +306,8 @@ def _revision_reader() -> Callable[[list[str]], int]:
         """The highest revision in the members' tables, or 0. Their logs may have later ones."""
         import pathlib
 
-        from etcray_storage.engine import peek
+        from etcray_storage.recover import stored_revision
 
-        revisions = [0]
-        for path in paths:
-            for file in sorted(pathlib.Path(path).glob("tables/mvcc-*.duckdb"))[-1:]:
-                revisions += [row[0] for row in peek(file, "SELECT revision FROM meta")]
-        return max(revisions)
+        return max(stored_revision(pathlib.Path(path)) for path in paths)
 
     return read

@@ -9,6 +9,9 @@ Guarantees
 - Checksums are verified before a part is restored. A new backup verifies the checksums or the sizes of the
   parts that it reuses. Damage is always reported. A restore that would lose newer data because of it needs
   the user's consent. A store that cannot be reached is an error, never empty or damaged.
+- A backup counts only once the code that chooses one for a restore has found it, with all its parts.
+- Retention never removes revisions that the running cluster lacks.
+- A location that has lost what the cluster wrote is reported, and is not taken for a new one.
 - A superseded cluster cannot damage the backups of its successor.
 - Only files that etcray wrote are removed or replaced. The directory may hold anything else.
 
@@ -24,10 +27,17 @@ Layout
 Backups share parts. Sealed parts of the history are copied unchanged, once, and its tail becomes one more
 part. A part is removed when no backup needs it any more.
 
-Modules: `directories` hides the difference between a file system and an object store; `manifests` reads and
-verifies backups; `generations` decides which cluster owns a location; `writing` makes a backup and applies
-retention; `inventory` records which files etcray wrote; `choosing` finds the backup for a point in time;
-`restoring` builds the tables and the history of a new cluster; `erased` reads rows whose values are gone.
+Modules
+-------
+    location      the steps of every backup, from the listing to retention; start here
+    writing       adds one backup; `retention` removes old ones
+    divergence    compares a backup with the cluster's history
+    receipts      remembers what each location had
+    generations   decides which cluster owns a location
+    manifests     reads and verifies backups; `inventory` records which files etcray wrote
+    directories   hides the difference between a file system and an object store
+    choosing      finds the backup for a point in time
+    restoring     builds the tables and the history of a new cluster; `erased` reads rows without values
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from etcray_storage.backup import Point
 from etcray_storage.backup.directories import Directory, as_directory
 from etcray_storage.backup.erased import keys_without_value
 from etcray_storage.backup.generations import Generation, Generations
-from etcray_storage.backup.manifests import Backup, Checker, damaged_manifest, newest_part_number
+from etcray_storage.backup.manifests import Backup, Checker, SizeChecker, damaged_manifest, newest_part_number
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Part
@@ -86,6 +86,31 @@ def _generation_at(generations: Generations, point: Point) -> Generation:
 def _find(
     generations: Generations, point: Point, shown: Callable[[int], str], accept_data_loss: bool
 ) -> Found:
+    found = choose(generations, point, shown, accept_data_loss=accept_data_loss)
+    chosen = next(one for one in reversed(generations.all) if found.backup in one.backups)
+    found = _with_values(chosen.directory, chosen.backups, found)
+    if not found.lost_keys:
+        return found
+    gone = _values_gone(found)
+    if not accept_data_loss:
+        raise DataDirectoryError(
+            f"revision {found.revision} cannot be restored completely: {gone}. Restore the newest backup "
+            f"(revision {found.newest.revision}), or pass {_CONSENT} to restore without these keys"
+        )
+    warning = f"{gone}. These keys are deleted at revision {found.revision + 1}"
+    return found._replace(warnings=(*found.warnings, warning))
+
+
+def choose(
+    generations: Generations,
+    point: Point,
+    shown: Callable[[int], str],
+    *,
+    accept_data_loss: bool = False,
+    compares_sizes: bool = False,
+) -> Found:
+    """The part of `find` that chooses the backup and verifies its parts. With `compares_sizes`, the newest
+    backup is verified by the listing alone, and nothing is downloaded."""
     current, chosen = generations.current, _generation_at(generations, point)
     directory, backups, damaged = current.directory, current.backups, current.damaged
     warnings = [damaged_manifest(number) for number in damaged]
@@ -100,11 +125,17 @@ def _find(
         )
     newest = backups[-1]
     if point == Point():
-        found = _find_latest(directory, backups, warnings)
+        checker = SizeChecker(directory) if compares_sizes else Checker(directory, keeps_downloads=True)
+        found = _find_latest(checker, backups, warnings)
     else:
         found = _find_point(chosen.directory, chosen.backups, point, warnings, shown)._replace(newest=newest)
+    later = generations.all[generations.all.index(current) + 1 :]
     loss = ""
-    if max(damaged, default=0) > newest.number:
+    # A start that did not finish leaves only parts of its first backup.
+    if gone := [one for one in later if newest_part_number(one.directory) > 1]:
+        warnings.append(f"{gone[-1].directory} has lost its manifests")
+        loss = f"the changes of cluster {gone[-1].claimed_by} are lost"
+    elif max(damaged, default=0) > newest.number:
         loss = f"later changes of users and roles{', and later writes,' if point == Point() else ''} are lost"
     elif point == Point() and found.backup is not newest:
         loss = f"changes up to revision {newest.revision} ({shown(newest.time_ms)}) are lost"
@@ -120,18 +151,9 @@ def _find(
     warnings += _without_manifest(directory, max([newest.number, *damaged]))
     warnings += (
         f"{one.directory} has no manifest and is ignored: a start did not finish, or manifests were removed"
-        for one in generations.all
-        if one.number > current.number and newest_part_number(one.directory)
+        for one in later
+        if newest_part_number(one.directory) == 1
     )
-    found = _with_values(chosen.directory, chosen.backups, found)
-    if found.lost_keys:
-        gone = _values_gone(found)
-        if not accept_data_loss:
-            raise DataDirectoryError(
-                f"revision {found.revision} cannot be restored completely: {gone}. Restore the newest backup "
-                f"(revision {newest.revision}), or pass {_CONSENT} to restore without these keys"
-            )
-        warnings.append(f"{gone}. These keys are deleted at revision {found.revision + 1}")
     return found._replace(warnings=tuple(warnings))
 
 
@@ -152,7 +174,7 @@ def _with_values(directory: Directory, backups: list[Backup], found: Found) -> F
             else None
         )
     files = tuple(filter(None, values))
-    lost = keys_without_value(directory.path, found.backup.parts, files, found.revision)
+    lost = keys_without_value(directory.fetched, found.backup.parts, files, found.revision)
     return found._replace(values=files, lost_keys=lost)
 
 
@@ -163,13 +185,13 @@ def _values_gone(found: Found) -> str:
     return f"the values that {named}{more} had then were erased or redacted"
 
 
-def _find_latest(directory: Directory, backups: list[Backup], damage: list[str]) -> Found:
+def _find_latest(checker: Checker, backups: list[Backup], damage: list[str]) -> Found:
     """The end of the newest intact backup. Appends to `damage` what it skips."""
-    checker = Checker(directory, keeps_downloads=True)
+    directory = checker.directory
     for backup in reversed(backups):
         why = checker.why_damaged(backup)
         if not why:
-            return Found(directory.path, backup, backup.revision, backup.time_ms, backups[-1])
+            return Found(directory.fetched, backup, backup.revision, backup.time_ms, backups[-1])
         damage.append(f"backup {backup.number} is damaged: {why}")
     raise DataDirectoryError(f"no backup in {directory} is intact: {'; '.join(damage)}")
 
@@ -191,7 +213,7 @@ def _find_point(
         revision, time_ms = _locate(directory, backup, point)
         gap = _gap_at(backup, revision, by_time=point.time_ms is not None)
         if gap is None:
-            found = Found(directory.path, backup, revision, time_ms, newest)
+            found = Found(directory.fetched, backup, revision, time_ms, newest)
             _check_time(directory, found, point, shown)
             return found
         lacks = lacks or _lacking(directory, backup, revision, gap, shown)
@@ -253,7 +275,7 @@ def _check_time(directory: Directory, found: Found, point: Point, shown: Callabl
 def _times(directory: Directory, backup: Backup) -> Iterator[pa.Table]:
     """Revisions and their times, newest part first."""
     for part in reversed(backup.parts):
-        yield parquet.read_table(directory.path / PARTS / part.name, columns=["main", "time_ms"])
+        yield parquet.read_table(directory.fetched / PARTS / part.name, columns=["main", "time_ms"])
 
 
 def _gap_at(backup: Backup, revision: int, *, by_time: bool) -> Gap | None:

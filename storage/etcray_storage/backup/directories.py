@@ -6,8 +6,10 @@ directory itself, and for an object store a staging directory that files pass th
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -29,6 +31,8 @@ from etcray_storage.limits import MIB
 from etcray_storage.object_store import Entry, ObjectStore
 
 LOCK: Final = "LOCK"
+GENERATION: Final = "generation-"
+"""The prefix of the subdirectories of `generations`."""
 
 
 class Directory:
@@ -36,8 +40,11 @@ class Directory:
 
     is_remote = False
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, staging: Path | None = None) -> None:
         self.path: Final = path
+        self._staging = staging
+        self.inline: dict[str, bytes] = {}
+        """The parts that manifests contain, by name."""
         self.manifests: dict[tuple[str, Entry], Any] = {}
         """Decoded manifests, so that continuous backups read each one once."""
         self._children: dict[str, Directory] = {}
@@ -51,7 +58,13 @@ class Directory:
         return self._children[name]
 
     def _new_child(self, name: str) -> Directory:
-        return Directory(self.path / name)
+        return Directory(self.path / name, self._staging and self._staging / name)
+
+    def exists(self) -> bool:
+        return os.path.lexists(self.path)
+
+    def refresh(self, seconds: float = 0.0) -> None:
+        """Later calls of `entries` show all changes that are older than `seconds`."""
 
     def entries(self, directory: str = "") -> dict[str, Entry]:
         """Raises DataDirectoryError. A missing subdirectory is empty."""
@@ -79,11 +92,26 @@ class Directory:
         """JSON with a checksum. Durable on return."""
         write_checked(self.path / name, content)
 
+    @property
+    def fetched(self) -> Path:
+        """The directory below which `fetch` makes parts available."""
+        return self._staging if self.inline and self._staging else self.path
+
     def fetch(self, part: Part) -> None:
-        """Make the part available below `path`, if it exists."""
+        """Does nothing for a missing part. A directory has inline parts if it was copied from a bucket."""
+        target = self.fetched / PARTS / part.name
+        if self.fetched != self.path and not os.path.lexists(target):
+            with translated(f"write {target}"):
+                target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                if part.name in self.inline:
+                    target.write_bytes(self.inline[part.name])
+                else:
+                    target.symlink_to(self.path.absolute() / PARTS / part.name)
 
     def release(self, part: Part) -> None:
         """The caller has finished with a fetched part."""
+        if self.fetched != self.path:
+            (self.fetched / PARTS / part.name).unlink(missing_ok=True)
 
     def store(self, part: Part) -> None:
         """Keep a part that was written below `path`."""
@@ -120,8 +148,7 @@ class Directory:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Create the directory and exclude other writers."""
-        self.create()
+        """Exclude other writers."""
         try:
             (self.path / PARTS).mkdir(mode=0o700, exist_ok=True)
             lock = open_lock_file(self.path / LOCK)
@@ -135,23 +162,78 @@ class Directory:
             os.close(lock)
 
 
+class _Listing:
+    """The last listing of a location in an object store, which all its directories share. If the location has
+    only etcray's own subdirectories, one request lists them all. Others are never listed: they may be
+    huge."""
+
+    def __init__(self, objects: ObjectStore) -> None:
+        self._objects = objects
+        self._directories: dict[str, dict[str, Entry]] = {}
+        self._listed_at = -math.inf
+        self._is_whole = False
+        self._has_only_own = False
+
+    def refresh(self, seconds: float) -> None:
+        if time.monotonic() >= self._listed_at + seconds:
+            self._directories, self._is_whole = {}, False
+
+    def entries(self, directory: str) -> dict[str, Entry]:
+        if not self._directories:
+            self._listed_at = time.monotonic()
+            if self._has_only_own:
+                self._list_whole()
+        if directory not in self._directories and not self._is_whole:
+            self._directories[directory] = self._objects.entries(directory)
+        if not directory:
+            below = (name for name, entry in self._directories[""].items() if entry.is_directory)
+            self._has_only_own = all(name == PARTS or name.startswith(GENERATION) for name in below)
+        return self._directories.get(directory, {})
+
+    def _list_whole(self) -> None:
+        directories: dict[str, dict[str, Entry]] = {"": {}}
+        for path, entry in self._objects.tree().items():
+            while path:
+                path, _, name = path.rpartition("/")
+                directories.setdefault(path, {})[name] = entry
+                entry = Entry(0, 0, is_directory=True)
+        self._directories, self._is_whole = directories, True
+
+    def forget(self, path: str) -> None:
+        directory, _, name = path.rpartition("/")
+        self._directories.get(directory, {}).pop(name, None)
+
+
 class RemoteDirectory(Directory):
     """In an object store. Its methods also raise ObjectStoreError."""
 
     is_remote = True
 
-    def __init__(self, objects: ObjectStore, staging: Path) -> None:
+    def __init__(
+        self, objects: ObjectStore, staging: Path, listing: _Listing | None = None, prefix: str = ""
+    ) -> None:
         super().__init__(staging)
         self._objects = objects
+        self._listing = listing or _Listing(objects)
+        self._prefix = prefix
 
     def __str__(self) -> str:
         return str(self._objects)
 
     def _new_child(self, name: str) -> Directory:
-        return RemoteDirectory(self._objects.child(name), self.path / name)
+        return RemoteDirectory(self._objects.child(name), self.path / name, self._listing, self._at(name))
+
+    def _at(self, name: str) -> str:
+        return f"{self._prefix}/{name}".strip("/")
+
+    def exists(self) -> bool:
+        return True
+
+    def refresh(self, seconds: float = 0.0) -> None:
+        self._listing.refresh(seconds)
 
     def entries(self, directory: str = "") -> dict[str, Entry]:
-        return self._objects.entries(directory)
+        return dict(self._listing.entries(self._at(directory)))
 
     def read(self, name: str) -> bytes:
         self.create()
@@ -168,10 +250,16 @@ class RemoteDirectory(Directory):
 
     def fetch(self, part: Part) -> None:
         self.create()
-        if not (self.path / PARTS / part.name).exists():
-            check_free_space(self.path, part.bytes)
+        target = self.path / PARTS / part.name
+        if target.exists():
+            return
+        check_free_space(self.path, part.bytes)
+        if part.name in self.inline:
+            with translated(f"write {target}"):
+                target.write_bytes(self.inline[part.name])
+        elif part.name in self._listing.entries(self._at(PARTS)):  # some stores answer 403 for a missing key
             with suppress(FileNotFoundError):
-                self._objects.download(f"{PARTS}/{part.name}", self.path / PARTS / part.name)
+                self._objects.download(f"{PARTS}/{part.name}", target)
 
     def release(self, part: Part) -> None:
         (self.path / PARTS / part.name).unlink(missing_ok=True)
@@ -181,21 +269,27 @@ class RemoteDirectory(Directory):
 
     def _move_up(self, name: str) -> None:
         try:
-            self._objects.upload(self.path / name, name)
+            self._upload(self.path / name, name)
         finally:
             (self.path / name).unlink()
+
+    def _upload(self, source: Path, name: str) -> None:
+        self.refresh()  # only a listing shows that the store has it
+        self._objects.upload(source, name)
 
     def copy_in(self, source: Path, part: Part) -> None:
         if checksum(source) != part.checksum:
             raise StorageCorruptError(f"{source} is damaged: checksum mismatch")
-        self._objects.upload(source, f"{PARTS}/{part.name}")
+        self._upload(source, f"{PARTS}/{part.name}")
 
     def remove(self, names: Iterable[str]) -> None:
         for name in names:
             if not name.endswith(".new"):  # temporary files are never uploaded
                 self._objects.remove(name)
+                self._listing.forget(self._at(name))
 
     def remove_if_empty(self) -> None:
+        self.refresh()
         self._objects.remove_if_empty()
 
     def create(self) -> None:
@@ -219,7 +313,7 @@ def open_directory(location: str, staging: Path) -> Directory:
         return RemoteDirectory(ObjectStore(location), staging)
     if urls.scheme_of(location):
         raise DataDirectoryError(f"{urls.shown(location)} is neither a path nor the URL of an object store")
-    return Directory(Path(location))
+    return Directory(Path(location), staging)
 
 
 def as_directory(directory: Directory | Path) -> Directory:

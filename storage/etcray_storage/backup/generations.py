@@ -1,6 +1,6 @@
 """Which cluster owns a backup location, and how the next one takes over.
 
-A *generation* is the backups of one cluster ID. Generation 0 is the location itself; later ones are its
+A *generation* holds backups of one cluster ID. Generation 0 is the location itself; later ones are its
 subdirectories `generation-NUMBER-CLUSTERID`. The *current* generation is the highest that has a manifest. A
 cluster adds and replaces files only in its own generation, and removes files only there and in lower ones. So
 a superseded cluster cannot damage its successor's backups, whenever it learns that it was superseded.
@@ -25,7 +25,7 @@ from contextlib import contextmanager
 from functools import cached_property
 from typing import Final
 
-from etcray_storage.backup.directories import Directory
+from etcray_storage.backup.directories import GENERATION, Directory
 from etcray_storage.backup.inventory import Inventory
 from etcray_storage.backup.manifests import Backup, read_backups
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
@@ -34,11 +34,15 @@ REVISIONS_PER_GENERATION: Final = 10**12
 """A generation's revisions last 115 days at 100,000 writes a second. They stay below 2**53 for 9,000
 generations."""
 
-_NAME: Final = re.compile(r"generation-(\d{8})-([0-9a-f]+)")
+LISTING_SECONDS_MAX: Final = 2.0
+"""A writer lists an object store again if its listing is older."""
+
+_NAME: Final = re.compile(rf"{GENERATION}(\d{{8}})-([0-9a-f]+)")
 
 
 class SupersededError(DataDirectoryError):
-    """A cluster that was restored from this one's backups has taken over their location."""
+    """The location continues another cluster, or another copy of this one. A restore from it would lose this
+    cluster's writes."""
 
 
 class Generation:
@@ -53,6 +57,19 @@ class Generation:
     @cached_property
     def _manifests(self) -> tuple[list[Backup], list[int]]:
         return read_backups(self.directory)
+
+    @cached_property
+    def inventory(self) -> Inventory:
+        return Inventory(self.directory)
+
+    def check_unchanged(self) -> None:
+        """Raises DataDirectoryError if the manifests differ from those that were read."""
+        known = self._manifests
+        self.directory.refresh(LISTING_SECONDS_MAX)
+        if read_backups(self.directory) != known:
+            raise DataDirectoryInUseError(
+                f"the backups in {self.directory} changed meanwhile: another backup is being written there"
+            )
 
     @property
     def backups(self) -> list[Backup]:
@@ -77,38 +94,42 @@ class Generations:
 
     def __init__(self, root: Directory) -> None:
         self.root: Final = root
+        root.refresh()
         names = sorted(name for name, entry in root.entries().items() if entry.is_directory)
         later = filter(None, map(_NAME.fullmatch, names))
-        self.all: Final = [
-            Generation(0, root),
-            *(Generation(int(one[1]), root.child(one[0]), one[2]) for one in later),
-        ]
+        self.all: Final = _in_order(
+            Generation(0, root), [Generation(int(one[1]), root.child(one[0]), one[2]) for one in later]
+        )
         self.current: Final = next((one for one in reversed(self.all) if one.has_manifests), self.all[0])
 
     @property
     def earlier(self) -> list[Generation]:
-        return [one for one in self.all if one.number < self.current.number]
+        return self.all[: self.all.index(self.current)]
 
     @property
     def next_number(self) -> int:
-        return self.all[-1].number + 1
+        return max(one.number for one in self.all) + 1
 
-    def next_revision(self, revision: int) -> int:
-        """The first revision of the next generation, when the newest backup ends at `revision`. It is above
-        every revision that an earlier cluster can have issued, including those that no backup has."""
+    def next_revision(self) -> int:
+        """The first revision of the next generation. It is above every revision that an earlier cluster can
+        have issued, including those that no backup has."""
         step = REVISIONS_PER_GENERATION
+        revision = max((backup.revision for one in self.all for backup in one.backups), default=0)
         return max(self.next_number - 1, (revision + step // 2) // step + 1) * step
+
+    def has_superseded(self, cluster_id: str) -> bool:
+        current = self.current
+        if cluster_id in current.cluster_ids or not self.earlier:
+            return False
+        known = {one.cluster_id for backup in current.backups[-1:] for one in backup.ancestors}
+        return cluster_id in known or any(cluster_id in one.cluster_ids for one in self.earlier)
 
     def check_not_superseded(self, cluster_id: str) -> None:
         """Raises SupersededError."""
-        current = self.current
-        if cluster_id in current.cluster_ids or not current.number:
-            return
-        known = {one.cluster_id for backup in current.backups[-1:] for one in backup.ancestors}
-        if cluster_id in known or any(cluster_id in one.cluster_ids for one in self.earlier):
+        if self.has_superseded(cluster_id):
             raise SupersededError(
-                f"this cluster ({cluster_id}) was superseded by cluster {current.claimed_by}, which has "
-                f"taken over the backups in {self.root}"
+                f"this cluster ({cluster_id}) was superseded by cluster {min(self.current.cluster_ids)}, "
+                f"which has taken over the backups in {self.root}"
             )
 
     def check_owner(self, cluster_id: str) -> None:
@@ -123,11 +144,11 @@ class Generations:
             )
 
     @contextmanager
-    def taking_over(self, cluster_id: str) -> Iterator[Generation]:
-        """Claim the next generation; the block writes its first backup. Raises DataDirectoryInUseError if
-        another cluster does the same."""
-        number = self.next_number
-        directory = self.root.child(f"generation-{number:08}-{cluster_id}")
+    def taking_over(self, cluster_id: str, above: int = 0) -> Iterator[Generation]:
+        """Claim the next generation, with a number higher than `above`; the block writes its first backup.
+        Raises DataDirectoryInUseError if another cluster does the same."""
+        number = max(self.next_number, above + 1)
+        directory = self.root.child(f"{GENERATION}{number:08}-{cluster_id}")
         directory.create()
         Inventory(directory).create()
         now = Generations(self.root)
@@ -140,3 +161,25 @@ class Generations:
             raise DataDirectoryInUseError(
                 f"another cluster is starting from the backups in {self.root}: start only one, and try again"
             )
+
+
+def _in_order(root: Generation, later: list[Generation]) -> list[Generation]:
+    """By number. An earlier release saw no generations in Google Cloud Storage: it gave all of them number 1,
+    and a new cluster wrote its empty first backup there, and all others to generation 0."""
+    firsts = [one for one in later if one.number == 1]
+    if len(firsts) > 1:
+        firsts.sort(key=_begun_ms)
+    place = next((at + 1 for at, one in enumerate(firsts) if _continues(root, one)), 0)
+    return [*firsts[:place], root, *firsts[place:], *(one for one in later if one.number != 1)]
+
+
+def _begun_ms(generation: Generation) -> int:
+    for backup in generation.backups[:1]:
+        return backup.ancestors[-1].restored_ms if backup.ancestors else backup.time_ms
+    return 0
+
+
+def _continues(root: Generation, first: Generation) -> bool:
+    return [(one.number, one.revision) for one in first.backups] == [(1, 1)] and any(
+        one.cluster_id == first.claimed_by and one.time_ms >= first.backups[0].time_ms for one in root.backups
+    )

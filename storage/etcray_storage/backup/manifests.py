@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import re
 from collections.abc import Iterable
 from functools import cached_property
@@ -19,9 +20,9 @@ from etcray_storage.history.rows import Compaction, Gap
 from etcray_storage.lineage import Ancestor, Lineage
 from etcray_storage.object_store import Entry
 
-FORMAT: Final = 3
-"""Format 2 added erasures and `current_values`; format 3 added generations and `is_continuous`. A backup is
-written in the lowest format that can hold it."""
+FORMAT: Final = 4
+"""Format 2 added erasures and `current_values`, format 3 generations and `is_continuous`, and format 4
+`inline`. A backup is written in the lowest format that can hold it."""
 
 _NAME: Final = re.compile(r"backup-(\d{8})\.json")
 _PART_NAME: Final = re.compile(r"(\d{8})-\d+-\d+\.parquet")
@@ -68,6 +69,8 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     ancestors: tuple[Ancestor, ...] = ()
     is_continuous: bool = False
     """Made between two scheduled backups. It does not count for `keep`, and is soon removed."""
+    inline: builtins.bytes = b""
+    """If not empty, the content of the last of `parts`, which then has no file. No other backup shares it."""
 
     @property
     def lineage(self) -> Lineage:
@@ -83,6 +86,11 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
         return self.parts if self.current_values is None else (*self.parts, self.current_values)
 
     @property
+    def stored_files(self) -> tuple[Part, ...]:
+        """`files` without an inline part."""
+        return tuple(part for part in self.files if not self.inline or part is not self.parts[-1])
+
+    @property
     def first_revision(self) -> int:
         """The oldest revision that can be restored."""
         return self.gaps[0].last + 1 if self.gaps and self.gaps[0].first == 1 else 1
@@ -90,6 +98,11 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def bytes(self) -> int:
         return sum(part.bytes for part in self.files)
+
+
+def files_of(backups: Iterable[Backup]) -> set[str]:
+    """The paths of their parts."""
+    return {f"{PARTS}/{part.name}" for backup in backups for part in backup.stored_files}
 
 
 def name_of(number: int) -> str:
@@ -123,6 +136,7 @@ def read_backups(place: Directory | Path) -> tuple[list[Backup], list[int]]:
         if backup.number == int(match[1]):  # otherwise it is the user's copy of a manifest
             read[name, entry] = backup
     directory.manifests = read
+    directory.inline = {one.parts[-1].name: one.inline for one in read.values() if one.inline}
     return list(read.values()), damaged
 
 
@@ -176,7 +190,7 @@ class Checker:
     def _verify(self, part: Part) -> str:
         self.directory.fetch(part)
         try:
-            return why_damaged(self.directory.path, part, thorough=True)
+            return why_damaged(self.directory.fetched, part, thorough=True)
         except (OSError, OperatingError) as error:
             return f"{part.name} cannot be read: {error}"
         finally:
@@ -192,6 +206,8 @@ class SizeChecker(Checker):
         return self.directory.entries(PARTS)
 
     def _verify(self, part: Part) -> str:
+        if part.name in self.directory.inline:  # the manifest's checksum covers it
+            return ""
         if (entry := self._entries.get(part.name)) is None:
             return f"{part.name} is missing"
         return (
@@ -206,5 +222,6 @@ def check_backups(directory: Directory) -> list[tuple[Backup, str]]:
     cluster's retention removes during the check are left out."""
     checker = Checker(directory)
     found = [(one, checker.why_damaged(one)) for one in reversed(read_backups(directory)[0])]
+    directory.refresh()
     remaining = directory.entries() if any(why for _, why in found) else {}
     return [(one, why) for one, why in reversed(found) if not why or name_of(one.number) in remaining]

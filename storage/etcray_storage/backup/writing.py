@@ -1,14 +1,18 @@
 """Making a backup: copy the parts that no earlier backup has intact, then write the manifest.
 
 An object store has no lock, and two copies of one cluster's history may both be active for a moment. Each
-writer takes a number that no file has, removes only files of lower numbers, and gives up if a manifest with
-its own or a higher number appears, or a part disappears, before it writes its manifest.
+writer takes a number that no file has, removes only files of lower numbers, and gives up if the manifests
+change, or a part disappears, before it writes its manifest.
+
+Every object costs four requests, one to write it and three to remove it. So a small continuous backup is a
+single object: its manifest contains the rows that no part has yet.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
 from itertools import accumulate
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -16,31 +20,19 @@ from typing import Final, NamedTuple
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.backup import inventory
-from etcray_storage.backup.directories import Directory, as_directory
+from etcray_storage.backup.directories import Directory
 from etcray_storage.backup.generations import Generation, Generations
-from etcray_storage.backup.inventory import Inventory
-from etcray_storage.backup.manifests import (
-    FORMAT,
-    Backup,
-    Checker,
-    Lease,
-    SizeChecker,
-    Users,
-    damaged_manifest,
-    name_of,
-    read_backups,
-)
+from etcray_storage.backup.manifests import Backup, Checker, Lease, SizeChecker, Users, name_of
 from etcray_storage.engine import translated
-from etcray_storage.errors import DataDirectoryInUseError
+from etcray_storage.errors import DataDirectoryError
 from etcray_storage.files.disk_space import check_free_space
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.merge import in_groups_by_key
 from etcray_storage.history.parts import write_part
 from etcray_storage.history.store import Snapshot
 
-CONTINUOUS_KEPT: Final = 5
-"""Continuous backups that retention keeps, so that a restore has time to fetch the one that it chose."""
+INLINE_BYTES_MAX: Final = 64 * 1024
+"""The largest part that a manifest contains. Each continuous backup uploads it again, and reads it back."""
 
 
 class Origin(NamedTuple):
@@ -82,106 +74,58 @@ class Content(NamedTuple):
         )
 
 
-def write_backup(
-    location: Directory | Path,
-    content: Content,
-    keep: int | None = None,
-    *,
-    checker: Checker | None = None,
-    compares_sizes: bool = False,
-    is_continuous: bool = False,
-    may_take_over: bool = False,
-) -> Written:
-    """Add a backup, then remove all but the newest `keep`.
+def begin_generation(generations: Generations, content: Content, above: int = 0) -> Written:
+    """Write the first backup of a cluster that takes over the location. Raises as `add_backup` does."""
+    with generations.taking_over(content.cluster.id, above) as new:
+        return add_backup(new, content, Checker(new.directory))
 
-    Reused parts are verified by their checksums, with the results that `checker` already has; or only by
-    their sizes. With `may_take_over`, a restored or recovered cluster begins a new generation if its ancestor
-    has made no backup here since.
+
+def add_backup(
+    generation: Generation,
+    content: Content,
+    checker: Checker,
+    above: int = 0,
+    *,
+    is_continuous: bool = False,
+    may_inline: bool = False,
+) -> Written:
+    """Write a backup with a number higher than `above`. It reuses the parts that `checker` accepts.
 
     Raises DataDirectoryError if the directory cannot be used, StorageCorruptError if the history's own files
     are damaged, StorageFullError. Earlier backups are unchanged then."""
-    root = as_directory(location)
-    root.create()
-    generations = Generations(root)
-    if may_take_over and _is_successor(content, generations.current):
-        return begin_generation(generations, content)
-    generations.check_owner(content.cluster.id)
-    current = generations.current
-    directory = current.directory
-    if compares_sizes:
-        checker = SizeChecker(directory)
-    elif checker is None or checker.directory is not directory:
-        checker = Checker(directory)
+    directory, snapshot = generation.directory, content.snapshot
+    taken = [above, *generation.damaged, *(one.number for one in generation.backups)]
     with directory.locked():
-        current = Generation(current.number, directory, current.claimed_by)  # read again, under the lock
-        if current.cluster_ids - {content.cluster.id}:
-            raise _in_use(directory)
-        files = Inventory(directory)
-        written = _write(current, files, content, checker, is_continuous)
-        # Which parts a damaged backup needs is unknown, and the user may have a copy of its manifest.
-        if current.damaged:
-            written.warnings.append(
-                f"{'; '.join(map(damaged_manifest, current.damaged))}: no old backup is removed until you "
-                "replace or delete the damaged manifest"
-            )
-            return written
-        backups = [*current.backups, written.backup]
-        kept = _retained(backups, keep)
-        _remove_others(directory, files, backups, kept, below=written.backup.number)
-        if keep and not is_continuous:
-            _trim_earlier(generations.earlier, keep - _count(kept))
-        return written
-
-
-def begin_generation(generations: Generations, content: Content) -> Written:
-    """Write the first backup of a cluster that takes over the location. Raises as `write_backup` does."""
-    with generations.taking_over(content.cluster.id) as new, new.directory.locked():
-        return _write(new, Inventory(new.directory), content, Checker(new.directory), False)
-
-
-def _is_successor(content: Content, current: Generation) -> bool:
-    return bool(current.backups) and current.backups[-1].precedes(content.snapshot.lineage.ancestors)
-
-
-def _in_use(directory: Directory) -> DataDirectoryInUseError:
-    return DataDirectoryInUseError(f"another backup is being written to {directory}")
-
-
-def _write(
-    generation: Generation, files: Inventory, content: Content, checker: Checker, is_continuous: bool
-) -> Written:
-    directory, backups, snapshot = generation.directory, generation.backups, content.snapshot
-    number = _free_number(directory, max([0, *generation.damaged, *(one.number for one in backups)]) + 1)
-    copier = _Copier(checker, number, backups, snapshot, is_continuous)
-    files.add([*_files_of(backups), *copier.planned_files()])
-    values = copier.copy_values(content.current_values)  # first: members may compact them
-    backup = Backup(
-        format=FORMAT if generation.number or is_continuous else 2 if snapshot.erasures else 1,
-        number=number,
-        cluster=content.cluster.name,
-        cluster_id=content.cluster.id,
-        revision=snapshot.position,
-        time_ms=content.time_ms,
-        parts=copier.copy(),
-        gaps=tuple(snapshot.gaps),
-        compactions=tuple(snapshot.compactions),
-        leases=tuple(content.leases),
-        users=content.users,
-        erasures=snapshot.erasures,
-        current_values=values,
-        ancestors=snapshot.lineage.ancestors,
-        is_continuous=is_continuous,
-    )
-    if directory.is_remote:
-        is_overtaken = any(one.number >= number for one in read_backups(directory)[0])
-        if is_overtaken or SizeChecker(directory).why_damaged(backup):
-            raise _in_use(directory)
-    directory.write(name_of(number), backup)
-    if backups and backups[-1].revision > backup.revision:
-        copier.warnings.append(
-            f"the cluster is at revision {backup.revision}, but backup {backups[-1].number} ends at "
-            f"{backups[-1].revision}: its data directory may have been replaced by an older copy"
+        generation.check_unchanged()
+        number = _free_number(directory, max(taken) + 1)
+        copier = _Copier(checker, number, generation, snapshot, is_continuous)
+        if not directory.is_remote:  # it is written in place
+            copier.record_files()
+        values = copier.copy_values(content.current_values)  # first: members may compact them
+        parts = copier.copy(may_inline and is_continuous and directory.is_remote)
+        has_format_3 = generation.number or is_continuous
+        backup = Backup(
+            format=4 if copier.inline else 3 if has_format_3 else 2 if snapshot.erasures else 1,
+            number=number,
+            cluster=content.cluster.name,
+            cluster_id=content.cluster.id,
+            revision=snapshot.position,
+            time_ms=content.time_ms,
+            parts=parts,
+            gaps=tuple(snapshot.gaps),
+            compactions=tuple(snapshot.compactions),
+            leases=tuple(content.leases),
+            users=content.users,
+            erasures=snapshot.erasures,
+            current_values=values,
+            ancestors=snapshot.lineage.ancestors,
+            is_continuous=is_continuous,
+            inline=copier.inline,
         )
+        generation.check_unchanged()
+        if why := next(filter(None, map(SizeChecker(directory).check, backup.stored_files)), ""):
+            raise DataDirectoryError(f"{directory} lost a part while backup {number} was written: {why}")
+        directory.write(name_of(number), backup)
     return Written(backup, copier.written_bytes, copier.warnings)
 
 
@@ -192,10 +136,6 @@ def _free_number(directory: Directory, number: int) -> int:
     while f"{number:08}-" in parts or name_of(number) in manifests:
         number += 1
     return number
-
-
-def _files_of(backups: Iterable[Backup]) -> set[str]:
-    return {f"{PARTS}/{part.name}" for backup in backups for part in backup.files}
 
 
 class _Tail:
@@ -219,7 +159,7 @@ class _Tail:
         """The backup's parts that hold the first rows of this tail, in order."""
         shared: list[Part] = []
         first, end = self.first, 0
-        for part in backup.parts:
+        for part in backup.parts[:-1] if backup.inline else backup.parts:
             if part.base or part.first_revision < self.first:
                 continue
             end += part.rows
@@ -245,18 +185,20 @@ class _Copier:
         self,
         checker: Checker,
         number: int,
-        earlier: Sequence[Backup],
+        generation: Generation,
         snapshot: Snapshot,
         is_continuous: bool,
     ) -> None:
         self._directory = checker.directory
+        self._inventory = generation.inventory
         self._number = number
-        self._earlier = earlier
+        self._earlier = earlier = generation.backups
         self._checker = checker
         self._snapshot = snapshot
-        self._known = {_content(part): part for backup in earlier for part in backup.parts}
+        self._known = {_content(part): part for backup in earlier for part in backup.stored_files}
         """The newest copy of each part in the earlier backups, by `_content`."""
         self.written_bytes = 0
+        self.inline = b""
         self.warnings: list[str] = []
         self._tail = _Tail(snapshot)
         self._segments = self._reused_segments(is_continuous)
@@ -280,7 +222,15 @@ class _Copier:
         is_in_range = not segments or segments[-1].last_revision <= self._snapshot.position
         return segments if is_in_range and all(map(self._is_intact, segments)) else []
 
-    def planned_files(self) -> Iterator[str]:
+    @cached_property
+    def _planned(self) -> set[str]:
+        return set(self._planned_files())
+
+    def record_files(self) -> None:
+        """Call this before a file is created in the location."""
+        self._inventory.add(self._planned)
+
+    def _planned_files(self) -> Iterator[str]:
         """Every file that this backup may create besides its manifest, temporary ones included."""
         yield f"{name_of(self._number)}.new"
         ranges = [(part.first_revision, part.last_revision) for part in self._snapshot.sealed]
@@ -289,11 +239,11 @@ class _Copier:
             path = Path(PARTS, self._name(first, last))
             yield from (str(path), str(path.with_suffix(".new")))
 
-    def copy(self) -> tuple[Part, ...]:
+    def copy(self, may_inline: bool) -> tuple[Part, ...]:
         sources = zip(self._snapshot.parts, self._snapshot.sealed, strict=True)
         parts = [*(self._copy_sealed(Path(source), part) for source, part in sources), *self._segments]
         if (reused := sum(part.rows for part in self._segments)) < self._tail.rows:
-            parts.append(self._copy_rest(self._tail.from_row(reused)))
+            parts.append(self._copy_rest(self._tail.from_row(reused), may_inline))
         return tuple(parts)
 
     def copy_values(self, tables: Iterable[pa.Table]) -> Part | None:
@@ -315,18 +265,25 @@ class _Copier:
         if known is not None and self._is_intact(known):
             return known
         copy = msgspec.structs.replace(part, name=self._name(part.first_revision, part.last_revision))
+        self.record_files()
         self._directory.copy_in(source, copy)
         self.written_bytes += part.bytes
         return copy
 
-    def _copy_rest(self, tables: list[pa.Table]) -> Part:
+    def _copy_rest(self, tables: list[pa.Table], may_inline: bool) -> Part:
         path, first, last = self._directory.path, self._rest_first, self._snapshot.position
         check_free_space(path, sum(table.nbytes for table in tables))
         written = write_part(in_groups_by_key(tables), path, self._name(first, last), first, last)
         assert written is not None, "a tail with rows is a part"
-        return self._stored(written)
+        if not may_inline or written.bytes > INLINE_BYTES_MAX:
+            return self._stored(written)
+        with translated(f"read {written.name}"):
+            self.inline = (path / PARTS / written.name).read_bytes()
+        self.written_bytes += written.bytes
+        return written
 
     def _stored(self, part: Part) -> Part:
+        self.record_files()
         self._directory.store(part)
         self.written_bytes += part.bytes
         return part
@@ -337,8 +294,9 @@ class _Copier:
             numbers = [str(backup.number) for backup in self._earlier if part in backup.files]
             affected = f"backup {numbers[0]}" if len(numbers) == 1 else f"backups {', '.join(numbers)}"
             self.warnings.append(
-                f"{why}, so {affected} cannot be restored. Backup {self._number} has a new copy; check the "
-                f"disk that holds {self._directory}"
+                f"{why}, so {affected} cannot be restored. Backup {self._number} has a new copy; check "
+                f"{'the expiry rules of' if self._directory.is_remote else 'the disk that holds'} "
+                f"{self._directory}"
             )
         return not why
 
@@ -346,44 +304,3 @@ class _Copier:
 def _content(part: Part) -> Part:
     """The part without its name, so that copies of one part compare equal."""
     return msgspec.structs.replace(part, name="")
-
-
-def _count(backups: Iterable[Backup]) -> int:
-    """The number of backups that count for `keep`."""
-    return sum(not one.is_continuous for one in backups)
-
-
-def _retained(backups: list[Backup], keep: int | None) -> list[Backup]:
-    """The backups that retention keeps: the newest `keep` scheduled or requested ones, and the last few
-    continuous ones unless they are older than all of these."""
-    counted = [one.number for one in backups if not one.is_continuous]
-    first = counted[-keep] if keep and len(counted) >= keep else 0
-    recent = {one.number for one in backups[-CONTINUOUS_KEPT:]}
-    return [one for one in backups if one.number >= first and (one.number in recent or not one.is_continuous)]
-
-
-def _remove_others(
-    directory: Directory, files: Inventory, backups: list[Backup], kept: list[Backup], below: int
-) -> None:
-    """Manifests go first, so that every manifest that remains has its parts."""
-    numbers = {one.number for one in kept}
-    directory.remove(name_of(one.number) for one in backups if one.number not in numbers)
-    files.remove_all_but(_files_of(kept), below)
-
-
-def _trim_earlier(earlier: list[Generation], keep: int) -> None:
-    """Keep the newest `keep` backups of the superseded generations. Their clusters no longer write there."""
-    for generation in reversed(earlier):
-        if generation.damaged:
-            continue
-        directory, backups = generation.directory, generation.backups
-        kept = _retained(backups, keep) if keep > 0 else []
-        keep -= _count(kept)
-        if kept and kept == backups:
-            continue
-        files = Inventory(directory)
-        files.add(_files_of(backups))
-        _remove_others(directory, files, backups, kept, inventory.ALL_NUMBERS)
-        if not kept and generation.number:
-            directory.remove([inventory.NAME])
-            directory.remove_if_empty()

@@ -28,7 +28,8 @@ because a client may raise alarms for member ids that do not exist."""
 
 
 SUPERSEDED: Final = 100
-"""etcray's own kind: the backups continue another cluster, or hold revisions that this one lacks."""
+"""etcray's own kind: the backups continue another cluster, or hold revisions that this one lacks. The
+history raises and clears it, and the leader then refuses writes before they enter the log."""
 
 PART = "alarm"
 
@@ -54,6 +55,7 @@ class Alarms:
         """The members with an automatic NOSPACE alarm. Replaced as a whole."""
         self.no_space = False
         self.corrupt = False
+        self.superseded = False
 
     def apply(self, request: AlarmRequest) -> bytes:
         """The body of the AlarmResponse, with the listed, raised or cleared alarms. Raises
@@ -117,6 +119,7 @@ class Alarms:
         )
         self.no_space = any(kind == NOSPACE for kind, _ in self._raised)
         self.corrupt = any(kind == CORRUPT for kind, _ in self._raised)
+        self.superseded = any(kind == SUPERSEDED for kind, _ in self._raised)
 
 
 def _key(alarm: Alarm) -> bytes:

@@ -157,6 +157,11 @@ class StateMachine:
         return self._alarms.all
 
     @property
+    def is_superseded(self) -> bool:
+        """Whether the alarm SUPERSEDED is raised. Needs no lock."""
+        return self._alarms.superseded
+
+    @property
     def low_on_space(self) -> frozenset[MemberId]:
         """The members with an automatic NOSPACE alarm. Needs no lock."""
         return self._alarms.by_report

@@ -11,20 +11,20 @@ import pytest
 from etcray.config.option_table import options_from
 from etcray.config.options import check_options, in_force
 from etcray.errors import OptionsError
-from etcray.launching import auto_restore, restoring
+from etcray.launching import auto_restore, outdated_data, restoring
 from etcray.launching.launch import checked
 from etcray.protocol.spec import ClusterSpec
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.generations import REVISIONS_PER_GENERATION as STEP
 from etcray_storage.backup.manifests import Users, path_of
-from etcray_storage.backup.writing import Content, Origin, write_backup
+from etcray_storage.backup.writing import Content, Origin
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history import erasing
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.lineage import Ancestor
 from tests.history.model import Model, open_store
-from tests.storage.backup.test_backups import back_up, pairs_at
+from tests.storage.backup.test_backups import back_up, pairs_at, write_backup
 from tests.storage.backup.test_restoring import tables_of
 from tests.storage.bbolt.states import state_of
 
@@ -82,7 +82,7 @@ def test_revisions_rise_even_if_no_cluster_lives_to_make_a_backup(tmp_path: Path
     with pytest.raises(
         OptionsError, match=r"is out of date: .* was superseded by.*`etcray delete --name \S+ --data-dir /"
     ):
-        auto_restore.check_disks(created, tmp_path, lambda line: None)
+        outdated_data.check(created, tmp_path, [], lambda line: None)
 
 
 def test_the_first_backup_of_a_restored_cluster_is_complete(model: Model, tmp_path: Path) -> None:

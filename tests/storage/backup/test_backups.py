@@ -10,10 +10,11 @@ import pytest
 
 from etcray_storage.backup import Point, writing
 from etcray_storage.backup.choosing import find
-from etcray_storage.backup.directories import Directory
+from etcray_storage.backup.directories import Directory, as_directory
+from etcray_storage.backup.location import Location
 from etcray_storage.backup.manifests import Checker, Lease, Users, read_backups
 from etcray_storage.backup.restoring import LEASE_SECONDS, restore_backup
-from etcray_storage.backup.writing import Content, Origin, Written, write_backup
+from etcray_storage.backup.writing import Content, Origin, Written
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.retention import Retention
@@ -24,6 +25,19 @@ from tests.storage.bbolt.states import State, Stored, state_of
 from tests.storage.bbolt.test_restore import MEMBERS
 
 CLUSTER = Origin("jobs", "cafe")
+
+
+def write_backup(place: Directory | Path, content: Content, keep: int | None = None, **options) -> Written:
+    """Takes the steps of a requested backup, or with `options` those of a scheduled one."""
+    root = as_directory(place)
+    location = Location(root, str(root), content.cluster.id)
+    generations = location.survey()
+    if options:
+        written = location.add(generations, content, **options)
+        location.retain(location.read_back(), content, keep)
+    else:
+        written = location.back_up(generations, content, keep)
+    return written._replace(warnings=location.warnings)
 
 
 def back_up(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import random
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -19,13 +19,18 @@ from etcray.errors import CommandFailedError
 from etcray.protocol.history import BackupReply
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
-from etcray_storage.backup.manifests import Checker, Users, path_of
+from etcray_storage.backup.directories import Directory
+from etcray_storage.backup.generations import SupersededError
+from etcray_storage.backup.location import Location
+from etcray_storage.backup.manifests import Checker, Users, check_backups, path_of
+from etcray_storage.backup.writing import Content, Origin
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.manifest import PARTS, Part
+from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 from tests.cli.test_running_clusters import STATUS
 from tests.history.model import Model, open_store
-from tests.storage.backup.test_backups import back_up, pairs_at, restored
+from tests.storage.backup.test_backups import CLUSTER, back_up, pairs_at, restored, write_backup
 
 
 def flip_a_bit(path: Path) -> None:
@@ -112,23 +117,38 @@ def test_a_damaged_manifest_is_not_overwritten(store: HistoryStore, tmp_path: Pa
     assert path_of(tmp_path / "b", 2).read_bytes() == b"half"
 
 
-def test_a_cluster_that_was_rolled_back_does_not_get_the_old_rows(model: Model, tmp_path: Path) -> None:
-    """The same cluster id and the same revisions, with other writes."""
-    other = Model()
+@pytest.mark.parametrize("revision", [20, 30, 31])
+def test_a_cluster_that_was_rolled_back_adds_a_backup_only_by_taking_over(model, tmp_path, revision) -> None:
+    """The same cluster id and the same revisions, with other writes. It may even have caught up."""
+    other, directory = Model(), tmp_path / "b"
     other.time_ms = 50_000
     other.grow(random.Random(6), 30)
-    written = []
-    for number, (source, revision) in enumerate([(model, 20), (model, 30), (other, 20)]):
-        store = open_store(tmp_path / f"history{number}")
-        store.append(source.batch(1, revision))
-        written.append(back_up(store, tmp_path / "b", source.time_ms))
-        store.close()
-    assert "is at revision 20, but backup 2 ends at 30" in written[-1].warnings[0]
-    assert restored(tmp_path / "b", Point(), tmp_path / "tables").pairs[20] == pairs_at(other, 20)
+    with closing(open_store(tmp_path / "history")) as store:
+        store.append(model.batch(1, 30))
+        back_up(store, directory, model.time_ms)
+    with closing(open_store(tmp_path / "older")) as store:
+        store.append(other.batch(1, revision))
+        with pytest.raises(
+            SupersededError, match=f"up to revision 30 that this cluster, at revision {revision},"
+        ):
+            back_up(store, directory, other.time_ms, keep=1)
+        content = Content(CLUSTER, store.snapshot(), other.time_ms)
+        Location(Directory(directory), str(directory), CLUSTER.id).take_over(content, keep=1)
+    assert restored(directory, Point(), tmp_path / "tables").pairs[20] == pairs_at(other, 20)
+    assert [(one.revision, why) for one, why in check_backups(Directory(directory))] == [(30, "")]
+
+
+def test_a_cluster_does_not_take_over_the_backups_of_an_unrelated_one(store, tmp_path: Path) -> None:
+    write_backup(tmp_path / "b", Content(Origin("other", "beef"), store.snapshot(), 1))
+    (tmp_path / "own").mkdir()
+    with closing(HistoryStore.open(tmp_path / "own", "f00d", Retention(), int)) as own:
+        content = Content(Origin("jobs", "f00d"), own.snapshot(), 2)
+        with pytest.raises(DataDirectoryError, match="each needs a directory of its own"):
+            Location(Directory(tmp_path / "b"), "b", "f00d").take_over(content)
 
 
 def test_the_command_prints_warnings(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = SimpleNamespace(backup=lambda _, keep: BackupReply(warnings=["a part is damaged"]))
+    cluster = SimpleNamespace(backup=lambda _, keep, take_over: BackupReply(warnings=["a part is damaged"]))
     backups.make("b", SimpleNamespace(connected=lambda: nullcontext(cluster), answer=lambda *_: None))
     assert capsys.readouterr().err == "Warning: a part is damaged\n"
 

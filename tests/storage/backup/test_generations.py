@@ -13,22 +13,22 @@ from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.directories import Directory, open_directory
 from etcray_storage.backup.generations import REVISIONS_PER_GENERATION, Generations, SupersededError
-from etcray_storage.backup.manifests import check_backups, read_backups
+from etcray_storage.backup.manifests import check_backups, name_of, read_backups
+from etcray_storage.backup.retention import CONTINUOUS_KEPT
 from etcray_storage.backup.writing import (
-    CONTINUOUS_KEPT,
     Content,
     Origin,
     Written,
     begin_generation,
-    write_backup,
 )
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.history.manifest import PARTS
+from etcray_storage.history.rows import ROWS_SCHEMA, HistoryBatch
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.lineage import Ancestor
+from etcray_storage.lineage import Ancestor, Lineage
 from tests.history.model import Model
 from tests.storage.backup.s3 import needs_s3
-from tests.storage.backup.test_backups import back_up, pairs_at, restored
+from tests.storage.backup.test_backups import back_up, pairs_at, restored, write_backup
 
 Opener = Callable[[], Directory]
 
@@ -50,8 +50,8 @@ def content(store: HistoryStore) -> Iterator[Callable[..., Content]]:
     snapshots = []
 
     def of(cluster_id: str, time_ms: int, *ancestors: Ancestor) -> Content:
-        store.ancestors = ancestors
         snapshots.append(store.snapshot())
+        snapshots[-1].lineage = Lineage(cluster_id, ancestors)
         return Content(Origin("jobs", cluster_id), snapshots[-1], time_ms)
 
     yield of
@@ -86,7 +86,8 @@ def test_a_backup_under_way_cannot_damage_the_successor(
         begin_generation(Generations(place()), successor)
         yield from ()
 
-    write_backup(place(), content("cafe", 3_000)._replace(current_values=take_over_meanwhile()), keep=1)
+    with pytest.raises(SupersededError):
+        write_backup(place(), content("cafe", 3_000)._replace(current_values=take_over_meanwhile()), keep=1)
     assert restored(place(), Point(), tmp_path / "tables").pairs[55] == pairs_at(model, 55)
     assert find(place(), Point(), str).backup.cluster_id == "beef"
 
@@ -114,18 +115,20 @@ def test_a_start_that_did_not_finish_supersedes_nobody(place: Opener, store, con
         raise ZeroDivisionError
     assert back_up(store, place(), 2_000).backup.number == 2
     begin_generation(Generations(place()), content("bb", 3_000))
-    write_backup(place(), content("bb", 4_000), keep=1)
+    write_backup(place(), content("bb", 4_000, Ancestor("cafe", 55, 0, 0)), keep=1)
     assert [one.number for one in Generations(place()).all] == [0, 2]
 
 
-def test_first_revisions_rise_with_each_generation(place: Opener, content) -> None:
+def test_first_revisions_rise_with_each_generation(place: Opener, store, content) -> None:
     """Also after a restore to an earlier revision."""
     step, firsts = REVISIONS_PER_GENERATION, []
     for cluster_id in ("aa", "bb", "cc"):
         begin_generation(Generations(place()), content(cluster_id, 1_000))
-        firsts.append(Generations(place()).next_revision(55))
+        firsts.append(Generations(place()).next_revision())
     assert firsts == [step, 2 * step, 3 * step]
-    assert Generations(place()).next_revision(7 * step - 1) == 8 * step
+    store.append(HistoryBatch(55, 7 * step - 1, ROWS_SCHEMA.empty_table(), []))
+    write_backup(place(), content("cc", 2_000))
+    assert Generations(place()).next_revision() == 8 * step
 
 
 def test_keep_counts_across_generations(place: Opener, store, content) -> None:
@@ -133,13 +136,39 @@ def test_keep_counts_across_generations(place: Opener, store, content) -> None:
         back_up(store, place(), time_ms)
     begin_generation(Generations(place()), content("aa", 3_000))
     begin_generation(Generations(place()), content("bb", 4_000))
-    write_backup(place(), content("bb", 5_000), keep=4)
+    ancestors = Ancestor("cafe", 55, 0, 0), Ancestor("aa", 55, 0, 0)
+    write_backup(place(), content("bb", 5_000, *ancestors), keep=4)
     assert listed(place()) == [(0, 2), (1, 1), (2, 1), (2, 2)]
     assert [why for one in Generations(place()).all for _, why in check_backups(one.directory)] == [""] * 4
-    write_backup(place(), content("bb", 6_000), keep=1)
+    write_backup(place(), content("bb", 6_000, *ancestors), keep=1)
     assert listed(place()) == [(2, 3)]
     assert place().entries(PARTS) == {}
     assert [one.number for one in Generations(place()).all] == [0, 2]
+
+
+@pytest.mark.parametrize(("restored_to", "kept"), [(55, [(0, 2)]), (54, [(0, 1), (0, 2)]), (61, [])])
+def test_backups_of_an_ancestor_stay_if_the_restore_left_out_their_revisions(
+    place: Opener, store, model, content, restored_to, kept
+) -> None:
+    back_up(store, place(), 1_000)
+    store.append(model.batch(55, 61))
+    back_up(store, place(), 2_000)
+    ancestor = Ancestor("cafe", restored_to, 0, 0)
+    begin_generation(Generations(place()), content("aa", 3_000, ancestor))
+    write_backup(place(), content("aa", 4_000, ancestor), keep=1)
+    assert listed(place()) == [*kept, (1, 2)]
+    assert not any(why for one in Generations(place()).all for _, why in check_backups(one.directory))
+
+
+def test_a_generation_that_lost_its_manifests_is_not_skipped_in_silence(place: Opener, store, model, content):
+    back_up(store, place(), 1_000)
+    begin_generation(Generations(place()), content("aa", 2_000))
+    store.append(model.batch(55, 61))
+    write_backup(place(), content("aa", 3_000))
+    Generations(place()).current.directory.remove(map(name_of, (1, 2)))
+    with pytest.raises(DataDirectoryError, match=r"the changes of cluster aa are lost.*--accept-data-loss"):
+        find(place(), Point(), str)
+    assert find(place(), Point(), str, accept_data_loss=True).revision == 55
 
 
 def test_a_time_is_restored_from_the_cluster_that_served_then(place: Opener, store, model, content) -> None:
@@ -155,11 +184,11 @@ def test_a_time_is_restored_from_the_cluster_that_served_then(place: Opener, sto
 def test_a_schedule_takes_over_only_from_an_ancestor_that_has_stopped(place: Opener, store, content) -> None:
     back_up(store, place(), 5_000)
     with pytest.raises(DataDirectoryError, match="another cluster"):
-        write_backup(place(), content("aa", 6_000, Ancestor("cafe", 55, 0, 4_000)), may_take_over=True)
+        write_backup(place(), content("aa", 6_000, Ancestor("cafe", 55, 0, 4_000)), may_succeed=True)
     recovered = content("aa", 6_000, Ancestor("cafe", 55, 0, 5_500))
     with pytest.raises(DataDirectoryError, match="another cluster"):
         write_backup(place(), recovered)
-    write_backup(place(), recovered, may_take_over=True)
+    write_backup(place(), recovered, may_succeed=True)
     assert listed(place()) == [(0, 1), (1, 1)]
 
 
@@ -172,7 +201,7 @@ def test_continuous_backups_add_segments_of_the_tail(place: Opener, store, model
         store.append(model.batch(revision - 1, revision))
         if revision == 72:
             store.seal()
-        written.append(back_up(store, directory, revision, keep=1, is_continuous=True, compares_sizes=True))
+        written.append(back_up(store, directory, revision, keep=1, is_continuous=True))
     assert written[0].backup.parts[:-1] == first.parts
     assert max(len(one.backup.parts) for one in written) <= len(first.parts) + 5
     backups = read_backups(place())[0]

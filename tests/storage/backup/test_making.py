@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from google.protobuf.message import Message
 
-from etcray.history.maintenance import backups
+from etcray.history.maintenance import backup_schedule
 from etcray.history.service import HistoryService
 from etcray.protocol.spec import BackupPlan
 from etcray.support.tick_clock import wall_ms
@@ -33,6 +33,7 @@ from etcray_storage.commands import (
     encode_auth,
     read_by,
 )
+from etcray_storage.errors import SUPERSEDED_CLUSTER
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.auth_pb2 import Permission
 from tests.history.local_history import serving_history
@@ -177,9 +178,9 @@ def newest(directory: Path) -> int:
 
 
 def test_continuously(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Changes are backed up, an idle cluster writes nothing, and a superseded one says so."""
-    monkeypatch.setattr(backups, "CONTINUOUS_SECONDS", 0.05)
-    monkeypatch.setattr(backups, "IDLE_LISTING_SECONDS", 0.2)
+    """Changes are backed up, an idle cluster writes nothing, and a superseded one refuses writes."""
+    monkeypatch.setattr(backup_schedule, "CONTINUOUS_SECONDS", 0.05)
+    monkeypatch.setattr(backup_schedule, "IDLE_LISTING_SECONDS", 0.2)
     directory = tmp_path / "b"
     plan = BackupPlan(directory=str(directory), every_seconds=3600, keep=2, is_continuous=True)
     with (
@@ -208,10 +209,18 @@ def test_continuously(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         )
         other.close()
         assert "was superseded by cluster beef" in wait_for(lambda: said(service), "a problem")
+        assert cluster.put(SESSION, 3, b"key", b"2").answer.errors == [SUPERSEDED_CLUSTER.number]
+        assert "--take-over" in service.backup(str(directory)).problem
+
+        assert not service.backup(str(directory), takes_over=True).problem
+        assert not said(service)
+        assert cluster.put(SESSION, 4, b"key", b"3").answer.errors == [0]
+        wait_for(lambda: service.status().backup.revision == 3 or None, "a backup of the write")
+        assert find(directory, Point(), str).revision == 3
 
 
 def test_a_clean_stop_backs_up_the_last_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backups, "CONTINUOUS_SECONDS", 3600)
+    monkeypatch.setattr(backup_schedule, "CONTINUOUS_SECONDS", 3600)
     plan = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600, is_continuous=True)
     with (
         LocalCluster(tmp_path / "members", nodes=1) as cluster,

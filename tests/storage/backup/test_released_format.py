@@ -7,10 +7,11 @@ from pathlib import Path
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.manifests import read_backups
-from etcray_storage.backup.writing import Content, Origin, write_backup
+from etcray_storage.backup.writing import Content, Origin
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 from tests.history.model import all_rows
+from tests.storage.backup.test_backups import write_backup
 from tests.storage.backup.test_foreign_files import files_in, files_of_the_newest
 from tests.storage.backup.test_restoring import history_at
 from tests.upgrade import stored

@@ -22,12 +22,12 @@ from etcray_storage.backup import Point, inventory
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.directories import open_directory
 from etcray_storage.backup.manifests import read_backups
-from etcray_storage.backup.writing import Content, write_backup
+from etcray_storage.backup.writing import Content
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.object_store import ObjectStore, ObjectStoreError
 from tests.history.test_export import History, history, pool  # noqa: F401
 from tests.storage.backup.s3 import KEY, S3, needs_s3, url_at
-from tests.storage.backup.test_backups import CLUSTER, back_up, pairs_at, restored
+from tests.storage.backup.test_backups import CLUSTER, back_up, pairs_at, restored, write_backup
 
 
 def test_a_url_is_never_a_relative_path(tmp_path: Path) -> None:

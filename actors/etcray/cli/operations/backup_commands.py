@@ -16,7 +16,7 @@ app = Commands()
 
 @app.command()
 def backup(
-    directory: Annotated[str, typer.Argument(metavar="DIR", show_default=False)],
+    directory: Annotated[str | None, typer.Argument(metavar="[DIR]", show_default=False)] = None,
     check: Annotated[
         bool, typer.Option("--check", help="Verify the backups in DIR instead of making one.")
     ] = False,
@@ -26,22 +26,33 @@ def backup(
             "--keep", metavar="N", min=1, help="Afterwards remove all but the newest N backups in DIR."
         ),
     ] = None,
+    take_over: Annotated[
+        bool,
+        typer.Option(
+            "--take-over",
+            help="Continue the backups from this cluster, although it was superseded or DIR has lost them. "
+            "Another cluster that uses DIR then refuses writes.",
+        ),
+    ] = False,
     *,
     at: Running,
 ) -> None:
     """Make an incremental backup in DIR. Other files in DIR are left alone.
 
     `etcray up --from-backup DIR --at '2026-12-20 11:55'` restores a cluster to that or any other point in the
-    history. DIR is an s3://, gs:// or abfs:// URL, or a path on the machine that runs the history.
+    history. DIR is an s3://, gs:// or abfs:// URL, or a path on the machine that runs the history. The
+    default is the cluster's --backup-dir.
     """
     from etcray.cli.operations import backups
 
-    if check and keep is not None:
-        raise OptionsError("--keep cannot be used with --check")
-    if check:
-        backups.check(directory, at)
+    if not check:
+        backups.make(directory, at, keep, take_over=take_over)
+    elif keep is not None or take_over:
+        raise OptionsError(f"{'--take-over' if take_over else '--keep'} cannot be used with --check")
+    elif directory is None:
+        raise OptionsError("--check needs DIR")
     else:
-        backups.make(directory, at, keep)
+        backups.check(directory, at)
 
 
 app.command()(migrate)

@@ -15,11 +15,11 @@ from etcray.support.quantities import show_size, show_time
 from etcray.support.terminal import say
 
 
-def make(directory: str, at: Running, keep: int | None = None) -> None:
+def make(directory: str | None, at: Running, keep: int | None = None, *, take_over: bool = False) -> None:
     """Raises ClusterNotFoundError, or CommandFailedError."""
     with at.connected() as cluster:
-        reply = cluster.backup(directory, keep=keep)
-    host = "" if is_object_url(directory) else f" on {reply.host}"
+        reply = cluster.backup(directory, keep=keep, take_over=take_over)
+    host = "" if is_object_url(reply.directory) else f" on {reply.host}"
     line = (
         f"backup {reply.number} has revisions up to {reply.revision}, until {show_time(reply.time_ms)}: "
         f"{show_size(reply.written_bytes)} new of {show_size(reply.size_bytes)}, in {reply.directory}{host}"
@@ -48,13 +48,13 @@ def check(directory: str, at: Answering) -> None:
             within = f" in generation {generation.number}" if generation.number else ""
             damage += [damaged_manifest(number) + within for number in generation.damaged]
             found += check_backups(generation.directory)
-    current = generations.current.cluster_ids
+    current = generations.current.backups
     told = [
         {
             "number": backup.number,
             "cluster": backup.cluster,
             "cluster_id": backup.cluster_id,
-            "is_superseded": backup.cluster_id not in current,
+            "is_superseded": backup not in current,
             "first_revision": backup.first_revision,
             "revision": backup.revision,
             "time_ms": backup.time_ms,
@@ -66,8 +66,7 @@ def check(directory: str, at: Answering) -> None:
     lines = [
         f"backup {backup.number} of cluster {backup.cluster}: revisions {backup.first_revision} to "
         f"{backup.revision}, until {show_time(backup.time_ms)}, {show_size(backup.bytes)}: "
-        f"{why or 'intact'}"
-        + ("" if backup.cluster_id in current else f" ({backup.cluster_id} is superseded)")
+        f"{why or 'intact'}" + ("" if backup in current else f" ({backup.cluster_id} is superseded)")
         for backup, why in found
     ]
     at.answer({"backups": told, "damage": damage}, lines)

@@ -12,16 +12,17 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
 from etcray.history.active_role import NO_LEASE, ActiveRole
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
 from etcray.history.following import Following
+from etcray.history.maintenance.backup_schedule import Schedule, advised
 from etcray.history.maintenance.current_values import current_values
 from etcray.protocol.history import BackupReply, BackupStatus
 from etcray.protocol.spec import BackupPlan
@@ -29,8 +30,10 @@ from etcray.support.tick_clock import wall_ms
 from etcray_storage import urls
 from etcray_storage.backup.directories import Directory, open_directory
 from etcray_storage.backup.generations import Generations, SupersededError
-from etcray_storage.backup.manifests import Backup, Checker, Lease
-from etcray_storage.backup.writing import Content, Origin, Written, write_backup
+from etcray_storage.backup.location import Location, LostError
+from etcray_storage.backup.manifests import Checker, Lease
+from etcray_storage.backup.receipts import Receipts, key_of
+from etcray_storage.backup.writing import Content, Origin, Written
 from etcray_storage.errors import (
     COMPACTED,
     DataDirectoryError,
@@ -40,32 +43,32 @@ from etcray_storage.errors import (
     StorageFullError,
 )
 from etcray_storage.history.store import HistoryStore, Snapshot
+from etcray_storage.machine.alarms import SUPERSEDED
 
 FRESH_SECONDS: Final = 30.0
 """How long the history may take to catch up."""
+ALARM_SECONDS: Final = 2.0
+"""How long a step waits for a leader to read the alarm. The next step tries again."""
 CLOSE_SECONDS: Final = 5.0
 ATTEMPTS: Final = 5
 """How often a backup is tried if the members compact its revision before the redacted values are read."""
-RETRY_SECONDS: Final = 30.0
-"""The pause after a scheduled backup that failed."""
-CONTINUOUS_SECONDS: Final = 3.0
-"""Between the starts of two continuous backups. A write is safe after this and the time of one upload."""
-IDLE_LISTING_SECONDS: Final = 10.0
-"""How often an idle cluster with continuous backups checks that it has not been superseded."""
-LISTING_SECONDS: Final = 60.0
-"""How often a cluster checks between scheduled backups that it has not been superseded."""
 LAST_BACKUP_SECONDS: Final = 12.0
 """How long a stop waits for the last continuous backup. The supervisor ends the process after 15 s."""
 
 _STAGING: Final = "backup-staging-"
+
+_Result = TypeVar("_Result")
 
 
 class _NotNowError(Exception):
     """The history cannot be copied at the moment."""
 
 
+_FAILURES: Final = (EtcdError, NoAnswerError, _NotNowError, OperatingError)
+
+
 class Backups:
-    """Owns the schedule from `start` to `close`; `make` may be called from any thread."""
+    """Owns the schedule's thread from the first plan to `close`. Any thread may call its methods."""
 
     def __init__(
         self,
@@ -74,6 +77,7 @@ class Backups:
         following: Following,
         reads: ClusterReads,
         role: ActiveRole,
+        receipts: Receipts,
         on_failure: Callable[[BaseException], None],
     ) -> None:
         self._cluster = cluster
@@ -81,30 +85,24 @@ class Backups:
         self._following = following
         self._reads = reads
         self._role = role
+        self._receipts = receipts
+        self.may_inline = False
+        """Whether the cluster version allows backups of format 4."""
         self._plan: BackupPlan | None = None
         self._not_before = 0.0
         self._on_failure = on_failure
         self._making = threading.Lock()
         """Held during a backup, so that requested and scheduled backups run one at a time."""
         self._making_elsewhere = threading.Lock()
-        """Replaces `_making` for backups to other directories, so that they do not delay continuous
-        backups."""
+        """Replaces `_making` for backups to other directories, so that they do not delay the schedule."""
         self._closing = threading.Event()
         self._woken = threading.Event()
         """Set when the plan changes, and on `close`."""
         self._thread: threading.Thread | None = None
-        self._continuous: _Continuous | None = None
-        self.status = BackupStatus()
-        """The state of the scheduled backups."""
-        self.attempts = 0
-        """Incremented for each backup result that should be written to the event log."""
+        self._schedule: Schedule | None = None
+        self._schedule_staging = self._new_staging()
         for left in store.directory.glob(f"{_STAGING}*"):  # after a crash; it may hold erased values
             shutil.rmtree(left, ignore_errors=True)
-
-    def start(self) -> None:
-        if self._plan is not None and self._thread is None:
-            self._thread = threading.Thread(target=self._run, name="backups", daemon=True)
-            self._thread.start()
 
     def set_plan(self, plan: BackupPlan | None, not_before: float = 0.0) -> None:
         """Change the schedule. A backup that is under way finishes first. `not_before` is monotonic time, and
@@ -113,12 +111,30 @@ class Backups:
             self._not_before = not_before
             self._plan = plan
             self._woken.set()
-            self.start()
+            self._start()
+
+    def _start(self) -> None:
+        if self._thread is None:
+            self._thread = threading.Thread(target=self._run, name="backups", daemon=True)
+            self._thread.start()
+
+    @property
+    def status(self) -> BackupStatus:
+        """The state of the scheduled backups."""
+        schedule = self._schedule
+        return schedule.status if schedule and schedule.plan == self._plan else BackupStatus()
+
+    @property
+    def attempts(self) -> int:
+        """Changes with each result that should be written to the event log."""
+        schedule = self._schedule
+        return schedule.results if schedule else 0
 
     def report(self) -> BackupStatus:
-        """`status`, and whether a backup is overdue now."""
+        """`status`, and whether a backup is overdue now. It is if the clock has gone back since the last."""
         plan, status = self._plan, self.status
-        is_overdue = plan is not None and plan.is_overdue((wall_ms() - status.time_ms) / 1000)
+        age_seconds = (wall_ms() - status.time_ms) / 1000
+        is_overdue = plan is not None and (age_seconds < 0 or plan.is_overdue(age_seconds))
         return msgspec.structs.replace(status, is_overdue=is_overdue and status.time_ms > 0)
 
     def finish(self) -> str:
@@ -126,7 +142,12 @@ class Backups:
         plan, problems = self._plan, [f"it took more than {LAST_BACKUP_SECONDS:.0f} s"]
         if plan is None or not plan.is_continuous:
             return ""
-        thread = threading.Thread(target=lambda: problems.append(self._continue(plan)), daemon=True)
+
+        def last() -> None:
+            self.step(is_last=True)
+            problems.append(self.status.problem)
+
+        thread = threading.Thread(target=last, daemon=True)
         thread.start()
         thread.join(LAST_BACKUP_SECONDS)
         return problems[-1]
@@ -138,62 +159,111 @@ class Backups:
         if self._thread is not None:
             self._thread.join(CLOSE_SECONDS)
 
-    # --- one backup -------------------------------------------------------------------------------
+    # --- the schedule -----------------------------------------------------------------------------
 
-    def make(self, location: str, keep: int | None = None, *, is_scheduled: bool = False) -> BackupReply:
-        """Make a backup now. Errors are returned in the reply."""
-        return self._attempt(partial(self._make, location, keep, is_scheduled))
-
-    def _attempt(self, make: Callable[[], BackupReply]) -> BackupReply:
+    def _run(self) -> None:
         try:
-            for _ in range(ATTEMPTS - 1):
-                try:
-                    return make()
-                except EtcdError as error:
-                    if error.number != COMPACTED.number:
-                        raise
-            return make()
-        except EtcdError as error:
-            return BackupReply(problem=f"the redacted values cannot be read from the members: {error}")
-        except StorageCorruptError as error:
-            self._following.suspect_damage()
-            return BackupReply(
-                problem=f"{error}. The history fetches these revisions again: try again in a minute"
-            )
-        except SupersededError as error:
-            return BackupReply(problem=_superseded(error))
-        except (NoAnswerError, _NotNowError, OperatingError) as error:
-            return BackupReply(problem=str(error))
+            while True:
+                self._woken.clear()
+                if self._closing.is_set():
+                    return
+                self._woken.wait(self.step())
+        except BaseException as error:
+            if not self._closing.is_set():
+                self._on_failure(error)
+            raise
 
-    def _make(self, location: str, keep: int | None, is_scheduled: bool) -> BackupReply:
-        plan = self._plan
-        is_elsewhere = plan is not None and plan.is_continuous and plan.directory != location
-        with self._opened(location) as root:
-            # Downloading everything again for each scheduled backup would cost too much.
-            compares_sizes = is_scheduled and root.is_remote
-            checker = None if compares_sizes else _verified(root)  # slow, so outside the lock
-            lock = self._making_elsewhere if is_elsewhere else self._making
-            with lock, self._content(self._store.snapshot_to_copy, is_scheduled) as content:
-                written = write_backup(
-                    root,
-                    content,
-                    keep,
-                    checker=checker,
-                    compares_sizes=compares_sizes,
-                    may_take_over=is_scheduled,
-                )
-        return _reply(location, written)
+    def step(self, *, is_last: bool = False) -> float | None:
+        """Take one step of the schedule. Returns the seconds until the next, or None without a plan."""
+        with self._making:
+            plan, schedule = self._plan, self._schedule
+            if plan is None:
+                self._schedule = None
+                return None
+            if schedule is None or schedule.plan != plan:
+                location = partial(self._location, plan.directory, self._schedule_staging)
+                schedule = self._schedule = Schedule(plan, location, self, self._not_before)
+            try:
+                _retrying(partial(schedule.step, is_last=is_last))
+            except _FAILURES as error:
+                schedule.fail(error, self._problem_of(error))
+            finally:
+                shutil.rmtree(self._schedule_staging, ignore_errors=True)
+            return schedule.pause
+
+    def set_superseded(self, is_superseded: bool) -> None:
+        """Raise or clear the alarm by which the cluster refuses writes."""
+        with suppress(NoAnswerError, EtcdError):
+            deadline = time.monotonic() + ALARM_SECONDS
+            self._reads.set_alarm(SUPERSEDED, is_superseded, deadline, self._closing.is_set)
+
+    def content(self, *, is_continuous: bool) -> AbstractContextManager[Content]:
+        """The content of a scheduled or a continuous backup."""
+        store = self._store
+        return self._content(store.snapshot if is_continuous else store.snapshot_to_copy, is_scheduled=True)
+
+    # --- requested backups ------------------------------------------------------------------------
+
+    def make(self, name: str, keep: int | None = None, *, takes_over: bool = False) -> BackupReply:
+        """Make a backup now. With `takes_over`, the location continues this cluster from now on, although it
+        was superseded there, or its backups there are lost. Errors are returned in the reply."""
+        plan, staging = self._plan, self._new_staging()
+        is_planned = plan is not None and key_of(plan.directory) == key_of(name)
+        try:
+            location = self._location(name, staging)
+            if takes_over:
+                return _reply(name, location, self._take_over(location, keep, is_planned or plan is None))
+            return _reply(name, location, self._add(location, keep, is_planned))
+        except _FAILURES as error:
+            if is_planned and isinstance(error, SupersededError | LostError):
+                self._woken.set()
+                return BackupReply(problem=advised(error))
+            return BackupReply(problem=self._problem_of(error))
+        finally:
+            shutil.rmtree(staging, ignore_errors=True)
+
+    def _add(self, location: Location, keep: int | None, is_planned: bool) -> Written:
+        verified = _verified(location.root)  # slow, so outside the lock
+
+        def checker_of(directory: Directory) -> Checker:
+            return verified if verified and verified.directory is directory else Checker(directory)
+
+        def add() -> Written:
+            generations = location.survey(accepts_loss=not is_planned)
+            with self._content(self._store.snapshot_to_copy, is_scheduled=False) as content:
+                return location.back_up(generations, content, keep, checker_of)
+
+        with self._making if is_planned else self._making_elsewhere:
+            return _retrying(add)
+
+    def _take_over(self, location: Location, keep: int | None, ends_alarm: bool) -> Written:
+        def take_over() -> Written:
+            with self._content(self._store.snapshot_to_copy, is_scheduled=False) as content:
+                return location.take_over(content, keep)
+
+        with self._making:
+            written = _retrying(take_over)
+            if ends_alarm:
+                self._schedule = None
+                self.set_superseded(False)
+        self.step()  # so that the status is right when the command returns
+        return written
+
+    # --- every backup -----------------------------------------------------------------------------
+
+    def _location(self, name: str, staging: Path) -> Location:
+        return Location(open_directory(name, staging), name, self._cluster.id, self._receipts)
 
     def _new_staging(self) -> Path:
         return self._store.directory / f"{_STAGING}{secrets.token_hex(4)}"
 
-    @contextmanager
-    def _opened(self, location: str) -> Iterator[Directory]:
-        staging = self._new_staging()
-        try:
-            yield open_directory(location, staging)
-        finally:
-            shutil.rmtree(staging, ignore_errors=True)
+    def _problem_of(self, error: Exception) -> str:
+        if isinstance(error, EtcdError):
+            return f"the redacted values cannot be read from the members: {error}"
+        if isinstance(error, StorageCorruptError):
+            self._following.suspect_damage()
+            return f"{error}. The history fetches these revisions again: try again in a minute"
+        return str(error)
 
     @contextmanager
     def _content(self, take_snapshot: Callable[[], Snapshot], is_scheduled: bool) -> Iterator[Content]:
@@ -219,7 +289,12 @@ class Backups:
             if snapshot.position < revision:  # damaged rows were dropped since the wait
                 raise _NotNowError(self._following.why_not_at(revision))
             if snapshot.position > revision:  # later keys may have later leases
-                leases |= self._leases(deadline)[1]
+                revision, later = self._leases(deadline)
+                leases |= later
+            if snapshot.position > revision:
+                raise _NotNowError(
+                    f"the history is at revision {snapshot.position}, ahead of the members at {revision}"
+                )
             values = current_values(self._reads, snapshot.erasures, snapshot.position, is_closing)
             yield Content(
                 self._cluster, snapshot, time_ms, [*map(Lease._make, leases.items())], users, values
@@ -237,139 +312,15 @@ class Backups:
             zip(table["id"].to_pylist(), table["ttl_seconds"].to_pylist(), strict=True)
         )
 
-    # --- the schedule -----------------------------------------------------------------------------
 
-    def _run(self) -> None:
+def _retrying(attempt: Callable[[], _Result]) -> _Result:
+    for _ in range(ATTEMPTS - 1):
         try:
-            while True:
-                self._woken.clear()
-                if self._closing.is_set():
-                    return
-                self.status = BackupStatus()
-                if (plan := self._plan) is None:
-                    self._woken.wait()
-                elif plan.is_continuous:
-                    self._run_continuous(plan)
-                else:
-                    self._run_scheduled(plan)
-        except BaseException as error:
-            if not self._closing.is_set():
-                self._on_failure(error)
-            raise
-
-    def _run_scheduled(self, plan: BackupPlan) -> None:
-        """Make scheduled backups until `_woken` is set. The first is due one interval after the newest backup
-        in the directory."""
-        self._read_status(plan)
-        pause = max(0.0, self.status.time_ms / 1000 + plan.every_seconds - wall_ms() / 1000)
-        due = max(time.monotonic() + min(pause, plan.every_seconds), self._not_before)
-        while not self._woken.wait(min(due - time.monotonic(), LISTING_SECONDS)):
-            if time.monotonic() < due:
-                self._read_status(plan)
-                continue
-            reply = self.make(plan.directory, plan.keep, is_scheduled=True)
-            if reply.problem:
-                self.status = BackupStatus(self.status.revision, self.status.time_ms, reply.problem)
-            else:
-                self.status = BackupStatus(reply.revision, reply.time_ms, warning="; ".join(reply.warnings))
-            self.attempts += 1
-            pause = min(RETRY_SECONDS, plan.every_seconds) if reply.problem else plan.every_seconds
-            due = time.monotonic() + pause
-
-    def _read_status(self, plan: BackupPlan) -> None:
-        """Find the newest backup if none is known, and whether this cluster was superseded."""
-        try:
-            with self._opened(plan.directory) as root:
-                generations = Generations(root)
-                generations.check_not_superseded(self._cluster.id)
-                own = [one for one in generations.current.backups if one.cluster_id == self._cluster.id]
-        except SupersededError as error:
-            self.status = BackupStatus(self.status.revision, self.status.time_ms, _superseded(error))
-        except OperatingError:
-            pass  # the directory is new, or the next backup will report the error
-        else:
-            if own and not self.status.time_ms:
-                self.status = BackupStatus(own[-1].revision, own[-1].time_ms)
-
-    def _run_continuous(self, plan: BackupPlan) -> None:
-        """Make continuous backups until `_woken` is set."""
-        due = 0.0
-        while not self._woken.wait(due - time.monotonic()):
-            due = time.monotonic() + CONTINUOUS_SECONDS
-            self._continue(plan)
-
-    def _continue(self, plan: BackupPlan) -> str:
-        """Back up what has changed. Returns why that failed, or an empty string."""
-        with self._making:
-            if self._continuous is None or self._continuous.plan != plan:
-                self._continuous = _Continuous(plan, self._new_staging())
-            continuous, before = self._continuous, self.status
-
-            def make() -> BackupReply:
-                with self._content(self._store.snapshot, is_scheduled=True) as content:
-                    return continuous.back_up(content)
-
-            scheduled_ms = continuous.scheduled_ms
-            reply = self._attempt(make)
-            if reply.problem:
-                self.status = BackupStatus(before.revision, before.time_ms, reply.problem)
-                return reply.problem
-            # A warning stays until the next scheduled backup, and only those are logged.
-            is_scheduled = continuous.scheduled_ms != scheduled_ms
-            warning = "; ".join(reply.warnings) or ("" if is_scheduled else before.warning)
-            self.status = BackupStatus(reply.revision, reply.time_ms, warning=warning)
-            self.attempts += is_scheduled or warning != before.warning or bool(before.problem)
-            return ""
-
-
-class _Continuous:
-    """Remembers a location between continuous backups, to save requests."""
-
-    def __init__(self, plan: BackupPlan, staging: Path) -> None:
-        self.plan: Final = plan
-        self.scheduled_ms = 0
-        """The time of the newest backup that counts for `keep`."""
-        self._staging = staging
-        self._root: Directory | None = None
-        self._newest: Backup | None = None
-        """None until the location has been listed, and after a failure."""
-        self._listed_at = 0.0
-
-    def back_up(self, content: Content) -> BackupReply:
-        """Writes nothing if nothing has changed. Raises as `write_backup` does."""
-        try:
-            root = self._root = self._root or open_directory(self.plan.directory, self._staging)
-            if self._newest is None or time.monotonic() >= self._listed_at + IDLE_LISTING_SECONDS:
-                self._list(root, content.cluster.id)
-            if self._newest is not None and content.is_in(self._newest):
-                return BackupReply(revision=self._newest.revision, time_ms=content.time_ms)
-            is_due = not 0 <= content.time_ms - self.scheduled_ms < self.plan.every_seconds * 1000
-            self._newest = None
-            written = write_backup(
-                root,
-                content,
-                self.plan.keep,
-                compares_sizes=True,
-                is_continuous=not is_due,
-                may_take_over=True,
-            )
-        finally:
-            shutil.rmtree(self._staging, ignore_errors=True)
-        self._newest, self._listed_at = written.backup, time.monotonic()
-        if not written.backup.is_continuous:
-            self.scheduled_ms = written.backup.time_ms
-        return _reply(self.plan.directory, written)
-
-    def _list(self, root: Directory, cluster_id: str) -> None:
-        self._newest = None
-        root.create()
-        generations = Generations(root)
-        generations.check_not_superseded(cluster_id)
-        own = [one for one in generations.current.backups if one.cluster_id == cluster_id]
-        if own and max(generations.current.damaged, default=0) < own[-1].number:
-            self._newest = own[-1]
-        self.scheduled_ms = max((one.time_ms for one in own if not one.is_continuous), default=0)
-        self._listed_at = time.monotonic()
+            return attempt()
+        except EtcdError as error:
+            if error.number != COMPACTED.number:
+                raise
+    return attempt()
 
 
 def _verified(root: Directory) -> Checker | None:
@@ -383,20 +334,16 @@ def _verified(root: Directory) -> Checker | None:
     return None
 
 
-def _superseded(error: SupersededError) -> str:
-    return f"{error}. Its writes are no longer backed up: stop it, or give it another --backup-dir"
-
-
-def _reply(location: str, written: Written) -> BackupReply:
+def _reply(name: str, location: Location, written: Written) -> BackupReply:
     backup = written.backup
     return BackupReply(
         host=os.uname().nodename,
-        directory=urls.shown(location),
+        directory=urls.shown(name),
         number=backup.number,
         revision=backup.revision,
         time_ms=backup.time_ms,
         size_bytes=backup.bytes,
         written_bytes=written.bytes,
         gaps=[(gap.first, gap.last) for gap in backup.gaps],
-        warnings=written.warnings,
+        warnings=location.warnings,
     )

@@ -1,5 +1,6 @@
 """Comparing this copy with the others: it repeats their erasures and prunings, and notices if they have
-revisions that it has lost. That is how a request reaches a copy that was down when it was made."""
+revisions that it has lost. That is how a request reaches a copy that was down when it was made. It also
+learns which backups they have made."""
 
 from __future__ import annotations
 
@@ -23,6 +24,7 @@ from etcray.history.replication.peers import (
     ReportDamage,
 )
 from etcray.support.event_log import Note, nothing
+from etcray_storage.backup.receipts import Receipts
 from etcray_storage.errors import StorageFullError
 from etcray_storage.extents import has_more_than
 from etcray_storage.history.copying import to_compare
@@ -47,12 +49,14 @@ class Syncing:
         following: Following,
         copying: Copying,
         peers: Peers,
+        receipts: Receipts,
         on_failure: Callable[[BaseException], None],
     ) -> None:
         self._store = store
         self._following = following
         self._copying = copying
         self._peers = peers
+        self._receipts = receipts
         self._on_failure = on_failure
         self.note: Note = nothing
         self.problem = ""
@@ -100,7 +104,8 @@ class Syncing:
                 self._following.wait_for(request.revision, deadline, self._closing.is_set)
             prunings, manifest = read_prunings(store.directory), store.manifest
             erasures, size = to_compare(manifest.erasures), store.status().part_bytes
-            response = Description(extent_in(store), erasures, manifest.is_erasing, prunings, size)
+            receipts = self._receipts.all
+            response = Description(extent_in(store), erasures, manifest.is_erasing, prunings, size, receipts)
         elif isinstance(request, ListParts):
             response = make_offer(store)
         elif isinstance(request, ReadPart):
@@ -111,6 +116,7 @@ class Syncing:
 
     def _repeat(self, other: Description) -> str:
         store = self._store
+        self._receipts.adopt(other.receipts)
         try:
             if adopt_missed(store, other.erasures):
                 self._following.wake()

@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from etcray.protocol.history import RequestsNote
+from etcray_storage.backup.receipts import Receipt
 from etcray_storage.extents import Extent
 from etcray_storage.history.copying import Offer
 from etcray_storage.history.erasures import Erasure
@@ -41,6 +42,7 @@ class Description(msgspec.Struct, frozen=True):
     is_erasing: bool
     prunings: tuple[Pruning, ...]
     part_bytes: int
+    receipts: tuple[Receipt, ...] = ()
 
 
 class ListParts(msgspec.Struct, frozen=True, tag=True):

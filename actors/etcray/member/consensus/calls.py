@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from etcray.member.consensus import cluster_version
+from etcray.member.consensus import refusals
 from etcray.member.consensus.applier import Applier, BatchId, BatchWaiter
 from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.reconfiguration import LeaderView, check_change, unwrap
@@ -146,7 +146,7 @@ class Calls:
         call = call_of_batch(batch.session, batch.sequence)
         self.working.add(call)
         try:
-            refused = cluster_version.too_new(batch, self._applier.machine.cluster_version)
+            refused = self._refused(batch)
             if refused:
                 return (yield from self._propose_without(batch, refused, settles))
             if len(batch.kinds) == 1 and is_reconfiguration(batch):
@@ -163,14 +163,18 @@ class Calls:
         finally:
             self.working.discard(call)
 
-    def _propose_without(self, batch: Batch, refused: list[int], settles: bool) -> Steps[ProposeReply]:
-        """Propose the batch without the commands that the cluster version does not allow yet."""
-        encoded = encode_batch(cluster_version.without(batch, refused))
+    def _refused(self, batch: Batch) -> dict[int, int]:
+        machine = self._applier.machine
+        return refusals.refused(batch, machine.cluster_version, machine.is_superseded)
+
+    def _propose_without(self, batch: Batch, refused: dict[int, int], settles: bool) -> Steps[ProposeReply]:
+        """Propose the batch without the refused commands."""
+        encoded = encode_batch(refusals.without(batch, refused))
         batch_id = (batch.session, batch.sequence)
         reply = yield from self._propose(batch_id, encoded, EntryKind.COMMANDS, settles)
         if reply.answer is None:
             return reply
-        return self._propose_reply(reply.outcome, answer=cluster_version.refusing(reply.answer, refused))
+        return self._propose_reply(reply.outcome, answer=refusals.refusing(reply.answer, refused))
 
     def _propose(
         self,
@@ -218,11 +222,10 @@ class Calls:
         """
         encoded = decode_merged_batches(encoded_batches)
         batches = [decode_batch(data) for data in encoded]
-        version = self._applier.machine.cluster_version
-        refused = [cluster_version.too_new(batch, version) for batch in batches]
+        refused = [self._refused(batch) for batch in batches]
         for at, batch in enumerate(batches):
             if refused[at]:
-                encoded[at] = encode_batch(cluster_version.without(batch, refused[at]))
+                encoded[at] = encode_batch(refusals.without(batch, refused[at]))
             else:
                 yield from self._answers.fetch_ahead(batch)
         begun = time.monotonic()
@@ -244,7 +247,7 @@ class Calls:
                 self._applier.forget(ids[at], waiter)
                 continue
             if refused[at]:
-                answer = cluster_version.refusing(answer, refused[at])
+                answer = refusals.refusing(answer, refused[at])
             columns = Columns(answer.revisions, answer.errors, answer.bodies)
             if any(answer.bodies):
                 columns = yield from self._answers.of_commands(answer, batches[at].takes_pieces, used_bytes)
