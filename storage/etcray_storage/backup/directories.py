@@ -158,6 +158,8 @@ class Directory:
             if not take_lock(lock):
                 raise DataDirectoryInUseError(f"another backup is being written to {self}")
             yield
+        except OSError as error:  # a share can vanish at any moment
+            raise DataDirectoryError(f"cannot write backups to {self}: {error}") from error
         finally:
             os.close(lock)
 

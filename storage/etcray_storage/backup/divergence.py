@@ -63,21 +63,25 @@ class Comparer:
 
 
 def _differs(path: str, backup: Backup, history: Snapshot) -> bool | None:
-    revision = compute.max(parquet.read_table(path, columns=["main"])["main"]).as_py()
+    theirs = _read(path)
+    revision = compute.max(theirs["main"]).as_py()
     # The revision after a gap is stored as a state, without the rows that it replaced or deleted.
     if any(gap.first <= revision <= gap.last + 1 for gap in (*backup.gaps, *history.gaps)):
         return None
     sealed = zip(history.parts, history.sealed, strict=True)
     own = [file for file, part in sealed if part.first_revision <= revision <= part.last_revision]
-    tail = pa.concat_tables([ROWS_SCHEMA.empty_table(), *history.tail]).select(_COMPARED)
-    ours = _read(own[0], revision) if own else tail.filter(compute.equal(tail["main"], revision))
-    theirs = _read(path, revision).sort_by("sub")
-    return not ours.sort_by("sub").cast(theirs.schema).equals(theirs)
+    ours = _read(own[0]) if own else pa.concat_tables([ROWS_SCHEMA.empty_table(), *history.tail])
+    return not _changes(ours, revision).equals(_changes(theirs, revision))
 
 
-def _read(path: str, revision: int) -> pa.Table:
+def _changes(rows: pa.Table, revision: int) -> pa.Table:
+    found = rows.select(_COMPARED).filter(compute.equal(rows["main"], revision)).sort_by("sub")
+    return found.cast(pa.schema(map(ROWS_SCHEMA.field, _COMPARED)))
+
+
+def _read(path: str) -> pa.Table:
     try:
-        rows = parquet.read_table(path, columns=_COMPARED)
+        with parquet.ParquetFile(path) as file:
+            return file.read(_COMPARED, use_threads=False)
     except (pa.ArrowException, OSError) as error:
         raise StorageCorruptError(f"{path} cannot be read: {error}") from error
-    return rows.filter(compute.equal(rows["main"], revision))

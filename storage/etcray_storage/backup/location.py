@@ -92,13 +92,15 @@ class Location:
         return f"{self.root}{f' on {self._host}' if self._host else ''} {how}"
 
     def _recognizes(self, generations: Generations, receipt: Receipt) -> bool:
-        """A later manifest counts only with its parts: it may have been written just as a share vanished."""
+        """A manifest may have been written just as the location was lost. So the one that was just added does
+        not count, and a later one than the receipt's only with its parts."""
         return any(
             (one.number, backup.number) <= receipt.position
             or not SizeChecker(one.directory).why_damaged(backup)
             for one in reversed(generations.all)
             if one.number >= receipt.generation
             for backup in one.backups
+            if self.is_confirmed or backup != self._added
         )
 
     def check_not_ahead(self, generations: Generations, content: Content) -> None:

@@ -218,3 +218,18 @@ def test_format_3_as_first_written(model: Model, tmp_path: Path) -> None:
     newest = find(tmp_path / "b", Point(), str).backup
     assert (newest.format, newest.cluster_id, newest.is_continuous) == (3, "beef", True)
     assert restored(tmp_path / "b", Point(), tmp_path / "tables").pairs[57] == pairs_at(model, 57)
+
+
+def test_format_4_as_first_written(model: Model, tmp_path: Path) -> None:
+    """The files of a bucket, copied to a disk. Revisions 56 and 57 are only in the newest manifest."""
+    with tarfile.open(Path(__file__).with_name("inline_format_4.tar.xz")) as archive:
+        archive.extractall(tmp_path, filter="data")
+    before = set((tmp_path / "b").rglob("*"))
+    directory = open_directory(str(tmp_path / "b"), tmp_path / "staging")
+    assert [(one.format, one.revision, why) for one, why in check_backups(directory)] == [
+        (1, 55, ""),
+        (4, 57, ""),
+    ]
+    assert restored(directory, Point(), tmp_path / "tables").pairs[57] == pairs_at(model, 57)
+    assert restored(directory, Point(revision=56), tmp_path / "earlier").revision == 56
+    assert set((tmp_path / "b").rglob("*")) == before
