@@ -231,6 +231,12 @@ MUTANTS = (
         (_ELECTION + "isolated_member_never_changes_its_term",),
     ),
     Mutant(
+        "a learner never forgets its leader",
+        "R18",
+        (Edit("election.tick", "    if state.leader != NOBODY:", "    if state.leader and state.is_voter:"),),
+        (_ELECTION + "learner_forgets_a_silent_leader_and_follows_it_again",),
+    ),
+    Mutant(
         "a vote request disturbs a leader that is heard",
         "R14",
         (

@@ -6,6 +6,7 @@ Keep an `Invariants` beside each `Raft` and call `check` after every call. What 
 
 from __future__ import annotations
 
+from etcray.raft.config import BACKOFF_FACTOR
 from etcray.raft.progress import ProgressState
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Role
@@ -86,6 +87,11 @@ def _check_state(state: State) -> None:
         assert not state.newest_committed_change(), f"campaigns before change {changes[0]} is applied"
     if state.leading is not None:
         _check_leading(state, state.leading)
+    elif state.leader != NOBODY:
+        longest = 2 * BACKOFF_FACTOR * state.config.election_s
+        assert state.election_deadline <= state.leader_heard_at + longest, (
+            f"trusts {state.leader}, last heard at {state.leader_heard_at}, until {state.election_deadline}"
+        )
 
 
 def _check_leading(state: State, leading: Leadership) -> None:

@@ -8,7 +8,7 @@ come back; clocks run at different rates; logs are compacted, so that snapshots 
 fail; entries wait to be applied. Members are added, promoted and removed, the leader too, and
 leadership is handed over. After every step the members' invariants and the properties of `checker`
 hold. In the end everything is healed, and the cluster must elect a leader, commit on all members and hand
-leadership over.
+leadership over. Then all but a minority of the voters stop, and no member may go on naming a leader.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable
 
+from etcray.raft.config import BACKOFF_FACTOR
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Ready
 from etcray_storage.types import NOBODY, Index, MemberId
@@ -120,6 +121,7 @@ class Simulation:
             action()
         self.checker.check_durable()
         self.heal_and_progress()
+        self.lose_quorum()
 
     # --- what can happen ------------------------------------------------------------------
 
@@ -327,6 +329,20 @@ class Simulation:
         self.cluster.settle()
         now = self.only_leader()
         assert now.id == successor, f"{leader.id} handed over to {successor}, but {now.id} leads"
+
+    def lose_quorum(self) -> None:
+        voters = self.checker.membership.voters
+        for voter in self.rng.sample(voters, (len(voters) + 1) // 2):
+            self.cluster.crash(voter)
+        # The leader steps down within one longest timeout, and the others forget it within two more.
+        for _ in range(round(5 * BACKOFF_FACTOR)):
+            self.cluster.now += ELECTION_S
+            self.cluster.tick_due()
+            self.cluster.settle()
+        for member in self.cluster.members.values():
+            if member.running:
+                leader = member.raft.status().leader
+                assert leader == NOBODY, f"{member.id} names the leader {leader} without a quorum"
 
     def only_leader(self) -> Member:
         leaders = self.cluster.leaders()

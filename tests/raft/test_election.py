@@ -374,6 +374,21 @@ def test_learner_neither_campaigns_nor_counts() -> None:
     assert cluster[1].raft.status().role is Role.CANDIDATE
 
 
+@pytest.mark.parametrize("lost", ["quorum", "its links"])
+def test_learner_forgets_a_silent_leader_and_follows_it_again(lost: str) -> None:
+    cluster = Cluster([1, 2, 3], [4])
+    cluster.elect(1)
+    cluster.wait(5 * ELECTION_S)
+    assert cluster[4].raft.status().leader == 1
+    for member in (2, 3) if lost == "quorum" else (4,):
+        cluster.isolate(member)
+    cluster.wait(3.1 * ELECTION_S)
+    assert not cluster[4].raft.status().leader
+    cluster.cuts.clear()
+    cluster.wait(5 * ELECTION_S)
+    assert [cluster[4].raft.status().leader] == [one.id for one in cluster.leaders()]
+
+
 def test_vote_does_not_depend_on_the_voters_own_membership() -> None:
     """Thesis 4.2.2: the candidate's membership may be newer than the voter's, or the other way round."""
     cluster = Cluster([1, 2], [3])

@@ -6,6 +6,7 @@ Guarantees
     `read_index` confirms sees everything that was applied anywhere before it began. While a quorum is
     running and connected, a leader is elected and makes progress. After repeated timeouts the election
     timeout backs off (config.py), so that an entry may take several times as long to reach a follower.
+    No member, voter or not, names a leader from which it has not heard for its election timeout.
 
 Usage
     `Raft` (raft.py) does nothing by itself. A driver passes it each event, with the time:

@@ -25,9 +25,14 @@ _DOUBLINGS_MAX: Final = 16
 
 
 def tick(state: State) -> None:
-    """Start an election if the election timeout has expired."""
+    """Once the election timeout has expired, forget the leader and start an election. A member that cannot
+    campaign forgets the leader too: gateways take its word that there is one."""
     if state.now < state.election_deadline:
         return
+    if state.leader != NOBODY:
+        state.note_timeout()
+        state.cause = Cause(f"leader was silent for {1000 * (state.now - state.leader_heard_at):.0f} ms")
+        state.leader = NOBODY
     state.campaign_wanted_at = Index(0)
     if not state.is_voter or state.installing is not None:
         state.draw_election_timeout()
@@ -76,11 +81,7 @@ def leader_suspected(state: State) -> None:
 
 def _become_pre_candidate(state: State) -> None:
     assert state.leading is None, "a leader does not campaign"
-    if state.leader != NOBODY:
-        state.note_timeout()
-        state.cause = Cause(f"leader was silent for {1000 * (state.now - state.leader_heard_at):.0f} ms")
     state.role = Role.PRE_CANDIDATE
-    state.leader = NOBODY
     state.votes = {state.member: True}
     state.draw_election_timeout()
     for voter in _other_voters(state):
