@@ -11,6 +11,7 @@ from base64 import b64decode
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
+import bcrypt
 import pytest
 
 from etcray.gateway import unauthenticated_limits as limits
@@ -97,16 +98,26 @@ def test_a_login_that_was_given_up_helps_the_next_one(checks: list[Any]) -> None
     run(work)
 
 
-def test_a_new_password_is_not_held_up_by_others_on_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bcrypt_never_yields_to_other_programs_on_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     priorities: list[int] = []
 
-    def hashed(self: Passwords, password: bytes) -> bytes:
-        priorities.append(os.getpriority(os.PRIO_PROCESS, threading.get_native_id()))
-        return password
+    def noting(function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*arguments: Any) -> Any:
+            priorities.append(os.getpriority(os.PRIO_PROCESS, threading.get_native_id()))
+            return function(*arguments)
 
-    monkeypatch.setattr(Passwords, "_hash", hashed)
-    run(lambda passwords: passwords.hashed("a"))
-    assert priorities == [os.getpriority(os.PRIO_PROCESS, 0)]
+        return call
+
+    async def work(passwords: Passwords) -> None:
+        known = await user_of(passwords, "a")
+        assert await passwords.is_right("ann", "a", known, "here")
+        assert not await passwords.is_right("ann", "b", known, "here")
+        assert not await passwords.is_right("bob", "a", NOBODY, "here")
+
+    for name in ("hashpw", "checkpw"):
+        monkeypatch.setattr(bcrypt, name, noting(getattr(bcrypt, name)))
+    run(work)
+    assert priorities == [os.getpriority(os.PRIO_PROCESS, 0)] * 5
 
 
 @pytest.fixture

@@ -1,8 +1,8 @@
 """Hashes and checks passwords with bcrypt.
 
-A check takes tens of milliseconds of CPU by design. It runs in low-priority threads, so that a flood of
-logins takes little from authenticated clients. New passwords are hashed at normal priority: they come from
-administrators, and would time out on a busy machine.
+A check takes tens of milliseconds of CPU by design. It runs in `THREADS` threads, which bounds what a flood
+of logins takes from authenticated clients. They have the process's priority: with a lower one, logins would
+time out whenever other programs keep the machine busy.
 
 Results are cached by a keyed digest of user, password and password version. So a thousand clients of one user
 cost one check, and a client that keeps retrying an old password counts as one guess.
@@ -17,13 +17,11 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
-import threading
 import time
 from base64 import b64encode
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from typing import Final
 
 from etcray.gateway import unauthenticated_limits as limits
@@ -34,8 +32,6 @@ from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, er
 BYTES_MAX: Final = 72
 """bcrypt ignores the rest."""
 THREADS: Final = 2
-NICENESS: Final = 12
-"""On a busy core, each thread gets a fifteenth of the share of a normal one."""
 REMEMBERED_MAX: Final = 10_000
 """Cached right passwords, and cached wrong ones. Above it the oldest are dropped."""
 ETCDS_COST: Final = 10
@@ -52,7 +48,7 @@ class Passwords:
         self.note: Note = nothing
         self._cost = cost
         self._clock = clock
-        self._threads = ThreadPoolExecutor(THREADS, "passwords", initializer=_lower_priority)
+        self._threads = ThreadPoolExecutor(THREADS, "passwords")
         self._key = os.urandom(32)
         self._right: OrderedDict[str, bytes] = OrderedDict()
         """By user, the digest of the right password."""
@@ -176,8 +172,3 @@ class Passwords:
         except ValueError:  # an empty password of etcd has no hash
             return False
         return is_right
-
-
-def _lower_priority() -> None:
-    with suppress(OSError, AttributeError):  # not every platform has thread priorities
-        os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
