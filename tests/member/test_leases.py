@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import random
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,15 +11,28 @@ from pathlib import Path
 import pytest
 
 from etcray.member.actor import calm_collector
+from etcray.member.leases import expiry
 from etcray.member.leases.expiry import LEASE_ROUND_SECONDS
 from etcray.member.leases.lessor import LEASE_CHECKPOINT_SECONDS_MIN
 from etcray.member.member import Member
 from etcray.member.opened import OpenMember
-from etcray.protocol.member import KeepAliveReply, KeepAliveRequest, Outcome, ReadReply, ReadRequest, encode
+from etcray.protocol.member import (
+    KeepAliveReply,
+    KeepAliveRequest,
+    Outcome,
+    ReadReply,
+    ReadRequest,
+    RelayRequest,
+    encode,
+)
+from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Timing
 from etcray.raft.errors import NotLeaderError
+from etcray.support.waiters import run
 from etcray_storage.commands import Batch, CommandKind, ReadKind
+from etcray_storage.errors import CORRUPT
 from etcray_storage.proto.rpc_pb2 import (
+    AlarmRequest,
     LeaseGrantRequest,
     LeaseGrantResponse,
     LeaseRevokeRequest,
@@ -28,6 +42,7 @@ from etcray_storage.proto.rpc_pb2 import (
 )
 from etcray_storage.types import Term
 from tests.member.local_cluster import STEADY, LocalCluster
+from tests.member.test_relay import relay_of
 from tests.waiting import wait_for
 
 SESSION = 77
@@ -153,6 +168,47 @@ def test_renewals_keep_a_lease_alive_and_others_answer_0(tmp_path: Path) -> None
         client.revoke(1)
         assert client.keep_alive(1, 2) == [0, 600]
         assert cluster.wait_until_equal() == {}
+
+
+@pytest.mark.parametrize("way", ["renewal", "relayed renewal", "time to live"])
+def test_a_lease_is_reported_as_ended_only_once_its_keys_are_deleted(tmp_path, monkeypatch, way):
+    monkeypatch.setattr(expiry.LeaseManager, "do_round", lambda self: None)
+    monkeypatch.setattr(expiry, "LEASE_EXPIRIES_PER_ROUND_MAX", 3)
+    monkeypatch.setattr(expiry, "LEASE_EXPIRY_KEYS_PER_ROUND_MAX", 4)
+    rng = random.Random(way)
+    with SteppedCluster(tmp_path, timing=STEADY) as cluster:
+        client = Client(cluster)
+        ttls = {lease: rng.choice([2, 2, 600]) for lease in range(1, 25)}
+        for lease, ttl_seconds in ttls.items():
+            client.grant(lease, ttl_seconds=ttl_seconds)
+        keys = {b"%d" % number: rng.choice(list(ttls)) for number in range(40)}
+        client.put(keys)
+        cluster.seconds += 10
+        asked = rng.choices([*ttls, 99], k=20)
+        if way == "time to live":
+            assert {client.time_to_live(lease).TTL for lease in ttls} == {0, 590}
+            return
+        request = encode(KeepAliveRequest(asked))
+        if way == "renewal":
+            reply = cluster.leader().keep_alive(request)
+        else:
+            relayed = encode(RelayRequest(Kind.KEEP_ALIVE, 1, request))
+            reply = run(relay_of(cluster).relay_later(relayed))
+        assert reply.ttls == [600 if ttls.get(lease) == 600 else 0 for lease in asked]
+        assert reply.revision == cluster.leader().status().revision
+        left = {key for key, lease in keys.items() if ttls[lease] == 600 or lease not in asked}
+        assert cluster.dump(cluster.leader().spec.id).keys() == left != keys.keys()
+
+
+def test_a_lease_that_cannot_be_ended_is_not_reported_as_ended(tmp_path: Path) -> None:
+    with SteppedCluster(tmp_path, timing=STEADY) as cluster:
+        client = Client(cluster)
+        client.grant(1, ttl_seconds=2)
+        client.grant(2, ttl_seconds=600)
+        alarm = AlarmRequest(action="ACTIVATE", memberID=99, alarm="CORRUPT")
+        client.run(CommandKind.ALARM, [alarm.SerializeToString()])
+        cluster.pass_time(10)
+        assert cluster.leader().keep_alive(encode(KeepAliveRequest([1, 2]))).errors == [CORRUPT.number, 0]
 
 
 def test_the_leader_tells_the_seconds_that_are_left(tmp_path: Path) -> None:

@@ -225,6 +225,12 @@ MUTANTS = (
         (_LESSOR + "a_lowered_lease_stays_lowered_until_the_newest_checkpoint_is_made_up_for",),
     ),
     Mutant(
+        "a lease is reported as expired while its keys exist",
+        "L4",
+        (Edit("LeaseManager.renew", "        if overdue:", "        if False:"),),
+        (_LEASES + "a_lease_is_reported_as_ended_only_once_its_keys_are_deleted",),
+    ),
+    Mutant(
         "a renewal does not move the deadline",
         "L4",
         (

@@ -63,6 +63,8 @@ class Record:
     def __init__(self) -> None:
         self.operations: list[Operation] = []
         self.renewals: list[Renewal] = []
+        self.told_ended: dict[int, float] = {}
+        """By lease, when a renewal was first answered with a TTL of 0."""
         self.ended_leases: set[int] = set()
         """Asked to be revoked, whatever came of it."""
         self.counts: Counter[str] = Counter()
@@ -273,7 +275,9 @@ class Client:
             ttl_seconds = rpc.LeaseKeepAliveResponse.FromString(settled.body).TTL
             if ttl_seconds > 0:
                 self._record.renewals.append(Renewal(lease, asked_at, ttl_seconds))
-            elif lease in self._leases:
+                return
+            self._record.told_ended.setdefault(lease, self._world.now)
+            if lease in self._leases:
                 self._leases.remove(lease)
 
 

@@ -253,6 +253,11 @@ class Simulation:
                     f"lease {renewal.lease}: asked at {renewal.asked_at:.3f} for {renewal.ttl_seconds} s, "
                     f"ended at {end:.3f}, not before {earliest:.3f}"
                 )
+        for lease, told_at in self.record.told_ended.items():
+            end = self.checker.lease_ends.get(lease)
+            assert lease in self.record.ended_leases or (end is not None and end <= told_at), (
+                f"lease {lease}: reported as expired at {told_at:.3f}, ended at {end}"
+            )
 
     def counts(self) -> Counter[str]:
         total = self.checker.counts + self.record.counts + self.faults.counts + self.hosts.counts

@@ -430,6 +430,8 @@ class Calls:
         renewed = yield from self._leases.renew(
             leases if any(errors) else request.leases, ANSWER_TIMEOUT_SECONDS
         )
+        if renewed is not None and renewed.errors:
+            errors = [renewed.errors.get(lease, error) for lease, error in zip(leases, errors, strict=True)]
         return self._keep_alive_reply(self._driver.soft_state.leader, renewed, errors if any(errors) else [])
 
     def _read_now(self, kinds: bytes, requests: Sequence[bytes]) -> list[Answer]:

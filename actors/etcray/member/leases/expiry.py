@@ -15,6 +15,10 @@ A deposed leader can neither expire a lease nor renew one that its successor has
    leader. A later leader restarts each lease's whole TTL, or the time in its last checkpoint.
 4. If that checkpoint is below the TTL, the renewal is not answered until a full one is applied.
 
+No client is told that a lease has ended before that is applied: it may take the lease's keys for deleted. So
+the renewal of an overdue lease proposes the expiry and waits for it, and a time to live is -1 only for a
+lease that the state machine lacks.
+
 Lock order: `_proposing`, `Applier.state`, `_lock`; or `_proposing`, then the driver's mutex.
 """
 
@@ -34,6 +38,7 @@ from etcray_storage.commands import (
     INTERNAL_SESSION,
     Answer,
     Batch,
+    BatchAnswer,
     CommandKind,
     LeaseCheckpoint,
     LeaseExpiry,
@@ -72,7 +77,9 @@ class Renewed(NamedTuple):
     revision: int
     """The store's revision at the time of the renewals."""
     ttls: list[int]
-    """The granted TTL of each lease; 0 if it has expired."""
+    """The granted TTL of each lease; 0 if it has ended, and its keys are deleted."""
+    errors: dict[int, int]
+    """By lease, the error with which the state machine has refused to end it."""
 
 
 class LeaseManager:
@@ -157,8 +164,8 @@ class LeaseManager:
     # --- client requests ----------------------------------------------------------------------
     def renew(self, leases: Sequence[int], timeout_seconds: float) -> Steps[Renewed | None]:
         """Renew leases, after ReadIndex has confirmed the leadership. None if it is lost; nothing is promised
-        then. This never waits for `Applier.state` (`Wait.is_brief_then`), and need not: no client knows of an
-        entry that is half applied."""
+        then. The first step never waits for `Applier.state` (`Wait.is_brief_then`), and need not: no client
+        knows of an entry that is half applied."""
         with self._lock:
             if not self._leads():
                 return None
@@ -169,14 +176,48 @@ class LeaseManager:
                 for lease, ttl_seconds in zip(leases, granted, strict=True)
                 if ttl_seconds and self._lessor.lowered(lease) != NOT_LOWERED
             }
+            overdue = {
+                lease
+                for lease, ttl_seconds in zip(leases, granted, strict=True)
+                if not ttl_seconds and self._lessor.holds(lease)
+            }
         if lowered:
             full = LeaseCheckpoint(list(lowered), [full_ms for full_ms, _ in lowered.values()], seen_index)
-            if not (yield from self._propose_and_wait(full, term, timeout_seconds)):
+            answer = yield from self._commit((CommandKind.LEASE_CHECKPOINT, full), term, timeout_seconds)
+            if answer is None:
                 return None
             with self._lock:
                 for lease, (_, number) in lowered.items():
                     self._lessor.raised(lease, number)
-        return Renewed(revision, granted)
+        errors: dict[int, int] = {}
+        if overdue:
+            for ending in (yield from self._split(sorted(overdue))):
+                expiry = LeaseExpiry(ending, seen_index)
+                answer = yield from self._commit((CommandKind.LEASE_EXPIRE, expiry), term, timeout_seconds)
+                if answer is None:
+                    return None
+                revision = max(revision, answer.revisions[0])
+                if answer.errors[0]:
+                    errors.update(dict.fromkeys(ending, answer.errors[0]))
+        return Renewed(revision, granted, errors)
+
+    def _split(self, leases: list[int]) -> Steps[list[list[int]]]:
+        """Split leases into groups that one entry may expire."""
+        elsewhere: Waiter[bool] = Waiter()  # move to a thread that may wait for `Applier.state`
+        elsewhere.resolve(True)
+        yield Wait(elsewhere, LEASE_ROUND_SECONDS)
+        with self._applier.state:
+            counts = [self._applier.machine.leases.key_count(lease) for lease in leases]
+        groups: list[list[int]] = []
+        keys = 0
+        for lease, count in zip(leases, counts, strict=True):
+            keys += count
+            is_full = keys > LEASE_EXPIRY_KEYS_PER_ROUND_MAX
+            if not groups or is_full or len(groups[-1]) >= LEASE_EXPIRIES_PER_ROUND_MAX:
+                groups.append([])
+                keys = count
+            groups[-1].append(lease)
+        return groups
 
     def fill_in_remaining(self, kinds: bytes, answers: Sequence[Answer]) -> list[Answer] | None:
         """The answers with each lease's remaining TTL filled in; None if the leadership is lost."""
@@ -247,19 +288,20 @@ class LeaseManager:
             return False
         return True
 
-    def _propose_and_wait(self, command: LeaseCheckpoint, term: Term, timeout_seconds: float) -> Steps[bool]:
+    def _commit(self, command: _Command, term: Term, timeout_seconds: float) -> Steps[BatchAnswer | None]:
+        """Propose a command and wait until it is applied. None if that is not seen to happen."""
         batch_id = (INTERNAL_SESSION, next(self._sequences))
         waiter = self._applier.expect(batch_id)
         # held by a round, which may wait for `Applier.state`
         while not self._proposing.acquire(blocking=False):
             yield Wait(Waiter(), LEASE_ROUND_SECONDS)
         try:
-            proposed = self._propose([(CommandKind.LEASE_CHECKPOINT, command)], batch_id[1], term)
+            proposed = self._propose([command], batch_id[1], term)
         finally:
             self._proposing.release()
         if proposed:
             yield Wait(waiter, timeout_seconds)
             if waiter.value is not None:
-                return True
+                return waiter.value
         self._applier.forget(batch_id, waiter)
-        return False
+        return None

@@ -177,6 +177,10 @@ class Lessor:
         held.checkpoint_at = max(held.checkpoint_at, now + _first_checkpoint_seconds(held.ttl_seconds))
         return held.ttl_seconds
 
+    def holds(self, lease: int) -> bool:
+        """Whether the lease exists, which it does until its end is applied."""
+        return lease in self._held
+
     def lowered(self, lease: int) -> int:
         """Nonzero if the log has, or soon will have, a checkpoint below the lease's TTL. Its renewal must
         then wait for a full checkpoint, and pass this number to `raised`."""
