@@ -15,7 +15,13 @@ import bcrypt
 import pytest
 
 from etcray.gateway import unauthenticated_limits as limits
-from etcray.gateway.auth.passwords import Passwords, check_length
+from etcray.gateway.auth.passwords import (
+    FLOOD_NICENESS,
+    FLOOD_SECONDS,
+    FLOOD_WRONG_PASSWORDS,
+    Passwords,
+    check_length,
+)
 from etcray_storage.commands import Credentials
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, EtcdError
 from tests.this_thread import patch_in_this_thread
@@ -98,7 +104,7 @@ def test_a_login_that_was_given_up_helps_the_next_one(checks: list[Any]) -> None
     run(work)
 
 
-def test_bcrypt_never_yields_to_other_programs_on_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bcrypt_yields_to_other_programs_only_during_a_flood(monkeypatch: pytest.MonkeyPatch) -> None:
     priorities: list[int] = []
 
     def noting(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -113,11 +119,19 @@ def test_bcrypt_never_yields_to_other_programs_on_the_machine(monkeypatch: pytes
         assert await passwords.is_right("ann", "a", known, "here")
         assert not await passwords.is_right("ann", "b", known, "here")
         assert not await passwords.is_right("bob", "a", NOBODY, "here")
+        await asyncio.gather(*(passwords.is_right(str(n), "a", known, "here") for n in range(20)))
+        assert priorities == [normal] * 25
+        priorities.clear()
+        await asyncio.gather(*(passwords.is_right(str(n), "b", known, "here") for n in range(20)))
+        assert priorities[FLOOD_WRONG_PASSWORDS:] == [FLOOD_NICENESS] * (20 - FLOOD_WRONG_PASSWORDS)
+        now[0] += FLOOD_SECONDS
+        assert await passwords.is_right("cy", "a", known, "here")
+        assert priorities[-1] == normal
 
+    now, normal = [0.0], os.getpriority(os.PRIO_PROCESS, 0)
     for name in ("hashpw", "checkpw"):
         monkeypatch.setattr(bcrypt, name, noting(getattr(bcrypt, name)))
-    run(work)
-    assert priorities == [os.getpriority(os.PRIO_PROCESS, 0)] * 5
+    run(work, lambda: now[0])
 
 
 @pytest.fixture
@@ -272,6 +286,8 @@ def test_a_flood_of_logins_leaves_four_fifths_of_a_core_to_those_who_are_in() ->
     async def work(passwords: Passwords) -> None:
         known = await user_of(passwords, "a")
         slow = Credentials(True, True, True, known.password_hash.replace(b"$04$", b"$12$"), 1, 1, b"")
+        for number in range(FLOOD_WRONG_PASSWORDS):  # until then, it is not known to be a flood
+            await passwords.is_right("ann", f"guess {number}", known, "there")
         logins = [asyncio.ensure_future(passwords.is_right(str(n), "b", slow, "here")) for n in range(10)]
         await asyncio.sleep(0.05)
         own, everybody = time.thread_time(), time.process_time()

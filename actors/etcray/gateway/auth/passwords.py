@@ -1,8 +1,8 @@
 """Hashes and checks passwords with bcrypt.
 
-A check takes tens of milliseconds of CPU by design. It runs in `THREADS` threads, which bounds what a flood
-of logins takes from authenticated clients. They have the process's priority: with a lower one, logins would
-time out whenever other programs keep the machine busy.
+A check takes tens of milliseconds of CPU by design. It runs at the process's priority: with a lower one,
+logins time out whenever other programs keep the machine busy. Only during a flood of wrong passwords does it
+run in low-priority threads, so that the flood takes little from authenticated clients.
 
 Results are cached by a keyed digest of user, password and password version. So a thousand clients of one user
 cost one check, and a client that keeps retrying an old password counts as one guess.
@@ -17,11 +17,13 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
+import threading
 import time
 from base64 import b64encode
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Final
 
 from etcray.gateway import unauthenticated_limits as limits
@@ -32,6 +34,12 @@ from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, er
 BYTES_MAX: Final = 72
 """bcrypt ignores the rest."""
 THREADS: Final = 2
+"""Checks that run at once."""
+FLOOD_WRONG_PASSWORDS: Final = 8
+FLOOD_SECONDS: Final = 10.0
+"""So many different wrong passwords within this time are a flood."""
+FLOOD_NICENESS: Final = 12
+"""On a busy core, each thread gets a fifteenth of the share of a normal one."""
 REMEMBERED_MAX: Final = 10_000
 """Cached right passwords, and cached wrong ones. Above it the oldest are dropped."""
 ETCDS_COST: Final = 10
@@ -49,6 +57,10 @@ class Passwords:
         self._cost = cost
         self._clock = clock
         self._threads = ThreadPoolExecutor(THREADS, "passwords")
+        self._flood_threads = ThreadPoolExecutor(THREADS, "passwords-flood", initializer=_lower_priority)
+        """Others, because a thread cannot raise its priority again."""
+        self._turns = asyncio.Semaphore(THREADS)
+        self._wrong_at: deque[float] = deque(maxlen=FLOOD_WRONG_PASSWORDS)
         self._key = os.urandom(32)
         self._right: OrderedDict[str, bytes] = OrderedDict()
         """By user, the digest of the right password."""
@@ -129,9 +141,8 @@ class Passwords:
     async def _check(
         self, user: str, password: bytes, digest: bytes, known: Credentials, address: str
     ) -> bool:
-        loop = asyncio.get_running_loop()
         is_cached = known.has_password and self._right.get(user) == digest
-        if not is_cached and not await loop.run_in_executor(self._threads, self._compare, password, known):
+        if not is_cached and not await self._compare_in_turn(password, known):
             self._wrong[digest] = None
             if len(self._wrong) > REMEMBERED_MAX:
                 self._wrong.popitem(last=False)
@@ -145,12 +156,24 @@ class Passwords:
             self._right.popitem(last=False)
         return True
 
+    async def _compare_in_turn(self, password: bytes, known: Credentials) -> bool:
+        """The priority is chosen when the check's turn comes: a flood may have shown itself meanwhile."""
+        async with self._turns:
+            recent = sum(at > self._clock() - FLOOD_SECONDS for at in self._wrong_at)
+            threads = self._flood_threads if recent == FLOOD_WRONG_PASSWORDS else self._threads
+            loop = asyncio.get_running_loop()
+            is_right = await loop.run_in_executor(threads, self._compare, password, known)
+            if not is_right:
+                self._wrong_at.append(self._clock())
+            return is_right
+
     async def stop(self) -> None:
         checks = list(self._checks.values())
         for check in checks:
             check.cancel()
         await asyncio.gather(*checks, return_exceptions=True)
-        self._threads.shutdown(wait=False, cancel_futures=True)
+        for threads in (self._threads, self._flood_threads):
+            threads.shutdown(wait=False, cancel_futures=True)
 
     # --- in threads -------------------------------------------------------------------------------
 
@@ -172,3 +195,8 @@ class Passwords:
         except ValueError:  # an empty password of etcd has no hash
             return False
         return is_right
+
+
+def _lower_priority() -> None:
+    with suppress(OSError, AttributeError):  # not every platform has thread priorities
+        os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), FLOOD_NICENESS)
