@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import cycle
+from itertools import cycle, pairwise
 from unittest import mock
 
 import hpack
@@ -165,6 +165,41 @@ def test_silent_server_is_asked_and_then_given_up() -> None:
     server.connection.check_keepalive(asked_at)
     with pytest.raises(Fault, match="stopped responding"):
         server.connection.check_keepalive(asked_at + PING_ANSWER_SECONDS)
+
+
+@settings(deadline=None)
+@given(st.lists(st.tuples(st.integers(1, 30), st.integers(0, 30)), min_size=1, max_size=5), st.booleans())
+def test_no_pattern_of_calls_hides_a_silence_or_causes_many_pings(pattern, answers_pings) -> None:
+    """Each call times out after some seconds, and a pause follows."""
+    server = Server()
+    connection, pings = server.connection, []
+
+    def call_in_vain() -> None:
+        now, waited = 100.0, 0
+        for timeout, pause in cycle(pattern):
+            call = Call("/a")
+            connection.begin(call, now)
+            for _ in range(timeout):
+                connection.check_keepalive(now)
+                server.others.clear()
+                server.read()
+                if any(kind == frames.PING for kind, _, _ in server.others):
+                    pings.append(now)
+                    if answers_pings:
+                        server.send(frames.frame(frames.PING, frames.ACK, 0, bytes(8)), now)
+                now, waited = now + 1, waited + 1
+                if waited > (60 if answers_pings else PING_SECONDS + PING_ANSWER_SECONDS):
+                    return
+            connection.cancel(call)
+            now += pause
+
+    if answers_pings:
+        call_in_vain()
+        assert all(later - earlier >= PING_SECONDS for earlier, later in pairwise(pings))
+    else:
+        with pytest.raises(Fault, match="stopped responding"):
+            call_in_vain()
+        assert pings[0] <= 100 + min(PING_SECONDS, pattern[0][0]) + pattern[0][1]
 
 
 @settings(deadline=None)

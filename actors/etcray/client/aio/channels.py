@@ -42,7 +42,7 @@ class Connection(asyncio.Protocol):
         """Set when the server's preface has arrived, or the connection has ended."""
         self._is_flush_scheduled = False
         self._keepalive_timer: asyncio.TimerHandle | None = None
-        """The timer of the keepalive check. It runs while there are calls."""
+        """The timer of the keepalive check. It runs while a call or a ping is under way."""
 
     async def open(self, address: Address) -> None:
         """Connect, and wait for the server's preface. Raises OSError, `CallError`."""
@@ -102,6 +102,9 @@ class Connection(asyncio.Protocol):
         """Cancel the call, and wake the task that waits for it."""
         self._http2.cancel(call)
         self._flush_soon()
+        if self._keepalive_timer is not None:  # a ping may be due earlier now
+            self._keepalive_timer.cancel()
+            self._check_keepalive()
 
     def close(self) -> None:
         """Close the socket, and fail all calls."""

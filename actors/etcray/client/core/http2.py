@@ -34,7 +34,7 @@ HEADER_TABLE_BYTES_MAX: Final = 4 * KIB
 FIELDS_KEPT_MAX: Final = 256
 """Decoded header blocks that are cached."""
 PING_SECONDS: Final = 10.0
-"""A server is pinged after this much silence during a call."""
+"""A server is pinged after this much silence during calls, and no more often: etcd punishes that."""
 PING_ANSWER_SECONDS: Final = 5.0
 _PREFIX_BYTES: Final = 5
 """The prefix of a gRPC message: the compression flag and the length."""
@@ -129,7 +129,13 @@ class Http2:
         """Decoded response headers, valid until the decoder's HPACK table changes."""
         self._block, self._block_flags = b"", 0
         """An incomplete header block, and the flags of its first frame."""
-        self._received_at = now
+        self._silent_since = now
+        """When bytes last arrived, or the first call began after an idle time."""
+        self._is_awaited = False
+        """Whether a call has begun since bytes last arrived."""
+        self._was_given_up = False
+        """Whether such a call was cancelled. The next one then pings without waiting for a long silence."""
+        self._last_ping_at = now - PING_SECONDS
         self._pinged_at: float | None = None
         """When the unanswered ping was sent."""
         first = {frames.ENABLE_PUSH: 0, frames.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
@@ -143,8 +149,8 @@ class Http2:
 
     @property
     def is_idle(self) -> bool:
-        """No call is under way."""
-        return not self._calls
+        """No call and no ping is under way."""
+        return not self._calls and self._pinged_at is None
 
     @property
     def is_done(self) -> bool:
@@ -156,8 +162,9 @@ class Http2:
     def begin(self, call: Call, now: float) -> None:
         """Start a call. If no stream is free, its requests are buffered until one is."""
         assert self.is_usable, "no call can begin here"
-        if not self._calls:
-            self._received_at, self._pinged_at = now, None
+        if not self._calls and not self._is_awaited:
+            self._silent_since = now
+        self._is_awaited = True
         self._waiting.append(call)
         self._open_waiting()
 
@@ -179,6 +186,8 @@ class Http2:
 
     def cancel(self, call: Call) -> None:
         """Cancel a call whose caller no longer waits."""
+        if self._is_awaited and not call.is_over:
+            self._was_given_up = True
         self._reset(call, CallError(Code.CANCELED, "the call was cancelled", call.reach))
 
     def lose(self, reason: str) -> None:
@@ -189,14 +198,14 @@ class Http2:
 
     def check_keepalive(self, now: float) -> float:
         """Ping a silent server. Returns the seconds until the next check. Raises `Fault` if the ping has
-        timed out."""
-        if not self._calls:
-            return PING_SECONDS
-        left = self._received_at + PING_SECONDS - now
-        if left > 0.0:
-            return left
+        timed out. Only bytes from the server end a silence: calls may time out and begin during it."""
         if self._pinged_at is None:
-            self._pinged_at = now
+            if not self._calls:
+                return PING_SECONDS
+            left = (self._last_ping_at if self._was_given_up else self._silent_since) + PING_SECONDS - now
+            if left > 0.0:
+                return left
+            self._pinged_at = self._last_ping_at = now
             self.out += frames.frame(frames.PING, 0, 0, bytes(8))
         left = self._pinged_at + PING_ANSWER_SECONDS - now
         if left <= 0.0:
@@ -265,7 +274,8 @@ class Http2:
 
     def received(self, data: bytes, now: float) -> None:
         """Process received bytes. Raises `Fault` on a protocol error; the connection is then unusable."""
-        self._received_at, self._pinged_at = now, None
+        self._silent_since, self._pinged_at = now, None
+        self._is_awaited = self._was_given_up = False
         data = self._rest + data
         at = 0
         while len(data) - at >= frames.FRAME_HEAD_BYTES:

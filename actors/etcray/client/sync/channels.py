@@ -75,10 +75,12 @@ class Connection:
 
     @property
     def is_usable(self) -> bool:
-        """Whether a call can start here. Reads pending input first, to notice a closed connection."""
+        """Whether a call can start here. Reads pending input first, to notice a closed or silent
+        connection before a write is sent into it."""
         with self._lock:
             if not self._is_polling:
                 self._read()
+                self._check_keepalive()
             return self._http2.is_usable
 
     def begin(self, call: Call, request: bytes | None = None) -> None:
@@ -146,6 +148,7 @@ class Connection:
         except BaseException:
             self._http2.cancel(call)
             self._write()
+            self._wake()  # a ping may be due earlier now
             raise
         finally:
             if self._waiters and not self._is_polling:
@@ -163,12 +166,9 @@ class Connection:
 
     def _poll(self, seconds: float) -> None:
         """Wait until something can be read or written, and do it."""
-        try:
-            seconds = min(seconds, self._http2.check_keepalive(time.monotonic()))
-        except Fault as fault:
-            self._lose(fault.text)
+        seconds = min(seconds, self._check_keepalive())
+        if self._loss:
             return
-        self._write()
         poll = select.poll()
         poll.register(self._socket, select.POLLIN | (select.POLLOUT if self._http2.out else 0))
         poll.register(self._wake_receiver, select.POLLIN)
@@ -183,6 +183,16 @@ class Connection:
             self._wake_receiver.recv(READ_BYTES)
         self._read()
         self._write()
+
+    def _check_keepalive(self) -> float:
+        """Ping a silent server, or give it up. Returns the seconds until the next check."""
+        try:
+            seconds = self._http2.check_keepalive(time.monotonic())
+        except Fault as fault:
+            self._lose(fault.text)
+            return 0.0
+        self._write()
+        return seconds
 
     def _wake(self) -> None:
         """Wake the polling thread, after a change that it cannot see on the socket."""
