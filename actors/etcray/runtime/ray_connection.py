@@ -29,6 +29,7 @@ from weakref import WeakSet
 from etcray.errors import ClusterNotFoundError, RayError
 from etcray.protocol.spec import RAY_NAMESPACE
 from etcray.runtime import actor_settings, ray_directory, ray_private, ray_runtime, ray_settings
+from etcray.support.cpus import usable_cpus
 from etcray.support.own_address import is_loopback
 from etcray.support.processes import descendants, process_lives, wait_until_gone
 
@@ -313,7 +314,7 @@ def _start_in(directory: Path, dashboard: bool) -> RaySession:
         alone=not dashboard,
         address="local",
         include_dashboard=dashboard,
-        num_cpus=max(2, os.cpu_count() or 2),
+        num_cpus=max(2, usable_cpus()),
         labels=dict(actor_settings.NODE_LABELS),
         object_store_memory=OBJECT_STORE_BYTES,
         **ray_private.directory_options(
