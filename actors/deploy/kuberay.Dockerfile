@@ -1,7 +1,7 @@
 # The image for kuberay.yaml. Build it in the root of a checkout:
 #
 #   docker build -t etcray:local -f actors/deploy/kuberay.Dockerfile .
-ARG RAY_IMAGE=rayproject/ray:2.56.1-py311
+ARG RAY_IMAGE=rayproject/ray:2.61.0-py311
 
 # Ray's CPU images have no C compiler, and uncompiled etcray runs at about half the speed.
 FROM ${RAY_IMAGE} AS build
@@ -19,5 +19,7 @@ COPY --from=build --chown=ray /tmp/wheel /tmp/wheel
 # etcray needs a newer protobuf than the image has; the image's other packages were not built for version 7.
 RUN pip install --no-cache-dir /tmp/wheel/*.whl 'protobuf<7'
 RUN python -c "from etcray_storage.compiled import is_compiled; assert is_compiled()"
+# An older Ray does not drain its node on SIGTERM, so a deleted pod would not hand over its leadership.
+RUN python -c "from ray._private.ray_constants import RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S"
 # KubeRay's probes need Ray's dashboard agent.
 RUN python -c "import ray.dashboard.modules.reporter.reporter_agent"

@@ -51,7 +51,7 @@ apiVersion: ray.io/v1
 kind: RayCluster
 metadata: {name: etcray}
 spec:
-  rayVersion: 2.56.1
+  rayVersion: 2.61.0
   headGroupSpec:
     rayStartParams: {num-cpus: "0"}
     template:
@@ -79,12 +79,17 @@ spec:
                 exec:
                   # Retried until Ray runs. Two workers are a quorum, and at least one of any two has the data
                   # of an existing cluster. A pod gets ten minutes to return before its member is replaced.
+                  # With GCS fault tolerance, a new head finds the cluster running. That ends the loop too, or it
+                  # would undo a later `etcray down`.
                   command:
                     - bash
                     - -c
                     - >-
+                      set -o pipefail;
                       until etcray up --address auto --data-dir /data --members-on etcray-disk --wait-for-nodes 2
-                      --replace-after 10m; do sleep 5; done < /dev/null > /proc/1/fd/1 2>&1 &
+                      --replace-after 10m 2>&1 | tee /tmp/etcray-up.log
+                      || grep -q 'already running in this Ray' /tmp/etcray-up.log;
+                      do sleep 5; done < /dev/null > /proc/1/fd/1 2>&1 &
             volumeMounts: [{name: data, mountPath: /data}]
         volumes: [{name: data, emptyDir: {}}]
   # One group for each volume: the pods of a group would all mount the same claim.

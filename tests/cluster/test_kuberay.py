@@ -8,6 +8,7 @@ import os
 import re
 import shlex
 import shutil
+import subprocess
 import time
 import tomllib
 from pathlib import Path
@@ -19,6 +20,8 @@ import yaml
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
+from etcray.errors import ClusterRunningError
+from etcray.launching import launch
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import PROGRAMS, Hosts
 from tests.manual.markdown import ROOT
@@ -96,10 +99,35 @@ def test_the_image_is_built_from_all_that_a_wheel_needs(documents):
 
 def test_the_command_that_starts_etcray_is_understood(documents):
     script = head_container(documents)["lifecycle"]["postStart"]["exec"]["command"][-1]
-    command = script.removeprefix("until etcray ").partition(";")[0]
+    command = script.partition("until etcray ")[2].partition(" 2>&1")[0]
     # An impossible number of members is rejected after all options were parsed.
     done = CliRunner().invoke(app, [*shlex.split(command), "--nodes", "2"])
     assert "--nodes must be one of" in str(done.exception)
+
+
+@pytest.mark.parametrize("last", ["stopped by down", "found running"])
+def test_the_hook_retries_a_failed_start_but_never_undoes_a_stop(documents, tmp_path, monkeypatch, last):
+    monkeypatch.setattr(launch, "find_supervisor", lambda name: object())
+    with pytest.raises(ClusterRunningError) as refusal:
+        launch._refuse_running("default")
+    end = "return 0" if last == "stopped by down" else f"echo {shlex.quote(str(refusal.value))} >&2; return 1"
+    stand_ins = f"""
+        etcray() {{
+            echo >>starts
+            case $(wc -l <starts) in 1|2) echo 'cannot join Ray' >&2; return 1;; 3) {end};; esac
+        }}
+        sleep() {{ :; }}
+    """
+    *shell, script = head_container(documents)["lifecycle"]["postStart"]["exec"]["command"]
+    script = script.replace("/proc/1/fd/1", "output").replace("/tmp/", "")
+    subprocess.run([*shell, f"{stand_ins}{script} wait"], cwd=tmp_path, check=True)
+    assert (tmp_path / "starts").read_text() == "\n" * 3
+    assert (tmp_path / "output").read_text().count("cannot join Ray") == 2
+
+
+def test_the_image_has_a_ray_that_drains_on_sigterm(documents):
+    pinned = of_kind(documents, "RayCluster")["rayVersion"]
+    assert tuple(map(int, pinned.split("."))) >= (2, 61), "2.56 has no RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S"
 
 
 HEAD, WORKERS, CLIENT = 1, (2, 3, 4), 5
@@ -122,7 +150,7 @@ class Pods:
             hosts.run(number, "ip", "route", "add", "default", "dev", "eth0")  # Ray finds its address by it
         if HEAD in numbers:
             shutil.rmtree(hosts.disk(HEAD) / "data", ignore_errors=True)
-            script = self._hook[-1].replace("/data", f"{hosts.directory}/data")
+            script = re.sub("/tmp(?=/)|(?=/data)", lambda _: str(hosts.directory), self._hook[-1])
             script = script.replace("/proc/1/fd/1", f"{hosts.directory}/etcray.log")
             hosts.run(HEAD, "env", "RAY_ADDRESS=127.0.0.1:6379", *self._hook[:-1], script)
         for number in numbers:
