@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -10,8 +11,11 @@ from typer.testing import CliRunner
 
 from etcray.cli.cluster.up_options import launch_options
 from etcray.cli.main import app
+from etcray.config import sources
 from etcray.config.options import LaunchOptions
+from etcray.config.sources import ALIASES, NAMES
 from etcray.errors import OptionsError
+from etcray.launching import environments
 
 
 def options(*arguments: str) -> LaunchOptions:
@@ -131,6 +135,31 @@ def test_a_bad_file_is_refused_with_what_is_wrong(
         file.write_bytes(content)
     with pytest.raises(OptionsError, match=message):
         options(f"--config-file={file}")
+
+
+def test_no_two_spellings_of_an_option_lose_a_value(tmp_path: Path) -> None:
+    file = tmp_path / "etcd.yaml"
+    values = ("http://127.0.0.1:1", "http://127.0.0.1:2")
+    spellings = ["%s: %s", "experimental-%s: %s", "client-transport-security: {%s: %s}", "<<: {%s: %s}"]
+    for name, spelling in product(NAMES, spellings):
+        file.write_text(f"{ALIASES.get(name, name)}: {values[0]}\n{spelling % (name, values[1])}\n")
+        with pytest.raises(OptionsError, match=f"{name}'.* (has two values|are the same option)"):
+            sources._from_file(str(file))
+
+
+def test_a_repetition_that_loses_nothing_is_accepted(tmp_path: Path) -> None:
+    file = tmp_path / "etcd.yaml"
+    file.write_text("name: a\nname: a\nlisten: 127.0.0.1:5\nlisten-client-urls: ''\nexperimental-name:\n")
+    found = options("--config-file", str(file))
+    assert (found.name, found.listen) == ("a", "127.0.0.1:5")
+
+
+def test_a_runtime_environment_loses_no_value(tmp_path: Path) -> None:
+    file = tmp_path / "environment.yaml"
+    file.write_text("env_vars:\n  A: x\n  A: y\n")
+    for value in (str(file), '{"env_vars": {"A": "x", "A": "y"}}'):
+        with pytest.raises(OptionsError, match="'A' has two values"):
+            environments.parse(value)
 
 
 def test_etcds_sample_file_as_people_save_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

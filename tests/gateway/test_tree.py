@@ -37,6 +37,7 @@ def test_bad_questions_are_refused_with_the_reason(gateway: ServingGateway) -> N
         ('{"limit": 0}', "`int` >= 1"),
         ('{"delimiter": ""}', "length >= 1"),
         ('{"folder": ""}', "unknown field `folder`"),
+        ('{"limit": 1, "limit": 2}', "'limit' has two values"),
         ("{", "truncated"),
     ):
         answer = request(gateway.address, "POST", "/tree", body)

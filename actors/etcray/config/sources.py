@@ -22,6 +22,7 @@ from etcray.config.etcd_flags import EXPERIMENTAL
 from etcray.config.option_table import OPTIONS
 from etcray.config.option_types import SWITCH
 from etcray.errors import OptionsError
+from etcray.support.documents import DocumentError, read_yaml
 from etcray.support.terminal import say
 
 CONFIG_FILE: Final = "config-file"
@@ -35,7 +36,6 @@ AROUND: Final = "etcray.settings"
 
 ALIASES: Final = {row.etcd: row.name for row in OPTIONS.values() if isinstance(row.etcd, str)}
 NAMES: Final = (*ALIASES, *OPTIONS, *sorted(etcd_flags.KNOWN))
-_YAML_TAGS: Final = ("tag:yaml.org,2002:null", "tag:yaml.org,2002:merge")
 
 
 class Setting(NamedTuple):
@@ -106,12 +106,17 @@ def _from_environment(prefix: str) -> dict[str, Setting]:
 
 
 def _from_file(path: str) -> dict[str, Setting]:
-    content = read_file(Path(path)) if path else {}
-    for name in content:
+    settings: dict[str, Setting] = {}
+    keys: dict[str, str] = {}
+    for key, name, value in _entries(_read_file(Path(path)) if path else {}):
         if name not in NAMES:
             advice = "".join(f": did you mean {near}?" for near in get_close_matches(name, NAMES, 1))
             raise OptionsError(f"file {path} has the unknown option {name!r}{advice}")
-    return _renamed({name: Setting(value, f"file {path}") for name, value in content.items()})
+        for option, setting in _renamed({name: Setting(value, f"file {path}")}).items():
+            first = keys.setdefault(option, key)
+            if settings.setdefault(option, setting) != setting:
+                raise OptionsError(f"file {path}: {first!r} and {key!r} are the same option; keep one")
+    return settings
 
 
 def _renamed(source: Mapping[str, Setting]) -> dict[str, Setting]:
@@ -147,44 +152,34 @@ def _parameter(name: str, setting: Setting) -> Any:
     return setting.value.split(",") if row.type.is_repeated else setting.value
 
 
-def read_file(path: Path) -> dict[str, str]:
+def _read_file(path: Path) -> dict[Any, Any]:
     """Reads a configuration file in etcd's format: YAML, with flags as keys. Raises OptionsError."""
-    import yaml
-
-    class TextLoader(yaml.SafeLoader):  # type: ignore[misc]
-        """YAML 1.1 would read `off` as false, `010` as 8 and `1:30` as 90."""
-
-        yaml_implicit_resolvers = {  # noqa: RUF012
-            first: [resolver for resolver in resolvers if resolver[0] in _YAML_TAGS]
-            for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
-        }
-
-    text = ""
     try:
-        text = path.read_text(encoding="utf-8-sig")
-        content = yaml.load(text, TextLoader)
+        content = read_yaml(path.read_text(encoding="utf-8-sig"), as_text=True)
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8"
         raise OptionsError(f"--{CONFIG_FILE} {path}: {reason}") from error
-    except yaml.YAMLError as error:
-        raise OptionsError(f"--{CONFIG_FILE} {path} is not valid YAML: {_problem(error, text)}") from error
+    except DocumentError as error:
+        raise OptionsError(f"--{CONFIG_FILE} {path} is not valid YAML: {error}") from error
     if not isinstance(content, dict | None):
         raise OptionsError(f"--{CONFIG_FILE} {path}: expected one option per line, such as `name: jobs`")
-    return dict(_entries(content or {}))
+    return content or {}
 
 
-def _entries(content: dict[Any, Any]) -> Iterator[tuple[str, str]]:
+def _entries(content: dict[Any, Any], section: str = "") -> Iterator[tuple[str, str, str]]:
+    """Yields each key as it is written, the flag that it means, and its value."""
     for key, value in content.items():
-        name = str(key).removeprefix(EXPERIMENTAL)
+        written, name = f"{section}{key}", str(key).removeprefix(EXPERIMENTAL)
+        if section and name == "allowed-hostname":
+            name = "client-cert-allowed-hostname"
         if name == CLIENT_SECTION and isinstance(value, dict):
-            for inner, text in _entries(value):
-                yield "client-cert-allowed-hostname" if inner == "allowed-hostname" else inner, text
+            yield from _entries(value, f"{written}.")
         elif isinstance(value, dict) and name == "runtime-env":
-            yield name, json.dumps(value)
+            yield written, name, json.dumps(value)
         elif isinstance(value, dict) and name in OPTIONS:
-            yield name, ",".join(f"{part}={_as_text(one)}" for part, one in value.items())
+            yield written, name, ",".join(f"{part}={_as_text(one)}" for part, one in value.items())
         elif value not in (None, "", []):
-            yield name, _as_text(value)
+            yield written, name, _as_text(value)
 
 
 def _as_text(value: object) -> str:
@@ -193,13 +188,3 @@ def _as_text(value: object) -> str:
     if isinstance(value, list):
         return ",".join(map(_as_text, value))
     return "" if value is None else str(value)
-
-
-def _problem(error: Exception, text: str) -> str:
-    """Describes a YAML error with its line number. No-break spaces, often pasted from web pages, are reported
-    first because they are invisible."""
-    for number, line in enumerate(text.splitlines(), 1):
-        if "\u00a0" in line:
-            return f"line {number} has a no-break space; use a normal space"
-    mark = getattr(error, "problem_mark", None)
-    return str(error) if mark is None else f"line {mark.line + 1}: {getattr(error, 'problem', '')}"

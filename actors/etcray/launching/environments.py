@@ -28,6 +28,7 @@ from etcray.errors import NodeError, OptionsError
 from etcray.protocol.spec import Placement
 from etcray.runtime import ray_runtime
 from etcray.supervisor.placement.matching import pin_of, suited
+from etcray.support.documents import read_json, read_yaml
 from etcray.support.release import VERSION
 
 Environment = dict[str, Any]
@@ -78,16 +79,14 @@ def parse(value: str | Mapping[str, Any] | None) -> tuple[str, Environment]:
         return "auto", dict(value)
     if value is None or value in MODES:
         return value or "auto", {}
-    import yaml
-
     try:
         is_json = value.lstrip().startswith("{")
-        content = json.loads(value) if is_json else yaml.safe_load(Path(value).expanduser().read_bytes())
+        content = read_json(value) if is_json else read_yaml(Path(value).expanduser().read_bytes())
     except OSError as error:
         raise OptionsError(
             f"--runtime-env must be {', '.join(MODES)}, JSON or a file; cannot read {value}: {error.strerror}"
         ) from error
-    except (ValueError, yaml.YAMLError) as error:
+    except ValueError as error:
         raise OptionsError(f"--runtime-env is not valid JSON or YAML: {error}") from error
     if not isinstance(content, dict):
         raise OptionsError(f"--runtime-env: {value} must hold a mapping, such as `pip: [duckdb]`")

@@ -5,6 +5,8 @@ waiters        waiting for a value from another thread, with or without blocking
 event_log      writes an actor's event log; `log_files` reads such logs
 processes      whether a process is alive, and waiting for it to end
 process_usage  this process's CPU and memory
+cpus           how many CPUs this process may use
+documents      reads the YAML and JSON that users write
 job_paths      keeps data out of Ray's package cache
 own_address    this machine's network address
 quantities     parses and prints sizes and durations

@@ -21,6 +21,7 @@ from etcray.gateway.http.messages import JSON, HttpRequest, HttpResponse, error_
 from etcray.gateway.services.context import ANYBODY, ServiceContext
 from etcray.protocol.history import QueryReply, QueryRequest, decode_query_reply, encode
 from etcray.sql.parameters import from_json
+from etcray.support.documents import decode_json
 from etcray_storage.commands import By, ReadKind, decode_readable
 from etcray_storage.limits import KIB, MIB
 
@@ -96,9 +97,6 @@ class _Body(msgspec.Struct, forbid_unknown_fields=True):
     time_zone: str = "UTC"
 
 
-_decode_body = msgspec.json.Decoder(_Body).decode
-
-
 class _ReadableRanges(NamedTuple):
     """The keys that a user may read; `QueryRequest` describes the fields."""
 
@@ -123,7 +121,7 @@ class SqlApi:
         if request.too_large or len(request.body) > SQL_BODY_BYTES_MAX:
             return error_response(413, "invalid", f"a request may have at most {SQL_BODY_BYTES_MAX} bytes")
         try:
-            body = _decode_body(request.body)
+            body = decode_json(request.body, _Body)
             body.parameters = from_json(body.parameters)
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             return error_response(400, "invalid", f"invalid request: {error}")

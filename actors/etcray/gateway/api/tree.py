@@ -13,6 +13,7 @@ import msgspec
 from etcray.gateway.audit import Answered, Listener
 from etcray.gateway.http.messages import JSON, HttpRequest, HttpResponse, error_response
 from etcray.gateway.services.context import ANYBODY, ServiceContext
+from etcray.support.documents import decode_json
 from etcray_storage.commands import By, Level, ReadKind, decode_children, encode_level
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.mvcc.memory.children import end_of_prefix
@@ -47,9 +48,6 @@ class _Answer(msgspec.Struct):
     """The ranges to watch for changes at this level."""
 
 
-_decode = msgspec.json.Decoder(_Question).decode
-
-
 class TreeApi:
     """Serves /tree with a linearizable read, limited to the keys that the user may read."""
 
@@ -60,7 +58,7 @@ class TreeApi:
 
     async def handle(self, request: HttpRequest) -> HttpResponse:
         try:
-            question = _decode(request.body or b"{}")
+            question = decode_json(request.body or b"{}", _Question)
         except msgspec.DecodeError as error:
             return error_response(400, "invalid", f"invalid request: {error}")
         began_at, by, code, sent = time.monotonic(), None, Code.CANCELED, b""

@@ -26,6 +26,7 @@ from etcray.protocol.goals import (
     find_member,
 )
 from etcray.protocol.status import ClusterStatus, decode_status
+from etcray.support.documents import decode_json
 
 CHANGE_SECONDS: Final = 600.0
 """A change that takes longer is reported as unfinished. Steps already begun continue."""
@@ -49,7 +50,9 @@ class Wanted(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     """Only say what would be done."""
 
 
-decode_wanted = msgspec.json.Decoder(Wanted).decode
+def decode_wanted(body: bytes) -> Wanted:
+    """Raises msgspec.DecodeError."""
+    return decode_json(body, Wanted)
 
 
 def goal_of(wanted: Wanted, status: ClusterStatus) -> Goal:
