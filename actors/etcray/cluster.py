@@ -20,6 +20,7 @@ import msgspec
 from etcray.config.client_tls import files_for_own_clients
 from etcray.config.option_table import LaunchOptions, options_from, taking_all_options
 from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, naming_parameters
+from etcray.health.supervised import with_conditions
 from etcray.launching import environments, finding, ray_client
 from etcray.launching import launch as launching
 from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_of, places
@@ -349,7 +350,7 @@ class Cluster(Membership, Programs):
                 asked = self._asked or self._supervisor.status.remote()
                 answered, _ = ray.wait([asked], timeout=seconds)
                 self._asked = None if answered else asked
-                return decode_status(ray.get(asked)) if answered else None
+                return with_conditions(decode_status(ray.get(asked))) if answered else None
             except ray.exceptions.RayError as error:
                 raise self._ended(error) from error
 

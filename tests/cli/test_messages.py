@@ -85,6 +85,25 @@ def test_settings_are_shown_a_line_each(tmp_path: Path) -> None:
     assert lines[-1] == ["stored:", "in", str(directory / state_file.FILE_NAME)]
 
 
+def test_settings_are_those_of_the_running_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory = tmp_path / "elsewhere" / "test"
+    directory.mkdir(parents=True)
+    state_file.save(directory, make_spec(directory, 1, Timing(heartbeat_ms=70)))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path / "run"))
+    show = ["config", "show", "--name=test"]
+    assert "no cluster named 'test' is stored in ./etcray-data" in CliRunner().invoke(app, show).stdout
+    launcher = {"process_id": 0, "process_started": 0.0, "is_command": True}
+    record = run_file.RunRecord(name="test", data_directory=str(directory), ray_address="head:1", **launcher)
+    monkeypatch.setattr(run_file, "read", {"test": record}.get)
+    lines = [line.split() for line in CliRunner().invoke(app, show).stdout.splitlines()]
+    assert ["--heartbeat-interval", "70", "stored"] in lines
+    assert ["--data-dir", str(directory.parent), "the", "running", "cluster"] in lines
+    other = CliRunner().invoke(app, [*show, "--data-dir=other"])
+    assert f"has --data-dir {directory.parent}" in other.stderr
+    assert "is stored in other" in other.stdout
+
+
 @pytest.mark.parametrize(
     ("file", "environment", "refusal"),
     [

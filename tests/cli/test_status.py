@@ -15,8 +15,9 @@ from typer.testing import CliRunner
 from etcray.cli.main import app
 from etcray.client import Client
 from etcray.errors import ClusterNotFoundError, OptionsError, RayError
-from etcray.gateway.operations.status import view_of
-from etcray.operations import degradation
+from etcray.health import kinds
+from etcray.health.supervised import Copies, Observations, assess
+from etcray.health.unsupervised import view_of
 from etcray.protocol.history import BackupStatus, HistoryStatus, encode
 from etcray.protocol.spec import BackupPlan, ClientTls, GatewaySpec
 from etcray.protocol.status import AlarmReport, as_json, from_json
@@ -118,7 +119,7 @@ def test_an_endpoint_gives_the_supervisors_status_while_it_answers(cluster, monk
     code, text = run(at, "--require=healing", "--json")
     seen = json.loads(text)
     assert (code, seen["supervised"], seen["serving"]) == (4, False, True)
-    assert seen["degraded"]["healing"] == [degradation.UNSUPERVISED]
+    assert seen["degraded"]["healing"] == [kinds.SUPERVISOR_DOWN.meaning]
     assert seen["leader"] == cluster.leader().spec.name
     with pytest.raises(ClusterNotFoundError, match="serves cluster 'test', not 'other'"):
         run(at, "--name=other")
@@ -149,7 +150,8 @@ def test_backups_are_judged_alike_with_and_without_the_supervisor(cluster, monke
         f"backup_{key}": value for key, value in msgspec.structs.asdict(backup or BackupStatus()).items()
     }
     history = replace(STATUS.history, **fields, backup_directory="/saved" if backup else "")
-    reasons = degradation.of_status(replace(STATUS, history=history)).backups
+    found = assess(replace(STATUS, history=history), Observations(copies=Copies(1, 1)))
+    reasons = [one.message for one in found if kinds.BACKUPS in one.degrades]
     assert [one[: len(reason)] for one in reasons] == [reason] * bool(reason)
 
 
@@ -157,16 +159,6 @@ def test_a_backup_is_overdue_after_two_intervals_and_at_least_a_minute_more():
     for every, is_continuous, limit in ((3600, False, 7200), (10, False, 70), (3600, True, 60)):
         plan = BackupPlan(directory="/saved", every_seconds=every, is_continuous=is_continuous)
         assert (plan.is_overdue(limit), plan.is_overdue(limit + 1)) == (False, True)
-
-
-def test_each_obstacle_to_healing_is_named():
-    assert degradation.of_status(STATUS).healing == []
-    for field in ("ray_warning", "quorum_warning", "history_warning", "membership"):
-        assert degradation.of_status(replace(STATUS, **{field: "this"})).healing == ["this"]
-    waiting = replace(STATUS.members[0], phase="waiting", problem="its node is gone")
-    down = degradation.of_status(replace(STATUS, members=(waiting,), is_history_down=True))
-    assert down.healing == ["member1 is waiting: its node is gone", "the history is down"]
-    assert down.backups == ["the history is down, so no backups are made"]
 
 
 def test_a_status_survives_its_json():
@@ -224,8 +216,13 @@ def test_tls_and_authentication_with_and_without_a_quorum(tmp_path):
         at = f"--endpoints={cluster.address}", f"--cacert={authority.cert}"
         with pytest.raises(ClusterNotFoundError, match="cannot be verified"):
             run(f"--endpoints=https://{cluster.address}")
+        supervisor.doing = "adding member4"
         code, text = run(*at, "--require=healing")
-        assert (code, "log in with --user" in text, supervisor.asked) == (4, True, 0)
+        assert (code, "log in with --user" in text) == (4, True)
+        assert ("MembershipChanging" in text, "member4" in text) == (True, False), (
+            "no details without a login"
+        )
+        supervisor.doing = ""
         assert "tuning" in json.loads(run(*at, "--user=root:secret", "--json")[1])
         seen = json.loads(run(*at, "--user=ann:secret", "--json")[1])
         assert (seen["supervised"], "tuning" in seen) == (True, False)

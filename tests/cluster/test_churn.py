@@ -134,7 +134,7 @@ def delete_what_the_status_reports(churn: Churn, other: str) -> None:
     churn.until(lambda now: f"secrets: {listed}." in str(now["leftovers"]), "the replaced members")
     shown = hosts.run(1, "etcray", "status", "--name", NAME)
     print(shown)
-    assert f"warning: ANOTHER CLUSTER named {NAME!r} ({other}) has data" in shown
+    assert f": ANOTHER CLUSTER named {NAME!r} ({other}) has data" in shown
     of_other, of_replaced = re.findall(r"`(etcray delete .*)`", shown)
     hosts.run(1, *shlex.split(of_replaced), "--yes")
     assert directories() == used | {(4, "foreign")}
@@ -177,7 +177,7 @@ def pause_the_head(churn: Churn) -> None:
     for options in (("--endpoints", f"{churn.hosts.addresses[2]}:2379"), ()):
         # A gateway that has never asked for the supervisor cannot find it without the head.
         shown = degraded_healing(churn, *options)
-        assert re.search(r"warning: (Ray's head does not answer|.* as when Ray's head is down)", shown), shown
+        assert re.search(r"warning: (RayHeadDown|SupervisorDown)", shown), shown
         churn.note(f"status {options}")
     churn.hosts.run(1, "sh", "-c", f"kill -CONT {process}")
     churn.until(lambda now: not now["ray_warning"], "no warning about the head")

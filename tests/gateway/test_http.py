@@ -78,7 +78,7 @@ def test_health_tells_alarms_unless_excluded(gateway: ServingGateway) -> None:
     status, text = fetch(gateway, "GET", "/health")
     told = json.loads(text)
     assert (status, told["health"], told["reason"]) == (503, "false", "ALARM NOSPACE")
-    assert told["advice"].startswith("solo has 0 MiB left on /solo: ")
+    assert told["advice"].startswith("solo has 0 MiB left on /solo. ")
     assert fetch(gateway, "GET", "/health?exclude=NOSPACE")[0] == 200
     alarm.action = rpc.AlarmRequest.DEACTIVATE
     call(gateway, "/etcdserverpb.Maintenance/Alarm", alarm.SerializeToString())
@@ -103,10 +103,11 @@ def test_probes_say_ok_and_their_checks_when_asked(shared_gateway: ServingGatewa
     assert fetch(shared_gateway, "GET", "/livez") == (200, "ok\n")
     assert fetch(shared_gateway, "GET", "/livez?verbose") == (200, "[+]serializable_read ok\nok\n")
     assert fetch(shared_gateway, "GET", "/livez/serializable_read") == (200, "ok\n")
-    assert fetch(shared_gateway, "GET", "/readyz?verbose=true&exclude=non_learner") == (
-        200,
-        "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\nok\n",
-    )
+    status, text = fetch(shared_gateway, "GET", "/readyz?verbose=true&exclude=non_learner")
+    passed = ("data_corruption", "serializable_read", "linearizable_read", "not_superseded")
+    checks = [line for line in text.splitlines() if not line.startswith("[!]")]
+    assert (status, checks) == (200, [*(f"[+]{name} ok" for name in passed), "ok"])
+    assert "[!]SupervisorDown warning\n" in text
     for name in ("data_corruption", "serializable_read", "linearizable_read", "non_learner"):
         assert fetch(shared_gateway, "GET", f"/readyz/{name}?verbose") == (200, f"[+]{name} ok\nok\n")
 

@@ -17,6 +17,8 @@ from etcray.cli.cluster.screen import changes
 from etcray.cli.main import app, exit_code_of
 from etcray.config.options import LaunchOptions
 from etcray.errors import ClusterError, ClusterNotFoundError, NotReadyError
+from etcray.health import kinds
+from etcray.health.supervised import conclude
 from etcray.launching.readiness import describe_missing
 from etcray.launching.systemd import Notifier
 from etcray.runtime import ray_private, ray_settings, run_file
@@ -24,7 +26,7 @@ from etcray.runtime.ray_connection import RayDiedError
 from tests.cli.test_running_clusters import STATUS
 from tests.examples.blocks import example
 
-LEADERLESS = msgspec.structs.replace(STATUS, serving=False, ready=False, leader=0)
+LEADERLESS = conclude(msgspec.structs.replace(STATUS, serving=False, leader=0), [kinds.NO_LEADER.found()])
 
 
 class Scripted:
@@ -78,7 +80,7 @@ def test_systemd_hears_ready_each_change_and_stopping(run, monkeypatch, capsys):
         run(Scripted(STATUS, LEADERLESS, LEADERLESS, ClusterNotFoundError()))
         assert [systemd.recv(1000, socket.MSG_DONTWAIT) for _ in range(3)] == [
             b"READY=1\nSTATUS=cluster jobs (1) is ready; member1 leads",
-            b"STATUS=cluster jobs (1) is not ready; no leader",
+            b"STATUS=cluster jobs (1) is not ready; no leader; worst condition: NoLeader",
             b"STOPPING=1",
         ]
     assert "NOTIFY_SOCKET" not in os.environ

@@ -1,4 +1,4 @@
-"""The reference of HTTP routes and of metrics."""
+"""The reference of HTTP routes, metrics and conditions."""
 
 from __future__ import annotations
 
@@ -13,15 +13,17 @@ from msgspec import inspect as types
 from etcray.gateway.grpc.tally import Tally
 from etcray.gateway.http.listener import Traffic
 from etcray.gateway.json.routes import ROUTES
-from etcray.gateway.metrics.of_gateway import add_gateway
+from etcray.gateway.metrics.of_gateway import add_conditions, add_gateway
 from etcray.gateway.metrics.of_history import add_history
 from etcray.gateway.metrics.of_member import add_member
 from etcray.gateway.metrics.text import Page
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.server import GatewayServer
+from etcray.health import kinds
 from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import MemberStatus
+from etcray.support.quantities import show_seconds
 from tests.gateway.metrics.reading import read_page
 from tests.manual.markdown import code, line, table
 
@@ -30,14 +32,17 @@ DESCRIPTIONS = {
     "Parameters: `serializable=true`, `exclude=ALARM`.",
     "/livez": "Liveness probe: runs the checks below. Parameters: `verbose`, `exclude=CHECK`.",
     "/livez/serializable_read": "A serializable read succeeds.",
-    "/readyz": "Readiness probe: runs the checks below. Parameters: `verbose`, `exclude=CHECK`.",
+    "/readyz": "Readiness probe: runs the checks below. Parameters: `exclude=CHECK`, and `verbose`, which "
+    "also lists the [conditions](conditions.md).",
     "/readyz/data_corruption": "No CORRUPT alarm is active.",
     "/readyz/serializable_read": "A serializable read succeeds.",
     "/readyz/linearizable_read": "A linearizable read succeeds.",
     "/readyz/non_learner": "A voting member responds.",
+    "/readyz/not_superseded": "The cluster is not [superseded](../backup.md#superseded-clusters).",
     "/version": "The etcd version whose API is served.",
     "/metrics": "[Prometheus metrics](metrics.md) of this gateway and of the member behind this port.",
-    "/metrics/": "`members/ID`, `gateway` and `history`: the metrics of one actor. `targets`: all of these, "
+    "/metrics/": "`members/ID`, `gateway` and `history`: the metrics of one actor. `conditions`: the "
+    "cluster's [conditions](conditions.md), also as `conditions/json`. `targets`: all of these, "
     "for [Prometheus service discovery](../monitoring.md#prometheus).",
     "/sql": "[Run a SQL query](../http-api.md#sql-queries).",
     "/tree": "[List one level of the key tree](../http-api.md#key-tree).",
@@ -135,4 +140,29 @@ def metrics_page():
         "## History",
         "At `/metrics/history`.",
         _metrics(add_history, history),
+        "## Conditions",
+        "At `/metrics/conditions` and `/metrics`.",
+        _metrics(add_conditions, [msgspec.structs.replace(kinds.NO_SPACE.found(), since_ms=1)]),
+    ]
+
+
+def conditions_page():
+    rows = [
+        (
+            code(kind.name),
+            kind.severity + (f" after {show_seconds(kind.grace_seconds)}" if kind.grace_seconds else ""),
+            line(kind.meaning),
+            line(kind.advice),
+            code(*kind.degrades),
+        )
+        for kind in kinds.KINDS.values()
+    ]
+    return [
+        "# Conditions",
+        (
+            "The worst come first. One with a time has the severity `info` until it has lasted that long. "
+            "The last column has the values of `etcray status --require` that it fails, besides `healthy`. "
+            "See [Monitoring](../monitoring.md#conditions)."
+        ),
+        table(("Name", "Severity", "Meaning", "What to do", "Fails"), rows),
     ]

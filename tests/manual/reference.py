@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.manual.commands import commands_page, options_page
-from tests.manual.gateway import http_page, metrics_page
+from tests.manual.gateway import conditions_page, http_page, metrics_page
 from tests.manual.markdown import DOCS
 from tests.manual.python_api import python_page
 from tests.manual.sql import sql_page
@@ -15,6 +15,7 @@ GENERATORS = {
     "commands.md": commands_page,
     "http.md": http_page,
     "metrics.md": metrics_page,
+    "conditions.md": conditions_page,
     "sql.md": sql_page,
     "python.md": python_page,
 }

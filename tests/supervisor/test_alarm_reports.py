@@ -6,7 +6,8 @@ import msgspec
 import pytest
 
 from etcray.cli.cluster.screen import changes, describe, headline
-from etcray.protocol.alarm_reports import report_alarms, warn_of_history, warn_of_space
+from etcray.health.alarms import of_alarms, of_space, report_alarms
+from etcray.health.supervised import conclude
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.status import AlarmReport, ClusterStatus, SupervisorReport, as_json
@@ -64,7 +65,7 @@ def cluster_status(*alarms: AlarmReport) -> ClusterStatus:
 def test_a_member_without_space_is_named_with_its_directory_and_what_ends_the_alarm() -> None:
     (alarm,) = report_alarms([status_of(FIRST, 5, 1 << 40), status_of(SECOND, 9, 7 * MIB, (SECOND, NOSPACE))])
     assert (alarm.kind, alarm.member, alarm.name, alarm.refuses) == ("NOSPACE", SECOND, "member2", "puts")
-    assert alarm.advice.startswith("member2 has 7 MiB left on /data/2: ")
+    assert alarm.advice.startswith("member2 has 7 MiB left on /data/2. ")
     assert "Puts resume with 192 MiB free" in alarm.advice
 
 
@@ -100,14 +101,15 @@ def test_a_full_disk_is_not_hidden_by_a_full_quota() -> None:
 def test_the_warning_comes_at_80_percent_or_with_little_left(
     free: int, history: int, other: int, is_warned: bool
 ) -> None:
-    warning = warn_of_space(with_disk(free, history=history, other=other))
+    warning = "".join(one.text for one in of_space(with_disk(free, history=history, other=other), {}))
     assert ("etcray history prune --name jobs" in warning) == bool(warning) == is_warned
     alone = HistoryStatus(
         process_id=1, revision=1, first_revision=1, lag_revisions=0, is_following=True, source=1, rows=1,
         parts=1, size_bytes=history * MIB, queries=0, query_count=0, problem="", damage=[],
         free_bytes=free * MIB,
     )  # fmt: skip
-    assert ("etcray history prune --name jobs" in warn_of_history("/data/jobs/history", alone)) == is_warned
+    warning = "".join(one.text for one in of_space([], {"/data/jobs/history": alone}))
+    assert ("etcray history prune --name jobs" in warning) == is_warned
 
 
 @pytest.mark.parametrize(
@@ -120,7 +122,7 @@ def test_an_alarm_that_nothing_stands_behind_ends_by_itself_or_by_hand(
     if free_bytes is not None:
         statuses.append(status_of(SECOND, 9, free_bytes, (SECOND, NOSPACE)))
     (alarm,) = report_alarms(statuses)
-    assert alarm.advice.startswith(f"member2 had no space, and {state}: ")
+    assert alarm.advice.startswith(f"member2 had no space, and {state}. ")
     assert "etcdctl alarm disarm" in alarm.advice
 
 
@@ -132,15 +134,18 @@ def test_who_holds_other_data_is_named_if_anybody_can_tell() -> None:
 
 
 def test_a_cluster_that_refuses_writes_is_not_called_ready() -> None:
-    full = report_alarms([status_of(FIRST, 9, 0, (FIRST, NOSPACE))])
-    refusing, well = cluster_status(*full), cluster_status()
-    assert headline(refusing) == "cluster c (1) refuses puts; no leader"
+    def with_free(free_bytes: int) -> ClusterStatus:
+        full = [msgspec.structs.replace(status_of(FIRST, 9, free_bytes, (FIRST, NOSPACE)), host="box")]
+        return conclude(cluster_status(*report_alarms(full)), of_alarms(full))
+
+    refusing, well = with_free(MIB), cluster_status()
+    assert headline(refusing) == "cluster c (1) refuses puts; no leader; worst condition: NoSpace on box"
     assert headline(well) == "cluster c (1) is ready; no leader"
-    line = f"alarm NOSPACE: {full[0].advice}"
+    line = f"critical: NoSpace on box: {refusing.alarms[0].advice}"
+    assert "member1 has 1 MiB left on box:/data/1" in line
     assert describe(refusing, "")[1] == line
     assert changes(well, refusing) == [headline(refusing), line]
-    assert changes(refusing, well) == [headline(well)]
-    fuller = msgspec.structs.replace(full[0], advice="0 MiB less")
-    assert changes(refusing, cluster_status(fuller)) == []
+    assert changes(refusing, well) == [headline(well), "resolved: NoSpace member1"]
+    assert changes(refusing, with_free(0)) == []
     (told,) = as_json(refusing)["alarms"]
     assert (told["member"], told["name"], as_json(refusing)["ready"]) == ("a1", "member1", False)

@@ -14,6 +14,7 @@ from etcray.errors import OptionsError
 from etcray.gateway import history_channel
 from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.history_copies import HistoryCopies
+from etcray.health.supervised import Observations, assess, conclude
 from etcray.member.member import Member
 from etcray.operations.reconfiguring import reconfigured
 from etcray.protocol.history import CopyStatus, HistoryStatus, QueryReply, QueryRequest, encode
@@ -99,7 +100,8 @@ class Played:
                 del self.answers[name]
             self.calls.clear()
         report = make_report(self.lifecycle, self.store.spec, "", "", self.histories.roles)
-        return self.histories.complete(msgspec.structs.replace(report, serving=True, ready=True))
+        report = msgspec.structs.replace(report, serving=True, leader=1, members=(), gateways=())
+        return conclude(report, assess(report, Observations(copies=self.histories.count())))
 
     def _answer(self, name, answer):
         fields = {one.name: 0 for one in msgspec.structs.fields(HistoryStatus) if one.required}

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 from ray.exceptions import ActorDiedError, ActorUnavailableError
 
+from etcray.health.supervised import Observations, assess, conclude
 from etcray.member.member import Member
 from etcray.protocol.member import encode
 from etcray.protocol.spec import GatewaySpec, HistorySpec, Timing
@@ -249,4 +250,5 @@ def test_a_gateway_is_cut_off_when_a_leader_that_exists_does_not_answer_it(
     gateway.state.created(0.0)
     gateway.state.opened(0.0)
     report = make_report(lifecycle, played.spec, "", "", {})
+    report = conclude(report, assess(report, Observations()))
     assert (report.serving, report.ready, report.gateways[0].is_cut_off) == (True, not is_cut_off, is_cut_off)

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
+from etcray.health.supervised import SILENT_SECONDS
 from etcray.supervisor.placement import machines as module
-from etcray.supervisor.placement.machines import HEAD_SILENT_SECONDS, Machines
+from etcray.supervisor.placement.machines import Machines
 
 
 def test_the_head_is_reported_while_polls_hang_or_fail(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -17,8 +18,8 @@ def test_the_head_is_reported_while_polls_hang_or_fail(monkeypatch: pytest.Monke
     warned: list[bool] = []
 
     def time_out() -> list[dict[str, Any]]:
-        clock.now += 0.6 * HEAD_SILENT_SECONDS
-        warned.append(bool(machines.head_warning))
+        clock.now += 0.6 * SILENT_SECONDS
+        warned.append(machines.head_silent_seconds >= SILENT_SECONDS)
         raise TimeoutError
 
     runtime = SimpleNamespace(draining_nodes=frozenset, live_nodes=time_out)
@@ -29,5 +30,5 @@ def test_the_head_is_reported_while_polls_hang_or_fail(monkeypatch: pytest.Monke
     assert warned == [False, True]
     runtime.live_nodes = list
     machines.poll()
-    clock.now += 2 * HEAD_SILENT_SECONDS
-    assert not machines.head_warning
+    clock.now += 2 * SILENT_SECONDS
+    assert not machines.head_silent_seconds

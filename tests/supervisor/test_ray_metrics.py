@@ -29,7 +29,7 @@ def test_counters_continue_over_a_restart_and_a_removed_actor_is_down():
     gateway = GatewayRecord("c", GatewaySpec(index=0, host="", port=1))
     common = {"name": "gateway0", "phase": "serving", "problem": "", "restarts": 0, "silent_seconds": 0}
     report = gateway.report(common | {"process_id": 1, "ray_node": ""}, {})
-    status = SimpleNamespace(name="c", ready=True, actors=[report])
+    status = SimpleNamespace(name="c", ready=True, healthy=True, conditions=(), actors=[report])
     for step, (reads, total) in enumerate([(5, 5), (5, 5), (7, 7), (None, 7), (8, 15), (2, 17)]):
         gateway.counters = None if reads is None else GatewayCounters(reads=reads)
         exported.turn(status, [gateway], step * EXPORT_SECONDS)

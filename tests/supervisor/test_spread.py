@@ -8,11 +8,12 @@ from dataclasses import replace
 
 import pytest
 
+from etcray.health.rules import of_quorum
 from etcray.protocol.goals import HandOver, Lead, Replace, Resize
 from etcray.supervisor.facts import Node
 from etcray.supervisor.membership.forecast import foresee
 from etcray.supervisor.membership.reconciler import Plan, plan
-from etcray.supervisor.placement.spread import quorum_warning
+from etcray.supervisor.placement.spread import quorum_risk
 from tests.supervisor.model import DEADLINE, Model, id_of
 
 
@@ -214,8 +215,8 @@ def test_a_forecast_includes_the_replacement_of_a_drained_member() -> None:
         ("a a b b c", 0, ""),
         ("a a a", 0, ""),
         ("a.x b.x c.x", 0, ""),
-        ("a b c", 1, "one more failure would cost the quorum: 2 of 3 voters are serving"),
-        ("a a a", 1, "one more failure would cost the quorum: 2 of 3 voters are serving"),
+        ("a b c", 1, "one more failure would cost the quorum: 2 of 3 voters answer"),
+        ("a a a", 1, "one more failure would cost the quorum: 2 of 3 voters answer"),
         ("a b c", 2, "there is no quorum: 1 of 3"),
         ("a a b", 0, "the loss of node a, which has member1, member2"),
         ("a a b b c", 1, "the loss of node a"),
@@ -226,7 +227,9 @@ def test_the_status_names_the_failure_that_would_cost_the_quorum(voters, down, s
     model = placed(voters)
     for member in list(model.members.values())[::-1][:down]:
         model.change(member, serves=False)
-    warning = quorum_warning(model.facts())
+    facts = model.facts()
+    counted = of_quorum(sum(one.serves for one in facts.voters), len(facts.voters), has_leader=True)
+    warning = next((one.message for one in counted), quorum_risk(facts))
     assert says in warning
     assert bool(warning) == bool(says)
 
@@ -234,8 +237,8 @@ def test_the_status_names_the_failure_that_would_cost_the_quorum(voters, down, s
 def test_the_status_warns_of_a_drain_and_of_a_single_member_among_several_nodes() -> None:
     model = placed("a b c")
     drain(model, "c")
-    assert quorum_warning(model.facts()).startswith("once the drained node of member3 ends")
-    assert "the loss of node a" in quorum_warning(placed("a", "b").facts())
+    assert quorum_risk(model.facts()).startswith("once the drained node of member3 ends")
+    assert "the loss of node a" in quorum_risk(placed("a", "b").facts())
 
 
 # --- any churn --------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ import pytest
 import ray
 
 from etcray.cli.cluster.screen import describe
+from etcray.health.supervised import Observations, assess, conclude
 from etcray.protocol.status import GatewayReport, SupervisorReport
 from etcray.runtime import ray_runtime
 from tests.supervisor.test_alarm_reports import cluster_status
@@ -34,6 +35,7 @@ def version_lines(*of_gateways):
     )
     supervisor = SupervisorReport(process_id=1, ray_node="", version="0.2.7")
     status = msgspec.structs.replace(cluster_status(), gateways=gateways, supervisor=supervisor)
+    status = conclude(status, assess(status, Observations()))
     return [line for line in describe(status, "") if "0.2.7" in line]
 
 

@@ -224,6 +224,7 @@ LAYERS = (
     "client",
     "sql transport",
     "runtime",
+    "health",
     "protocol",
     "raft",
     "support",

@@ -130,15 +130,17 @@ def status(
     require: Annotated[
         list[Requirement] | None,
         typer.Option(
-            "--require", help="Exit with 4 if this is degraded or unknown. Repeatable.", show_default=False
+            "--require",
+            help="Exit with 4 if this is degraded or unknown; healthy covers everything. Repeatable.",
+            show_default=False,
         ),
     ] = None,
     *,
     at: Running,
     login: Login,
 ) -> None:
-    """Show the members, gateways, history and supervisor of a cluster. Exits with 3 if it runs but does not
-    serve, with 1 if it is not found.
+    """Show the conditions, members, gateways, history and supervisor of a cluster. Exits with 3 if it runs
+    but does not serve, with 1 if it is not found.
 
     If Ray or the supervisor does not answer, a gateway is asked. The TLS and login options apply only then.
     """

@@ -48,6 +48,7 @@ class Consistency(StrEnum):
 class Requirement(StrEnum):
     """What `etcray status` can check beyond serving."""
 
+    HEALTHY = "healthy"
     HEALING = "healing"
     BACKUPS = "backups"
 

@@ -252,6 +252,8 @@ class GatewayActor:
                 counters=self._server.counters() if self._server is not None else None,
                 unreachable={int(member): problem for member, problem in self._links.problems().items()},
                 leader_silence_seconds=self._leader_silence(),
+                tls_warnings=() if self._server is None else self._server.tls_warnings,
+                audit_problem="" if self._requests is None else self._requests.problem,
             )
         )
 

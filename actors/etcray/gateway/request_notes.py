@@ -27,6 +27,8 @@ NOTES_SECONDS: Final = 1.0
 """The interval between sends, and the timeout of the last one. A crash loses the records that are not sent
 yet.
 """
+LATE_SECONDS: Final = 30.0
+"""Records that have waited longer are reported."""
 KEY_BYTES_MAX: Final = 1_024
 """Keys and other text from clients are truncated to this length."""
 _NAMES: Final = {code: code.name for code in Code}
@@ -64,6 +66,15 @@ class RequestNotes:
                 _NAMES[code],
             )
         )
+
+    @property
+    def problem(self) -> str:
+        """Empty while the records reach the history."""
+        if self._lost:
+            return f"has dropped {self._lost} audit records, which the history did not take"
+        if self._waiting and time.time() - self._waiting[0][0] / 1e6 > LATE_SECONDS:
+            return f"holds {len(self._waiting)} audit records, which the history does not take"
+        return ""
 
     def start(self, find_channel: Callable[[], HistoryChannel | None]) -> None:
         """Start sending. `find_channel` is called for each send, and returns None while there is no

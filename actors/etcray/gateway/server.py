@@ -107,6 +107,8 @@ class GatewayServer:
         self.sql = SqlApi(self.context)
         self.metrics = MetricsPages(self.context, self.sql, self._router.tallies, traffic, self.counters)
         self.feed = Feed(self.context, self._router.tallies, self.counters)
+        self._status = StatusApi(self.context, self.sql, self.feed, self.metrics)
+        self.feed.conditions = self.metrics.conditions = self._status.conditions
         cluster = ClusterPages(self.feed, self.context)
         self._add_monitoring(routes)
         routes.add("GET, HEAD", "/version", tell_version)
@@ -114,9 +116,7 @@ class GatewayServer:
         routes.add("POST", "/tree", TreeApi(self.context, listener).handle)
         routes.add("GET", "/watchers", WatchersApi(self.context, self.watches.hub).handle)
         routes.add("GET", "/cluster", cluster.show)
-        routes.add(
-            "GET", "/cluster/status", StatusApi(self.context, self.sql, self.feed, self.metrics).handle
-        )
+        routes.add("GET", "/cluster/status", self._status.handle)
         routes.add("POST", "/cluster/changes", cluster.change)
         self.member_ports = MemberPorts(self._router, self.context, self.metrics, traffic, self._tls)
         self.members = ClusterService(self.context, self.member_ports)
@@ -131,7 +131,7 @@ class GatewayServer:
         """The servers at further addresses."""
 
     def _add_monitoring(self, routes: HttpRoutes) -> None:
-        add_health(routes, HealthChecks(self.context))
+        add_health(routes, HealthChecks(self.context), self._status.conditions)
         routes.add("GET", "/metrics", self.metrics.handle)
         routes.add("GET", "/metrics/", self.metrics.handle)
 
@@ -160,6 +160,10 @@ class GatewayServer:
         port = await server.listen(address.host, address.port)
         self._others.append(server)
         return port
+
+    @property
+    def tls_warnings(self) -> tuple[str, ...]:
+        return () if self._tls is None else self._tls.warnings
 
     def tell(self, note: Note) -> Refusals:
         """Send events to this log. The caller has to poll the result regularly."""

@@ -29,7 +29,7 @@ from etcray.support.tick_clock import wall_ms
 from etcray_storage import versions
 from etcray_storage.backup.receipts import Receipt, Receipts
 from etcray_storage.backup.writing import Origin
-from etcray_storage.errors import DataDirectoryError
+from etcray_storage.errors import DataDirectoryError, OperatingError
 from etcray_storage.history.pruning import make_reserve
 from etcray_storage.history.requests import REQUESTS, RequestLog
 from etcray_storage.history.retention import Retention
@@ -74,6 +74,7 @@ class Opened:
         self.store.ancestors = cluster.ancestors
         self.requests: RequestLog | None = None
         self.keeps_requests = spec.audit_bytes is not None
+        self.audit_problem = ""
         try:
             if self.keeps_requests or (directory / REQUESTS).is_dir():  # old records stay queryable
                 self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
@@ -132,7 +133,12 @@ class Opened:
         if self.requests is not None and self.keeps_requests and note.asked:
             times, *others = zip(*note.asked, strict=True)
             columns = [times, [note.gateway] * len(times), *others]
-            self.requests.append(pa.table(columns, schema=REQUESTS_SCHEMA))
+            try:
+                self.requests.append(pa.table(columns, schema=REQUESTS_SCHEMA))
+            except OperatingError as error:
+                self.audit_problem = str(error)
+                raise
+            self.audit_problem = ""
 
     def requests_now(self) -> Requests:
         if self.requests is None:

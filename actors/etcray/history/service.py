@@ -452,6 +452,11 @@ class HistoryService:
             imports=[(gap.first, gap.last) for gap in store.imports],
             backup=opened.backups.report() if self._spec.backups and self._active_from is not None else None,
             follow=self._source_status(),
+            host=os.uname().nodename,
+            directory=str(self._directory),
+            retention_problem=following.forget_problem,
+            sync_problem=opened.syncing.problem,
+            audit_problem=opened.audit_problem,
             copy=CopyStatus(
                 building=opened.copying.doing,
                 is_erasing=opened.store.is_erasing,

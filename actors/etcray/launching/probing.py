@@ -12,6 +12,7 @@ import msgspec
 
 from etcray.client.core import sockets
 from etcray.client.core.tls import Tls, TlsOptions, explain
+from etcray.protocol.conditions import Condition
 
 CONNECT_SECONDS: Final = 2.0
 ANSWER_SECONDS: Final = 8.0
@@ -42,6 +43,8 @@ class Probe(NamedTuple):
     """A linearizable read succeeds."""
     has_leader: bool = False
     """A voter knows a leader. Without `has_quorum`, this gateway does not reach that leader."""
+    tls: Tls | None = None
+    """How the endpoint was reached."""
 
 
 class _Target(msgspec.Struct):
@@ -57,6 +60,17 @@ def probe_all(endpoints: Sequence[str], options: TlsOptions) -> list[Probe]:
     tls, asked = Tls(options), list(dict.fromkeys(endpoints))[:ENDPOINTS_MAX]
     with ThreadPoolExecutor(max(1, len(asked))) as pool:
         return list(pool.map(lambda endpoint: _probe(endpoint, tls), asked))
+
+
+def conditions_of(probes: Sequence[Probe]) -> list[Condition] | None:
+    """The conditions that the best of these gateways tells anybody. None if it runs an earlier release, or no
+    longer answers."""
+    best = max(probes, key=lambda probe: (probe.has_quorum, len(probe.members)))
+    if best.tls is not None:
+        with suppress(_NoAnswerError, msgspec.DecodeError):
+            _, body = _get(best.endpoint, "/metrics/conditions/json", best.tls)
+            return msgspec.json.decode(body, type=list[Condition])
+    return None
 
 
 def _probe(endpoint: str, tls: Tls) -> Probe:
@@ -88,6 +102,7 @@ def _probe(endpoint: str, tls: Tls) -> Probe:
         members=tuple(name for name, own in zip(names.values(), metrics, strict=True) if own),
         has_quorum=bool(read),
         has_leader=any(_HAS_LEADER in own and _IS_LEARNER not in own for own in metrics),
+        tls=tls,
     )
 
 

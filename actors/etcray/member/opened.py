@@ -307,6 +307,8 @@ class OpenMember:
             counts=count(self.replica, self.storage, self.writer, self.links, self.row_feed.progress),
             cluster_version=machine.cluster_version,
             supported_version=versions.NEWEST,
+            host=os.uname().nodename,
+            compaction_due=self.replica.compactor.target,
         )
 
     def hand_over(self) -> None:

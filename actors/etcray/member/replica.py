@@ -147,7 +147,7 @@ class Replica:
             clock,
         )
         self._upkeep = dependencies.upkeep
-        self._compactor = Compactor(self._upkeep, clock())
+        self.compactor = Compactor(self._upkeep, clock())
         self.peers = Peers(
             self.fence, self._replied, self.driver.peer_unreachable, on_failure, dependencies.streams
         )
@@ -211,7 +211,7 @@ class Replica:
         machine = self.applier.machine
         self._limit_prefixes(machine)
         self._raise_version(machine)
-        at = self._compactor.due(self._clock(), machine.revision, machine.compact_revision)
+        at = self.compactor.due(self._clock(), machine.revision, machine.compact_revision)
         if at is not None and self._commands.leads:
             request = CompactionRequest(revision=at).SerializeToString()
             self._commands.propose("compaction", CommandKind.COMPACT, request)
@@ -221,7 +221,7 @@ class Replica:
         before, self._upkeep = self._upkeep, upkeep
         self.alarms.quota_bytes = upkeep.quota_bytes
         if (upkeep.keep_seconds, upkeep.keep_revisions) != (before.keep_seconds, before.keep_revisions):
-            self._compactor = Compactor(upkeep, self._clock())
+            self.compactor = Compactor(upkeep, self._clock())
 
     def _raise_version(self, machine: StateMachine) -> None:
         if self._upkeep.cluster_version > machine.cluster_version and self._commands.leads:

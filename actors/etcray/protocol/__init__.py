@@ -4,7 +4,7 @@ Gateways, members, the history, the supervisor and clients know each other by th
 two versions serve together during a rolling upgrade, so messages only grow: see `tests/upgrade`.
 
     spec           what a cluster is made of; `tuning` has its tunable values
-    status         the cluster's state; `alarm_reports` puts alarms into words
+    status         the cluster's state; `conditions` are what is wrong with it
     goals          membership changes that a user may request, and their steps
     methods        the kinds of calls that a member takes
     member         their requests and replies; `counts` are a member's counters

@@ -36,3 +36,7 @@ class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
     """For each unreachable member: its address and the reason."""
     leader_silence_seconds: float = 0.0
     """Time since a leader last responded, or since the gateway opened. It probes every few seconds."""
+    tls_warnings: tuple[str, ...] = ()
+    """Which TLS files are unusable, have expired or expire soon."""
+    audit_problem: str = ""
+    """Why audit records do not reach the history; empty if they do."""

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
+from etcray.protocol.conditions import Condition
 from etcray.protocol.history import BackupStatus, SourceStatus
 
 PATH: Final = "/cluster/status"
@@ -60,6 +61,8 @@ class GatewayView(msgspec.Struct, frozen=True, kw_only=True):
     """None for a cluster without a history."""
     supervised: dict[str, Any] | None = None
     """The supervisor's status, from `status.as_json`. None if the supervisor did not answer."""
+    conditions: tuple[Condition, ...] = ()
+    """The supervisor's if it answered, and else the gateway's own. An earlier release omits them."""
 
 
 decode_view = msgspec.json.Decoder(GatewayView).decode

@@ -207,6 +207,14 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Revisions that were copied from another cluster without their states, as ranges like `gaps`."""
     follow: SourceStatus | None = None
     """None unless the cluster follows a source and this is the active copy."""
+    host: str = ""
+    directory: str = ""
+    retention_problem: str = ""
+    """Why old revisions cannot be dropped. `problem` repeats this or the next, if there is no other."""
+    sync_problem: str = ""
+    """Why an erasure or pruning of another copy cannot be repeated."""
+    audit_problem: str = ""
+    """Why the last records could not be appended to the audit log."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -492,6 +492,9 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes on the member's disk by category; empty unless the disk is nearly full. See `disk_use`."""
     working_on: tuple[int, ...] = ()
     """The IDs of the gateway calls in progress. A gateway does not resend these."""
+    host: str = ""
+    compaction_due: int = 0
+    """The last revision to which an automatic compaction was due; 0 if none was."""
 
 
 encode = msgspec.msgpack.Encoder().encode

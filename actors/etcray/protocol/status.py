@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from etcray.protocol.conditions import Condition, is_healthy
 from etcray.protocol.history import BackupStatus, SourceStatus
 from etcray.protocol.spec import ClientTls
 from etcray.protocol.tuning import Tuning
@@ -164,10 +165,10 @@ class SupervisorReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AlarmReport(msgspec.Struct, frozen=True, kw_only=True):
-    """An active alarm; see `alarm_reports`."""
+    """An active alarm. It is also a condition."""
 
     kind: str
-    """NOSPACE or CORRUPT; a number if it is one that etcd does not know."""
+    """NOSPACE, CORRUPT or SUPERSEDED; a number for any other."""
     member: MemberId
     name: str
     """The member's name; empty if no member has that ID."""
@@ -186,8 +187,8 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A majority knows a leader, and all gateways serve. With one gateway on each machine, one must serve,
     and each initial gateway must have opened or failed."""
     ready: bool
-    """True if the cluster is `serving`, the gateways that `serving` requires reach the leader, no alarm
-    blocks client writes, and the history is not down."""
+    """No condition is critical: the cluster is `serving`, the gateways that `serving` requires reach the
+    leader, no alarm blocks client writes, and the history is not down."""
     leader: MemberId
     """0 if there is none."""
     endpoints: tuple[str, ...]
@@ -231,10 +232,20 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Data on the nodes that the cluster does not use, each with the command that deals with it."""
     follows: str = ""
     """The endpoints of `--follow`. If set, the cluster is a read-only copy."""
+    conditions: tuple[Condition, ...] = ()
+    """Everything that is wrong or cannot be checked, the worst first. `ready`, `is_history_down`, `leftovers`
+    and the warnings above repeat some of them."""
+    is_assessed: bool = False
+    """False from a supervisor of an earlier release, which sends no conditions."""
+
+    @property
+    def healthy(self) -> bool:
+        """No condition needs a person."""
+        return is_healthy(self.conditions)
 
     @property
     def warnings(self) -> list[str]:
-        """All warnings, the most urgent first."""
+        """The fields with warnings, the most urgent first. `conditions` has more."""
         own = self.ray_warning, self.quorum_warning, self.history_warning, self.warning
         return [warning for warning in (*own, *self.leftovers) if warning]
 
@@ -263,6 +274,7 @@ def as_json(status: ClusterStatus) -> dict[str, Any]:
     """The status as JSON values. IDs are hexadecimal strings, as in etcd's tools, because JavaScript numbers
     cannot hold them."""
     content: dict[str, Any] = msgspec.to_builtins(status)
+    content["healthy"] = status.healthy
     content["cluster_id"] = f"{status.cluster_id:x}"
     content["leader"] = f"{status.leader:x}" if status.leader else None
     for member in content["members"]:

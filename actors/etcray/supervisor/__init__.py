@@ -36,7 +36,7 @@ Modules
     settings       changes quotas, compaction, retention and backups at run time
     leftovers      finds other clusters' data and replaced members' directories on the nodes
     links          finds broken links between running members
-    report         builds the status; `ray_metrics` exports its main values through Ray
+    report         collects the status for `etcray.health`; `ray_metrics` exports its main values through Ray
 
 Responsibilities
 ----------------

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 import traceback
 from typing import Final
 
-import msgspec
-
+from etcray.health.supervised import with_delays
 from etcray.protocol.goals import Forecast, decode_goal, encode_forecast
 from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import encode_status
@@ -23,6 +23,7 @@ from etcray.supervisor.runtime import RayRuntime
 from etcray.supervisor.settings import Request
 from etcray.supervisor.spec_store import settings_in
 from etcray.support.event_log import EventLog, beside
+from etcray.support.tick_clock import wall_ms
 
 EXIT_DEFECT: Final = 70
 
@@ -54,7 +55,7 @@ class Supervisor(ReleasedSupervisor):
         self._metrics = RayMetrics(metrics)
         self._stopping = threading.Event()
         self._stop_lock = threading.Lock()
-        self._report = self._loop.status()
+        self._report, self._reported_at = self._loop.status(), time.monotonic()
         if is_restarted:
             self._log.note("died", who="supervisor", reason="Ray has restarted it", process=0)
         self._log.note("opened", process=os.getpid())
@@ -72,9 +73,12 @@ class Supervisor(ReleasedSupervisor):
     # --- calls --------------------------------------------------------------------------------
 
     def status(self) -> bytes:
-        """The encoded ClusterStatus. The head's state is added here, as the loop may be waiting for it."""
-        warning = self._loop.machines.head_warning
-        return encode_status(msgspec.structs.replace(self._report, ray_warning=warning))
+        """The encoded ClusterStatus."""
+        head_seconds, loop_seconds = (
+            self._loop.machines.head_silent_seconds,
+            time.monotonic() - self._reported_at,
+        )
+        return encode_status(with_delays(self._report, head_seconds, loop_seconds, wall_ms()))
 
     def scan_again(self) -> None:
         """Called after `etcray delete`, so that the status no longer lists what it has deleted."""
@@ -138,7 +142,7 @@ class Supervisor(ReleasedSupervisor):
             while not self._stopping.is_set():
                 loop.turn(self._autoscaling.usage)
                 self._autoscaling.turn(lifecycle, self._spec_store.spec)
-                self._report = loop.status(self._autoscaling.described)
+                self._report, self._reported_at = loop.status(self._autoscaling.described), time.monotonic()
                 loop.answer()
                 self._metrics.turn(self._report, lifecycle.records.values(), lifecycle.clock())
                 lifecycle.wait()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-import msgspec
+import dataclasses
 
+from etcray.health.supervised import assess, conclude
+from etcray.health.timeline import Timeline
 from etcray.protocol.spec import ClusterSpec
 from etcray.protocol.status import ClusterStatus
 from etcray.supervisor.gateways.controller import GatewayController
@@ -16,11 +18,12 @@ from etcray.supervisor.placement.autoscaling import Usage
 from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.push import Pusher
 from etcray.supervisor.records import GatewayRecord, MemberRecord, members_of, records_of
-from etcray.supervisor.report import make_report, with_broken_links
+from etcray.supervisor.report import make_report, observe, with_broken_links
 from etcray.supervisor.runtime import Runtime
 from etcray.supervisor.settings import SettingsController
 from etcray.supervisor.spec_store import SpecStore
 from etcray.support.event_log import Note
+from etcray.support.tick_clock import wall_ms
 
 
 class ControlLoop:
@@ -42,6 +45,7 @@ class ControlLoop:
         self._histories = HistoryController(self.lifecycle, store, self.machines, note)
         self.leftovers = Leftovers(runtime, self.lifecycle, store, self.machines, note)
         self._links = Links()
+        self._timeline = Timeline()
         self._pusher = Pusher(self.lifecycle, store, self._histories)
 
     def turn(self, usage: Usage | None = None) -> None:
@@ -64,18 +68,21 @@ class ControlLoop:
         """`autoscaling` describes the nodes that are awaited."""
         membership, histories = self.membership, self._histories
         doing = "; ".join(filter(None, (membership.described, autoscaling)))
-        report = make_report(
-            self.lifecycle, self.spec_store.spec, doing, membership.next_name, histories.roles
+        spec = self.spec_store.spec
+        report = make_report(self.lifecycle, spec, doing, membership.next_name, histories.roles)
+        report = with_broken_links(report, self._links.broken)
+        seen = dataclasses.replace(
+            observe(self.lifecycle, report, membership.facts),
+            has_fixed_gateways=spec.gateway_plan is None,
+            copies=histories.count(),
+            without_settings=self._pusher.without_settings(),
+            spec_problem=self.spec_store.problem,
+            drain_problem=self.machines.warning,
+            on_nodes=self.leftovers.conditions,
         )
-        report = histories.complete(report)
-        warning = report.warning or self.spec_store.problem or self.machines.warning
-        report = msgspec.structs.replace(
-            report,
-            quorum_warning=membership.quorum_warning,
-            warning=warning,
-            leftovers=self.leftovers.warnings,
+        return conclude(
+            report, self._timeline.update(assess(report, seen), self.lifecycle.clock(), wall_ms())
         )
-        return with_broken_links(report, self._links.broken)
 
     def stop(self) -> None:
         """Stop the gateways first, so that the history's last backup has every acknowledged write."""

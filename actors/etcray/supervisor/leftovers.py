@@ -9,13 +9,15 @@ are also scanned at an interval.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
 from typing import Any, Final
 
+from etcray.health import kinds
+from etcray.protocol.conditions import Condition
 from etcray.protocol.spec import ClusterSpec, cluster_directory
 from etcray.runtime import identity, inventory
 from etcray.runtime.identity import Entry, Record
@@ -50,6 +52,8 @@ class _Node:
     """It has had an actor with a directory."""
     task: Future[Any] | None = None
     entries: list[Entry] = field(default_factory=list)
+    problem: str = ""
+    """Why the last scan failed."""
 
 
 class Leftovers:
@@ -58,7 +62,7 @@ class Leftovers:
     def __init__(
         self, runtime: Runtime, lifecycle: Lifecycle, spec_store: SpecStore, machines: Machines, note: Note
     ) -> None:
-        self.warnings: tuple[str, ...] = ()
+        self.conditions: tuple[Condition, ...] = ()
         self._runtime = runtime
         self._lifecycle = lifecycle
         self._spec_store = spec_store
@@ -100,7 +104,7 @@ class Leftovers:
                 node.due, node.scanned_at, awaited = inf, now, awaited + 1
                 node.task = self._runtime.scan_directory(node_id, cluster_directory(spec))
         if has_changed or removed:
-            self.warnings = tuple(self._describe(spec))
+            self.conditions = tuple(self._describe(spec))
 
     def _follow_nodes(self, now: float) -> bool:
         """Returns whether the nodes have changed."""
@@ -115,18 +119,19 @@ class Leftovers:
         return self._nodes.keys() != before.keys()
 
     def _collect(self, node_id: str, node: _Node, task: Future[Any], now: float) -> bool:
-        """Returns whether the scan has given a result."""
+        """Returns whether the scan has ended."""
         if not task.done() and now < node.scanned_at + inventory.ANSWER_SECONDS:
             return False
         node.task = None
         if (error := task.exception() if task.done() else TimeoutError("no answer")) is not None:
             node.due = min(node.due, now + REPEAT_SECONDS)
-            self._note("trouble", reason=f"cannot look for unused data on {node.name}: {problem_of(error)}")
-            return False
-        node.entries = inventory.entries_of(node_id, task.result()[0])
+            node.problem = f"cannot look for unused data on {node.name}: {problem_of(error)}"
+            self._note("trouble", reason=node.problem)
+        else:
+            node.entries, node.problem = inventory.entries_of(node_id, task.result()[0]), ""
         return True
 
-    def _describe(self, spec: ClusterSpec) -> Iterator[str]:
+    def _describe(self, spec: ClusterSpec) -> Iterator[Condition]:
         """Chooses the entries as `etcray delete` does, so that its commands remove exactly those."""
         entries = [entry for node in self._nodes.values() for entry in node.entries]
         directory, own_id = Path(cluster_directory(spec)), f"{spec.cluster_id:x}"
@@ -144,18 +149,26 @@ class Leftovers:
                 text = f"the data of another cluster {who} is set aside in {directory}"
             else:
                 text = f"ANOTHER CLUSTER {who} has data in {directory}, which this cluster does not serve"
-            yield (
-                f"{text}: {self._places(other.entries)}. To serve it instead, stop this cluster and add "
-                f"--cluster-id {other.cluster_id} to `etcray up`. "
-                f"To delete it: `{command} --cluster-id {other.cluster_id}`"
+            advice = (
+                f"To serve it instead, stop this cluster and add --cluster-id {other.cluster_id} to "
+                f"`etcray up`. To delete it: `{command} --cluster-id {other.cluster_id}`"
             )
+            yield self._unused(text, other.cluster_id, other.entries, advice)
         if len(others) > CLUSTERS_SHOWN_MAX:
-            yield f"{len(others) - CLUSTERS_SHOWN_MAX} more clusters of this name have data in {directory}"
+            more = len(others) - CLUSTERS_SHOWN_MAX
+            yield kinds.UNUSED_DATA.found(f"{more} more clusters of this name have data in {directory}")
         if replaced:
-            yield (
-                f"directories of replaced members in {directory} still hold keys and secrets: "
-                f"{self._places(replaced)}. To delete them: `{command} --cluster-id {own_id} --replaced`"
-            )
+            text = f"directories of replaced members in {directory} still hold keys and secrets"
+            advice = f"To delete them: `{command} --cluster-id {own_id} --replaced`"
+            yield self._unused(text, own_id, replaced, advice)
+        for node_id, node in self._nodes.items():
+            if node.problem:
+                yield kinds.NODE_NOT_SCANNED.found(node.problem, node_id, node.name)
+
+    def _unused(self, text: str, cluster_id: str, entries: Collection[Entry], advice: str) -> Condition:
+        hosts = {self._nodes[one.node].name for one in entries}
+        host = hosts.pop() if len(hosts) == 1 else ""
+        return kinds.UNUSED_DATA.found(f"{text}: {self._places(entries)}", cluster_id, host, advice)
 
     def _places(self, entries: Iterable[Entry]) -> str:
         places = sorted({f"{one.path.partition('/')[0]} on {self._nodes[one.node].name}" for one in entries})

@@ -19,7 +19,9 @@ EXPORT_SECONDS: Final = 5.0
 """Ray reports every 10 s, and drops a gauge that was not set since."""
 
 GAUGES: Final = {
-    "etcray_ready": "1 while the cluster has a leader and accepts writes, else 0.",
+    "etcray_ready": "1 while no condition is critical, else 0.",
+    "etcray_healthy": "1 while no condition needs a person, else 0.",
+    "etcray_condition": "1 while the condition holds.",
     "etcray_actor_up": "1 while the actor serves, else 0.",
     "etcd_server_is_leader": "1 if the member is the leader, else 0.",
     "etcd_server_has_leader": "1 if the member knows a leader, else 0.",
@@ -42,12 +44,17 @@ COUNTERS: Final = {
     "etcray_gateway_reads_total": "Read requests.",
 }
 _LABELS: Final = ("cluster", "actor", "role")
+_CONDITION_LABELS: Final = ("cluster", "subject", "host", "name", "severity")
 
 
 class Series(NamedTuple):
     metric: str
-    actor: str
-    role: str
+    labels: tuple[str, ...]
+    """The values of its labels after `cluster`."""
+
+
+def _labels_of(metric: str) -> tuple[str, ...]:
+    return _CONDITION_LABELS if metric == "etcray_condition" else _LABELS
 
 
 class RayMetrics:
@@ -55,7 +62,7 @@ class RayMetrics:
 
     def __init__(self, api: Any) -> None:
         """`api` is `ray.util.metrics`."""
-        self._gauges = {name: api.Gauge(name, text, _LABELS) for name, text in GAUGES.items()}
+        self._gauges = {name: api.Gauge(name, text, _labels_of(name)) for name, text in GAUGES.items()}
         self._counters = {
             name: api.Counter(name.removesuffix("_total"), text, _LABELS) for name, text in COUNTERS.items()
         }
@@ -70,7 +77,7 @@ class RayMetrics:
         # Older versions of Ray keep the last value of a gauge, which would show a removed actor as serving.
         gone = {series: 0 for series in self._exported.keys() - values.keys() if series.metric in GAUGES}
         for series, value in (gone | values).items():
-            labels = dict(zip(_LABELS, (status.name, series.actor, series.role), strict=True))
+            labels = dict(zip(_labels_of(series.metric), (status.name, *series.labels), strict=True))
             before = self._exported.get(series, 0)
             if series.metric in GAUGES:
                 self._gauges[series.metric].set(value, labels)
@@ -82,7 +89,13 @@ class RayMetrics:
 def samples(status: ClusterStatus, records: Iterable[ActorRecord]) -> dict[Series, int]:
     """The current values; for a counter, its total."""
     by_name = {one.name: one for one in records}
-    values = {Series("etcray_ready", "supervisor", "supervisor"): int(status.ready)}
+    own = "supervisor", "supervisor"
+    values = {
+        Series("etcray_ready", own): int(status.ready),
+        Series("etcray_healthy", own): int(status.healthy),
+    }
+    for one in status.conditions:
+        values[Series("etcray_condition", (one.subject, one.host, one.name, one.severity.value))] = 1
     for report in status.actors:
         actor = by_name.get(report.name)
         found = [("etcray_actor_up", int(report.phase == "serving"))]
@@ -94,7 +107,7 @@ def samples(status: ClusterStatus, records: Iterable[ActorRecord]) -> dict[Serie
         elif isinstance(report, HistoryReport):
             found.append(("etcray_history_lag_revisions", report.lag_revisions))
             found.append(("etcray_history_size_bytes", report.size_bytes))
-        values |= {Series(metric, report.name, _role_of(report)): value for metric, value in found}
+        values |= {Series(metric, (report.name, _role_of(report))): value for metric, value in found}
     return values
 
 

@@ -262,10 +262,11 @@ class GatewayRecord(ActorRecord):
         self._unreachable: dict[int, str] = {}
         self.counters: GatewayCounters | None = None
         self.leader_silence_seconds = 0.0
+        self.status: GatewayStatus | None = None
 
     def forget_process(self) -> None:
         super().forget_process()
-        self.counters, self.leader_silence_seconds = None, 0.0
+        self.status, self.counters, self.leader_silence_seconds = None, None, 0.0
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
         return encode_spec(cluster), self.spec.index
@@ -274,7 +275,7 @@ class GatewayRecord(ActorRecord):
         """The endpoint that `open` returns is already in the spec."""
 
     def answered(self, status: bytes) -> None:
-        reply = msgspec.msgpack.decode(status, type=GatewayStatus)
+        self.status = reply = msgspec.msgpack.decode(status, type=GatewayStatus)
         self._unreachable, self.counters = reply.unreachable, reply.counters
         self.leader_silence_seconds = reply.leader_silence_seconds
 

@@ -1,19 +1,23 @@
-"""Builds the `ClusterStatus` from the actors' records."""
+"""Collects the facts for the `ClusterStatus` from the actors' records. `etcray.health` judges them."""
 
 from __future__ import annotations
 
+import dataclasses
 import os
 from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
 
-from etcray.protocol.alarm_reports import report_alarms, warn_of_history, warn_of_space
+from etcray.health.alarms import report_alarms
+from etcray.health.supervised import Observations, Voters
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.spec import ClusterSpec
 from etcray.protocol.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
+from etcray.supervisor.facts import Facts
 from etcray.supervisor.history.history_plan import CopyRole
 from etcray.supervisor.lifecycle import Lifecycle
+from etcray.supervisor.placement.spread import quorum_risk
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
 from etcray.support.release import VERSION
 from etcray_storage import versions
@@ -22,12 +26,13 @@ from etcray_storage.types import NOBODY, MemberId
 CUT_OFF_SECONDS: Final = 5.0
 """A gateway is reported if the leader has not answered it for this long. It probes the leader after two
 seconds of silence."""
+CRASH_LOOP_DEATHS: Final = 3
 
 
 def make_report(
     lifecycle: Lifecycle, spec: ClusterSpec, membership: str, next_name: str, roles: Mapping[str, CopyRole]
 ) -> ClusterStatus:
-    """Uses the latest known state, and calls no actor."""
+    """Uses the latest known state, and calls no actor. The result has no conditions yet, and is not ready."""
     now = lifecycle.clock()
     names = {int(member.spec.id): member.name for member in members_of(lifecycle.records)}
     reports = [record.report(_common(lifecycle, record, now), names) for record in lifecycle.records.values()]
@@ -42,16 +47,13 @@ def make_report(
     gateways = tuple(
         _with_contact(lifecycle, one, leading) for one in reports if isinstance(one, GatewayReport)
     )
-    cut_off = [gateway.is_cut_off for gateway in gateways if gateway.phase == "serving"]
-    is_reachable = not any(cut_off) if spec.gateway_plan is None else not all(cut_off)
     serving = leader != NOBODY and _are_there_for_clients(lifecycle, spec)
-    statuses = [m.status for m in members_of(lifecycle.records) if m.status is not None]
-    alarms = report_alarms(statuses)
+    statuses = _member_statuses(lifecycle)
     return ClusterStatus(
         name=spec.name,
         cluster_id=spec.cluster_id,
         serving=serving,
-        ready=serving and is_reachable and not any(alarm.refuses for alarm in alarms),
+        ready=False,
         leader=leader,
         endpoints=tuple(dict.fromkeys(gateway.endpoint for gateway in lifecycle.gateways())),
         members=_listed(lifecycle, [report for report in reports if isinstance(report, MemberReport)]),
@@ -62,8 +64,7 @@ def make_report(
         supervisor=SupervisorReport(
             process_id=os.getpid(), ray_node=lifecycle.node, node=lifecycle.node_name, version=VERSION
         ),
-        alarms=alarms,
-        warning="" if alarms else warn_of_space(statuses) or _warn_of_history(lifecycle, histories),
+        alarms=report_alarms(statuses),
         membership=membership,
         next_name=next_name,
         transport=spec.transport.value,
@@ -90,11 +91,45 @@ def with_broken_links(status: ClusterStatus, broken: Mapping[str, list[str]]) ->
         text = f"cannot reach {peers}, although both run: check the network between them"
         return msgspec.structs.replace(member, unreachable=text)
 
-    warning = status.quorum_warning
-    if status.leader == NOBODY and not warning.startswith("there is no quorum"):
-        warning = f"there is no leader, and {', '.join(broken)} cannot reach other members that run"
-    members = tuple(map(described, status.members))
-    return msgspec.structs.replace(status, members=members, quorum_warning=warning)
+    return msgspec.structs.replace(status, members=tuple(map(described, status.members)))
+
+
+def observe(lifecycle: Lifecycle, status: ClusterStatus, facts: Facts | None) -> Observations:
+    """The observations that follow from the records and the member list."""
+    records, copies = lifecycle.records.values(), {copy.name for copy in status.histories}
+    seen = Observations(
+        members=_member_statuses(lifecycle),
+        histories={
+            one.directory: msgspec.structs.replace(one.status, host=_node_of(lifecycle, one))
+            for one in records
+            if isinstance(one, HistoryRecord) and one.status and one.is_serving and one.name in copies
+        },
+        gateways={one.name: one.status for one in records if isinstance(one, GatewayRecord) and one.status},
+        crashing=[one.name for one in records if one.state.deaths_in_a_row >= CRASH_LOOP_DEATHS],
+    )
+    if facts is None:
+        return seen
+    replaced, leader = {one.predecessor for one in facts.members}, facts.member(facts.leader)
+    return dataclasses.replace(
+        seen,
+        voters=Voters(sum(one.serves for one in facts.voters), len(facts.voters), quorum_risk(facts)),
+        unreplaced=[one.name for one in facts.voters if facts.is_lost(one) and one.id not in replaced],
+        missing_replicas=facts.replicas_wanted - sum(one.serves for one in facts.replicas),
+        is_leader_misplaced=leader is not None and not leader.may_lead,
+    )
+
+
+def _member_statuses(lifecycle: Lifecycle) -> list[MemberStatus]:
+    """Their hosts get the names that the status uses for nodes."""
+    return [
+        msgspec.structs.replace(one.status, host=_node_of(lifecycle, one))
+        for one in members_of(lifecycle.records)
+        if one.status is not None
+    ]
+
+
+def _node_of(lifecycle: Lifecycle, record: ActorRecord) -> str:
+    return record.pin.name if record.pin is not None else lifecycle.node_name
 
 
 def _with_contact(lifecycle: Lifecycle, report: GatewayReport, leading: MemberRecord | None) -> GatewayReport:
@@ -109,14 +144,6 @@ def _with_contact(lifecycle: Lifecycle, report: GatewayReport, leading: MemberRe
     text = f"has not reached the leader {leading.name} for {seconds:.0f} s"
     advice = report.unreachable or "check that process, and the network between them"
     return msgspec.structs.replace(report, is_cut_off=True, unreachable=f"{text}; {advice}")
-
-
-def _warn_of_history(lifecycle: Lifecycle, reports: list[HistoryReport]) -> str:
-    names = {report.name for report in reports}
-    copies = [
-        one for one in lifecycle.records.values() if isinstance(one, HistoryRecord) and one.name in names
-    ]
-    return next(filter(None, (warn_of_history(c.directory, c.status) for c in copies if c.status)), "")
 
 
 def _authority_of(spec: ClusterSpec) -> str:
@@ -146,7 +173,7 @@ def _common(lifecycle: Lifecycle, record: ActorRecord, now: float) -> dict[str, 
         "process_id": record.process_id,
         "ray_node": record.ray_node,
         "version": record.version,
-        "node": record.pin.name if record.pin is not None else lifecycle.node_name,
+        "node": _node_of(lifecycle, record),
     }
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from etcray.gateway.operations.feed import SupervisorUnreachableError
+from etcray.health.supervised import Observations, assess, conclude
 from etcray.protocol.goals import Goal, decode_goal, encode_forecast
 from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport, encode_status
 from etcray.supervisor.membership.forecast import foresee
@@ -28,7 +29,8 @@ class PlanningSupervisor:
         self.asked += 1
         if self.is_dead:
             raise SupervisorUnreachableError("it is dead")
-        return encode_status(self.seen())
+        seen, statuses = self.seen(), [one.status() for one in self._cluster.board.members.values()]
+        return encode_status(conclude(seen, assess(seen, Observations(members=statuses))))
 
     def seen(self) -> ClusterStatus:
         spec, statuses = self._cluster.spec, [one.status() for one in self._cluster.board.members.values()]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
@@ -34,7 +35,7 @@ def show(
     """Show the settings that `etcray up` would use, and the source of each.
 
     A source is the environment, the configuration file, the stored settings or the default. Settings that
-    `up` would reject are rejected here too.
+    `up` would reject are rejected here too. The default of --data-dir is that of the running cluster.
     """
     from etcray.cli.output import print_json
 
@@ -45,14 +46,34 @@ def show(
         "data-dir": (data_dir, UNSET.data_dir),
     }
     words = [f"--{option}={value}" for option, (value, default) in chosen.items() if value != default]
-    up = root.command.commands["up"].make_context("up", words, parent=root)  # type: ignore[attr-defined]
-    settings, refusal = effective_settings(up)
+    command = root.command.commands["up"]  # type: ignore[attr-defined]
+    settings, refusal = effective_settings(command.make_context("up", list(words), parent=root))
+    if running := _running_elsewhere(settings["name"].value, settings["data-dir"].value):
+        if settings["data-dir"].source == "default":
+            up = command.make_context("up", [*words, f"--data-dir={running}"], parent=root)
+            settings, refusal = effective_settings(up)
+            settings["data-dir"] = Setting(running, "the running cluster")
+        else:
+            typer.echo(f"warning: the running cluster of this name has --data-dir {running}", err=True)
     if json:
         print_json({option: {"value": s.value, "from": s.source} for option, s in settings.items()})
     else:
         _print_table(settings)
     if refusal is not None:
         raise refusal
+
+
+def _running_elsewhere(name: str, data_dir: str) -> str:
+    """The --data-dir of the cluster of this name that runs on this machine, if it differs from `data_dir`."""
+    from etcray.launching.finding import may_run
+    from etcray.runtime import gateway_records, run_file
+
+    record = run_file.read(name)
+    found = [record.data_directory] if record is not None and may_run(record) else []
+    found += [gateway.data_directory for gateway in gateway_records.living() if gateway.name == name]
+    if not found or Path(found[0]).resolve() == (lasting(data_dir) / name).resolve():
+        return ""
+    return str(Path(found[0]).parent)
 
 
 def _print_table(settings: dict[str, Setting]) -> None:
@@ -74,6 +95,11 @@ def _print_table(settings: dict[str, Setting]) -> None:
     console.print(table)
     for path in stored:
         console.print(f"\nstored: in {path}", soft_wrap=True)
+    if not stored:
+        name, data_dir = settings["name"].value, settings["data-dir"].value
+        console.print(
+            f"\nno cluster named {name!r} is stored in {data_dir}: this is a new one", soft_wrap=True
+        )
 
 
 @config_app.command("set", context_settings={"ignore_unknown_options": True})

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Protocol, TextIO
 
 import msgspec
 
 from etcray.cli.output import columns
+from etcray.health import kinds
 from etcray.launching.readiness import describe_missing
+from etcray.protocol.conditions import Condition, Severity
 from etcray.protocol.history import BackupStatus
 from etcray.protocol.spec import ClientTls
 from etcray.protocol.status import (
     ActorReport,
-    AlarmReport,
     ClusterStatus,
     HistoryReport,
     MemberReport,
@@ -35,6 +37,8 @@ MISSING_SECONDS: Final = 5.0
 
 ENDPOINTS_SHOWN: Final = 3
 """The number of endpoints in example commands: enough for a client to find one that serves."""
+
+STYLES: Final = {Severity.CRITICAL: "bold red", Severity.WARNING: "yellow", Severity.INFO: "dim"}
 
 
 class Screen(Protocol):
@@ -150,10 +154,7 @@ class LiveScreen:
         from rich.text import Text
 
         parts: list[RenderableType] = [Text(headline(status), style="bold"), cluster_table(status)]
-        parts += [Text(alarm_line(alarm), style="bold red") for alarm in status.alarms]
-        for warning in status.warnings if status.serving else ():
-            parts.append(Text(f"warning: {warning}", style="yellow"))
-        parts += [Text(line, style="yellow") for line in version_lines(status)]
+        parts += [Text(condition_line(one), style=STYLES[one.severity]) for one in status.conditions]
         parts += [Text(line, style="bold red") for line in deviations(status.tuning)]
         if status.serving:
             parts += [Text(line) for line in how_to_connect(status)]
@@ -169,30 +170,23 @@ class LiveScreen:
 
 def headline(status: ClusterStatus) -> str:
     leader = next((member.name for member in status.members if member.id == status.leader), "")
-    refused = sorted({alarm.refuses for alarm in status.alarms if alarm.refuses})
-    state = "is not ready"
-    if status.serving:
-        state = f"refuses {refused[-1]}" if refused else "is ready"
-        if status.is_history_down and not refused:
-            state = "serves keys, but SQL and backups are down"
-        if cut_off := [gateway.name for gateway in status.gateways if gateway.is_cut_off]:
-            state = f"{state}, except" if status.ready else "does not serve"
-            state += f" at {', '.join(cut_off)}, which cannot reach the leader"
     changing = f"; {status.membership}" if status.membership else ""
     leading = f"{leader} leads" if leader else "no leader"
-    return f"cluster {status.name} ({status.cluster_id:x}) {state}; {leading}{changing}"
+    state, worst = kinds.state_of(status.conditions), name_worst(status.conditions)
+    return f"cluster {status.name} ({status.cluster_id:x}) {state}; {leading}{worst}{changing}"
 
 
-def version_lines(status: ClusterStatus) -> list[str]:
-    """Which actor runs which version of etcray; nothing if all run the same."""
-    if len(status.versions) < 2:
-        return []
-    listed = "; ".join(f"{version} on {', '.join(names)}" for version, names in status.versions.items())
-    return [f"etcray versions differ: {listed}. `etcray restart` starts the installed version"]
+def name_worst(conditions: Sequence[Condition]) -> str:
+    """The part of a headline that names the worst condition; empty if none needs a person."""
+    if not conditions or not (worst := conditions[0]).needs_person:
+        return ""
+    return f"; worst condition: {worst.name}" + (f" on {worst.host}" if worst.host else "")
 
 
-def alarm_line(alarm: AlarmReport) -> str:
-    return f"alarm {alarm.kind}: {alarm.advice}"
+def condition_line(condition: Condition) -> str:
+    where = f" on {condition.host}" if condition.host else ""
+    since = f" since {show_time(condition.since_ms).partition('.')[0]}" if condition.since_ms else ""
+    return f"{condition.severity}: {condition.name}{where}{since}: {condition.text}"
 
 
 def how_to_connect(status: ClusterStatus) -> list[str]:
@@ -360,8 +354,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
         for row, node in zip(rows, ["node", *(member.node for member in status.members)], strict=True):
             row.insert(-1, node)
     lines = [headline(status) + (f"; data in {data_directory}" if data_directory else "")]
-    lines += map(alarm_line, status.alarms)
-    lines += [f"warning: {warning}" for warning in status.warnings]
+    lines += map(condition_line, status.conditions)
     lines += columns(rows)
     lines += [
         f"{gateway.name} on {gateway.endpoint}, {process_of(status, gateway)}, {state_of(gateway)}"
@@ -375,7 +368,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
     lines.append(f"transport {status.transport}, cluster version {status.cluster_version}")
     if (newest := status.supported_version) > max(status.cluster_version, status.configured_version):
         lines[-1] += f"; to finish the upgrade: etcray config set cluster-version={newest}"
-    lines += version_lines(status) + deviations(status.tuning)
+    lines += deviations(status.tuning)
     return lines + how_to_connect(status)
 
 
@@ -391,7 +384,7 @@ def deviations(tuning: Tuning) -> list[str]:
 
 
 def changes(before: ClusterStatus | None, now: ClusterStatus) -> list[str]:
-    """One line for each change of phase, process, leader, alarm or warning. Counters are ignored."""
+    """One line for each change of phase, process, leader or condition. Counters are ignored."""
     lines: list[str] = []
     known = {actor.name: actor for actor in before.actors} if before else {}
     gone = known.keys() - {actor.name for actor in now.actors}
@@ -409,12 +402,17 @@ def changes(before: ClusterStatus | None, now: ClusterStatus) -> list[str]:
             lines.append(f"{actor.name}{process} is {state_of(actor)}")
     if before is None or headline(before) != headline(now):
         lines.append(headline(now))
-    raised = {(alarm.kind, alarm.member) for alarm in before.alarms} if before else set()
-    lines += [alarm_line(alarm) for alarm in now.alarms if (alarm.kind, alarm.member) not in raised]
-    if now.warning and not (before and before.warning):
-        lines.append(f"warning: {now.warning}")
-    told = (before.ray_warning, *before.leftovers) if before else ()
-    lines += [f"warning: {one}" for one in (now.ray_warning, *now.leftovers) if one and one not in told]
+    lines += condition_changes(before.conditions if before else (), now.conditions)
     if before is not None and before.supervisor.process_id != now.supervisor.process_id:
         lines.append(f"the supervisor was restarted, pid {now.supervisor.process_id}")
     return lines
+
+
+def condition_changes(before: Sequence[Condition], now: Sequence[Condition]) -> list[str]:
+    """One line for each condition that has begun or ceased to need a person."""
+    told = {(one.name, one.subject): one for one in before if one.needs_person}
+    holding = {(one.name, one.subject): one for one in now if one.needs_person}
+    begun = [condition_line(one) for key, one in holding.items() if key not in told]
+    return begun + [
+        f"resolved: {name} {subject}".rstrip() for name, subject in sorted(told.keys() - holding.keys())
+    ]

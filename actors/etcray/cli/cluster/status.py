@@ -3,14 +3,16 @@
 1. the supervisor's status, through Ray;
 2. the supervisor's status, through a gateway;
 3. what that gateway finds out from the members and the history;
-4. what gateways tell anybody, if the user cannot log in, or the gateway runs an earlier release.
+4. what gateways tell anybody (conditions without their details), if the user cannot log in, or the gateway
+   runs an earlier release.
 
+Each gives a list of conditions, from which alone the exit code follows.
 `--endpoints` skips the first. Without it, `survivors` finds the gateways.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -18,20 +20,22 @@ import msgspec
 import typer
 
 from etcray.cli.client_options import Login, client_of
-from etcray.cli.cluster.screen import backup_text, describe
-from etcray.cli.options import Running
+from etcray.cli.cluster.screen import backup_text, condition_line, describe, name_worst
+from etcray.cli.options import Requirement, Running
 from etcray.cli.output import columns
+from etcray.client import Client
 from etcray.client.core import sockets
 from etcray.client.core.retry import parse_endpoints
 from etcray.client.core.tls import TlsOptions
 from etcray.client.errors import EtcrayError
 from etcray.client.sql import answer_of, connect
 from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, OptionsError, RayError
+from etcray.health import kinds, supervised, unsupervised
 from etcray.launching import probing, survivors
 from etcray.launching.survivors import Survivors
-from etcray.operations import degradation, listing
-from etcray.operations.degradation import UNSUPERVISED, Degraded
+from etcray.operations import listing
 from etcray.protocol import gateway_view
+from etcray.protocol.conditions import Condition, is_healthy
 from etcray.protocol.gateway_view import GatewayView, HistoryView
 from etcray.protocol.status import ClusterStatus, as_json, from_json
 from etcray.runtime import gateway_records, ray_connection, run_file
@@ -48,17 +52,26 @@ GATEWAYS_ASKED_MAX: Final = 3
 class Answer(NamedTuple):
     content: dict[str, Any]
     lines: list[str]
-    serves: bool
-    degraded: Degraded
+    conditions: Sequence[Condition]
 
 
 def status(at: Running, endpoints: str | None, required: Collection[str], login: Login) -> None:
-    """`required` names fields of `Degraded`. Raises ClusterError if no part of the cluster answers."""
-    answer = _by_name(at, login) if endpoints is None else _by_endpoints(at, endpoints, login)
-    degraded = answer.degraded._asdict()
+    """`required` has values of `Requirement`. Raises ClusterError if no part of the cluster answers."""
+    content, lines, conditions = (
+        _by_name(at, login) if endpoints is None else _by_endpoints(at, endpoints, login)
+    )
+    degraded = {
+        what: [one.message for one in conditions if what in one.degrades]
+        for what in (kinds.HEALING, kinds.BACKUPS)
+    }
     failed = [f"degraded {what}: {why}" for what in degraded if what in required for why in degraded[what]]
-    at.answer({**answer.content, "degraded": degraded}, [*answer.lines, *failed])
-    if not answer.serves:
+    if Requirement.HEALTHY in required and not is_healthy(conditions):
+        failed.append(
+            f"not healthy: {', '.join(dict.fromkeys(c.name for c in conditions if c.needs_person))}"
+        )
+    judged = {"conditions": msgspec.to_builtins(conditions), "healthy": is_healthy(conditions)}
+    at.answer({**content, **judged, "degraded": degraded}, [*lines, *failed])
+    if not kinds.serves(conditions):
         raise typer.Exit(EXIT_NOT_SERVING)
     if failed:
         raise typer.Exit(EXIT_DEGRADED)
@@ -106,13 +119,8 @@ def _by_endpoints(at: Running, endpoints: str, login: Login) -> Answer:
 
 
 def _supervised(report: ClusterStatus, content: dict[str, Any], directory: str) -> Answer:
-    cut_off = [gateway.is_cut_off for gateway in report.gateways if gateway.phase == "serving"]
-    return Answer(
-        {"data_directory": directory, **content, "supervised": True},
-        describe(report, directory),
-        report.serving and not (cut_off and all(cut_off)),
-        degradation.of_status(report),
-    )
+    content = {"data_directory": directory, **content, "supervised": True}
+    return Answer(content, describe(report, directory), report.conditions)
 
 
 def _through_gateways(left: Survivors, login: Login, *, is_missing_in_ray: bool) -> Answer:
@@ -121,13 +129,12 @@ def _through_gateways(left: Survivors, login: Login, *, is_missing_in_ray: bool)
         return _public(left, view, is_missing_in_ray=is_missing_in_ray)
     if view.supervised is None:
         return _unsupervised(left, view)
-    answer = _supervised(from_json(view.supervised), view.supervised, "")
+    report = supervised.with_conditions(from_json(view.supervised))
     if left.has_quorum:
-        return answer
+        return _supervised(report, view.supervised, "")
     # The supervisor may reach the leader while these gateways do not.
-    lines = [f"warning: {line}" for line in (*_failing_gateways(left), *view.broken_links)]
-    content = {**answer.content, "serving": False, "ready": False}
-    return Answer(content, [*lines, *answer.lines], False, answer.degraded)
+    report = msgspec.structs.replace(report, conditions=_with_probes(left, report.conditions))
+    return _supervised(report, {**view.supervised, "serving": False, "ready": False}, "")
 
 
 def _fetch_view(left: Survivors, login: Login) -> GatewayView | str:
@@ -161,68 +168,93 @@ def _fetch_view(left: Survivors, login: Login) -> GatewayView | str:
 def _ask(endpoint: str, options: dict[str, Any]) -> GatewayView:
     url = endpoint if sockets.is_secure(endpoint) else f"http://{endpoint}"
     with client_of(url, "--endpoints", LOGIN_SECONDS, options) as client:
-        _, body = client._as_user(
-            lambda token: answer_of(
-                connect(endpoint, client._tls, VIEW_SECONDS), "GET", gateway_view.PATH, token
-            )
-        )
+        return _view_at(client, endpoint)
+
+
+def _view_at(client: Client, endpoint: str) -> GatewayView:
+    _, body = client._as_user(
+        lambda token: answer_of(connect(endpoint, client._tls, VIEW_SECONDS), "GET", gateway_view.PATH, token)
+    )
     return gateway_view.decode_view(body)
 
 
+def conditions_at(client: Client) -> Sequence[Condition]:
+    """The conditions that the first of the client's gateways to answer knows, or else `Unknown`."""
+    problem = ""
+    for endpoint in client.endpoints[:GATEWAYS_ASKED_MAX]:
+        try:
+            view = _view_at(client, endpoint)
+        except (EtcrayError, msgspec.DecodeError) as error:
+            problem = str(error)
+            continue
+        if view.supervised is None:
+            return unsupervised.conditions_of(view)
+        return supervised.with_conditions(from_json(view.supervised)).conditions
+    return [kinds.UNKNOWN.found(f"the conditions cannot be checked: {problem}")]
+
+
 def _unsupervised(left: Survivors, view: GatewayView) -> Answer:
+    conditions = _with_probes(left, unsupervised.conditions_of(view))
     leading = f"{view.leader} leads" if view.leader else "no leader"
-    warnings = [UNSUPERVISED, view.quorum_warning, *view.broken_links, *_failing_gateways(left), view.warning]
     rows = [("member", "id", "role", "term", "applied")]
     for member in view.members:
         role = "learner" if member.learner else member.role
         rows.append((member.name, member.id, role, str(member.term), str(member.applied_index)))
-    unknown = "why a member does not answer, the other gateways, and the other copies of the history"
     lines = [
-        f"{left.describe(left.state)}; {leading}",
-        *view.alarms,
-        *(f"warning: {warning}" for warning in warnings if warning),
+        f"{left.describe(_state(left, conditions))}; {leading}{name_worst(conditions)}",
+        *map(condition_line, conditions),
         *columns(rows),
-        *(f"{name} does not answer" for name in view.silent_members),
         *_history_lines(view.history),
-        f"unknown without the supervisor: {unknown}",
         survivors.ADVICE_IF_LOST,
     ]
-    content = msgspec.to_builtins(view) | _common(left, unknown)
+    content = msgspec.to_builtins(view) | _common(left, unsupervised.UNKNOWN)
     content |= {"supervised": False, "warning": "; ".join(filter(None, (left.summary, view.warning)))}
-    return Answer(content, lines, left.has_quorum, degradation.of_view(view))
+    return Answer(content, lines, conditions)
 
 
 def _public(left: Survivors, problem: str, *, is_missing_in_ray: bool) -> Answer:
     """`problem` is the reason why no gateway gave its view."""
-    unknown = f"the leader, alarms, the supervisor, the history and backups: {problem}"
     listed = {name for probe in left.probes for name in probe.listed.values()}
     silent = sorted(listed.difference(left.members))
-    headline = left.summary if is_missing_in_ray else left.describe(left.state.removeprefix("still "))
+    found = probing.conditions_of(left.probes)
+    unknown = f"the leader, and the details of the conditions: {problem}"
+    if found is None:
+        unknown = f"the leader, alarms, the supervisor, the history and backups: {problem}"
+        unchecked = kinds.UNKNOWN.found(f"cannot be checked: {problem}")
+        found = [msgspec.structs.replace(unchecked, degrades=(kinds.HEALING, kinds.BACKUPS))]
+        found += [kinds.SUPERVISOR_DOWN.found()] * is_missing_in_ray
+    conditions = _with_probes(left, found)
+    state = _state(left, conditions)
+    headline = left.describe(state if is_missing_in_ray else state.removeprefix("still "))
     lines = [
-        headline,
-        *(f"warning: {line}" for line in _failing_gateways(left)),
+        headline + name_worst(conditions),
+        *map(condition_line, conditions),
         *(f"{name} does not answer" for name in silent),
         f"unknown: {unknown}",
         *[survivors.ADVICE_IF_LOST] * is_missing_in_ray,
     ]
     content = _common(left, unknown) | {
         "supervised": False if is_missing_in_ray else None,
-        "warning": headline,
+        "warning": left.summary if is_missing_in_ray else headline,
         "members": [{"name": name} for name in left.members],
         "silent_members": silent,
     }
-    reasons = [f"cannot be checked: {problem}"]
-    return Answer(content, lines, left.has_quorum, Degraded(reasons, reasons))
+    return Answer(content, lines, conditions)
+
+
+def _state(left: Survivors, conditions: Sequence[Condition]) -> str:
+    return kinds.state_of(conditions) if left.has_quorum and not kinds.is_ready(conditions) else left.state
 
 
 def _common(left: Survivors, unknown: str) -> dict[str, Any]:
     return {"name": left.name, "serving": left.has_quorum, "endpoints": left.endpoints, "unknown": unknown}
 
 
-def _failing_gateways(left: Survivors) -> Iterator[str]:
-    for probe in left.probes:
-        if not probe.has_quorum:
-            yield f"the gateway at {probe.endpoint} reaches no {'leader' if probe.members else 'member'}"
+def _with_probes(left: Survivors, conditions: Sequence[Condition]) -> tuple[Condition, ...]:
+    failing = {
+        one.endpoint: "leader" if one.members else "member" for one in left.probes if not one.has_quorum
+    }
+    return unsupervised.with_reads(conditions, failing, has_succeeded=left.has_quorum)
 
 
 def _history_lines(history: HistoryView | None) -> Iterator[str]:

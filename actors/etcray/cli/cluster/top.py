@@ -1,4 +1,4 @@
-"""`etcray top`: the busiest prefixes, by writes, bytes and watchers.
+"""`etcray top`: the busiest prefixes, by writes, bytes and watchers, below the cluster's conditions.
 
 Each sample queries the history for the writes since the previous one, and the gateways for their watchers.
 The totals need a scan of all revisions, so they are refreshed rarely enough to take at most 5% of the time.
@@ -8,18 +8,21 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import typer
 
 from etcray.cli.client_options import At
+from etcray.cli.cluster.screen import STYLES, condition_changes, condition_line
+from etcray.cli.cluster.status import conditions_at
 from etcray.cli.interrupts import until_interrupted
 from etcray.cli.output import print_json
 from etcray.client import Client
 from etcray.client.errors import EtcrayError
 from etcray.errors import OptionsError
+from etcray.protocol.conditions import Condition
 from etcray.support.quantities import show_size
 from etcray.support.terminal import harmless
 
@@ -27,6 +30,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 INTERVAL_SECONDS_MIN: Final = 0.5
+CONDITIONS_SECONDS: Final = 5.0
 DEPTH_MAX: Final = 16
 TOTALS_SHARE: Final = 20
 """The totals are refreshed after this multiple of the time that their query took."""
@@ -66,18 +70,39 @@ def top(at: At, *, depth: int, interval: float, limit: int, once: bool) -> None:
         raise OptionsError(f"--interval must be at least {INTERVAL_SECONDS_MIN}, and --limit at least 1")
     with until_interrupted(), at.client() as client:
         looks = (rows[:limit] for rows in _looks(client, depth, interval))
-        if at.json:
-            for rows in looks:
+        health = _Health(client)
+        if not (at.json or once) and sys.stdout.isatty():
+            _show(looks, client.endpoints[0], health)
+            return
+        health.print_changes()  # first, because a condition may be the reason why the first query fails
+        for rows in looks:
+            if at.json:
                 print_json([row._asdict() for row in rows])
-                if once:
-                    return
-        elif once or not sys.stdout.isatty():
-            for rows in looks:
+            else:
                 typer.echo("\n".join(lines_of(rows)))
-                if once:
-                    return
-        else:
-            _show(looks, client.endpoints[0])
+            if once:
+                return
+            health.print_changes()
+
+
+class _Health:
+    """The cluster's conditions, fetched at most once in `CONDITIONS_SECONDS`."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._conditions: Sequence[Condition] = ()
+        self._due = 0.0
+
+    def conditions(self) -> Sequence[Condition]:
+        if time.monotonic() >= self._due:
+            self._conditions, self._due = conditions_at(self._client), time.monotonic() + CONDITIONS_SECONDS
+        return self._conditions
+
+    def print_changes(self) -> None:
+        """They go to standard error, so that scripts get only the rows."""
+        before = self._conditions
+        for line in condition_changes(before, self.conditions()):
+            typer.echo(harmless(line), err=True)
 
 
 def _looks(client: Client, depth: int, interval: float) -> Iterator[list[Row]]:
@@ -138,12 +163,18 @@ def cells_of(row: Row) -> tuple[str, ...]:
     )
 
 
-def _show(looks: Iterator[list[Row]], endpoint: str) -> None:
+def _show(looks: Iterator[list[Row]], endpoint: str, health: _Health) -> None:
+    from rich.console import Group
     from rich.live import Live
+    from rich.text import Text
 
-    with Live(_table([], endpoint), auto_refresh=False, screen=True) as live:
+    def screen(rows: list[Row]) -> Group:
+        lines = [Text(harmless(condition_line(one)), STYLES[one.severity]) for one in health.conditions()]
+        return Group(*lines, _table(rows, endpoint))
+
+    with Live(screen([]), auto_refresh=False, screen=True) as live:
         for rows in looks:
-            live.update(_table(rows, endpoint), refresh=True)
+            live.update(screen(rows), refresh=True)
 
 
 def _table(rows: list[Row], endpoint: str) -> Table:

@@ -52,7 +52,7 @@ EXIT_USAGE: Final = 2
 
 _STEP: Final = re.compile(r"\d\d:\d\d:\d\d ")
 _HEADLINE: Final = re.compile(_STEP.pattern + r"cluster \S+ \([0-9a-f]+\) .*; (\S+ leads|no leader)")
-_WARNING: Final = re.compile(_STEP.pattern + r"\s*(warning|alarm)", re.IGNORECASE)
+_WARNING: Final = re.compile(_STEP.pattern + r"\s*(warning|critical)", re.IGNORECASE)
 _ERROR: Final = "Error: "
 
 

@@ -1,11 +1,12 @@
 """The routes /health, /livez, /readyz and /version.
 
-Each check makes a real read; no result is cached.
+Each check makes a real read; no result is cached. As in etcd, they say whether to send clients to this
+gateway, so they never wait for the supervisor. Only `/readyz?verbose` does, to list the cluster's conditions.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Final
 from urllib.parse import parse_qs, urlsplit
@@ -15,15 +16,17 @@ from etcray.gateway.http.messages import HttpRequest, HttpResponse, json_respons
 from etcray.gateway.leader_contact import describe_lost_contact
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.services.context import CLUSTER_VERSION, SERVER_VERSION, STORAGE_VERSION, ServiceContext
-from etcray.protocol.alarm_reports import report_alarms
+from etcray.health.alarms import alarm_name, report_alarms
+from etcray.protocol.conditions import Condition
 from etcray_storage.commands import ReadKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
 
 _HEALTH_KEY: Final = b"health"
-_ALARM_NAMES: Final = ("NOSPACE", "CORRUPT")
+_ALARM_NAMES: Final = ("NOSPACE", "CORRUPT", "SUPERSEDED")
 
 Checks = Mapping[str, Callable[[], Awaitable[None]]]
+Conditions = Callable[[], Awaitable[Sequence[Condition]]]
 
 
 class IllError(Exception):
@@ -44,10 +47,11 @@ class HealthChecks:
         self.live: Checks = {"serializable_read": self.serializable_read}
         """The checks of /livez: whether a member still answers."""
         self.ready: Checks = {
-            "data_corruption": self.data_is_sound,
+            "data_corruption": partial(self.lacks_alarm, "CORRUPT"),
             **self.live,
             "linearizable_read": self.linearizable_read,
             "non_learner": self.voter_answers,
+            "not_superseded": partial(self.lacks_alarm, "SUPERSEDED"),
         }
         """The checks of /readyz: whether clients should be sent here."""
 
@@ -70,9 +74,9 @@ class HealthChecks:
     async def linearizable_read(self) -> None:
         await self._checked_read(serializable=False)
 
-    async def data_is_sound(self) -> None:
-        if "CORRUPT" in await self._alarms():
-            raise IllError("alarm activated: CORRUPT")
+    async def lacks_alarm(self, name: str) -> None:
+        if name in await self._alarms():
+            raise IllError(f"alarm activated: {name}")
 
     async def voter_answers(self) -> None:
         statuses = await self._dispatcher.statuses()
@@ -103,15 +107,15 @@ class HealthChecks:
             reply = await self._dispatcher.read(ReadKind.ALARMS, request, OWN_PARTS, serializable=True)
         except EtcdError as error:
             raise await self._read_error(error) from error
-        return [rpc.AlarmType.Name(alarm.alarm) for alarm in rpc.AlarmResponse.FromString(reply.body).alarms]
+        return [alarm_name(alarm.alarm) for alarm in rpc.AlarmResponse.FromString(reply.body).alarms]
 
 
-def add_health(routes: HttpRoutes, checks: HealthChecks) -> None:
+def add_health(routes: HttpRoutes, checks: HealthChecks, conditions: Conditions) -> None:
     routes.add("GET", "/health", partial(_health, checks))
     for path, of_path in {"/livez": checks.live, "/readyz": checks.ready}.items():
-        routes.add("GET", path, partial(_probe, of_path))
+        routes.add("GET", path, partial(_probe, of_path, conditions if path == "/readyz" else None))
         for name, check in of_path.items():
-            routes.add("GET", f"{path}/{name}", partial(_probe, {name: check}))
+            routes.add("GET", f"{path}/{name}", partial(_probe, {name: check}, None))
 
 
 async def _health(checks: HealthChecks, request: HttpRequest) -> HttpResponse:
@@ -126,7 +130,7 @@ async def _health(checks: HealthChecks, request: HttpRequest) -> HttpResponse:
     return json_response(200, {"health": "true", "reason": ""})
 
 
-async def _probe(checks: Checks, request: HttpRequest) -> HttpResponse:
+async def _probe(checks: Checks, conditions: Conditions | None, request: HttpRequest) -> HttpResponse:
     """Run the checks. The response has a line for each if one failed, or with `verbose`."""
     query = _query_of(request)
     lines = []
@@ -140,6 +144,8 @@ async def _probe(checks: Checks, request: HttpRequest) -> HttpResponse:
         except IllError as reason:
             ill = True
             lines.append(f"[-]{name} failed: {reason}\n")
+    if conditions is not None and "verbose" in query:
+        lines += [f"[!]{one.name} {one.severity} {one.subject}".rstrip() + "\n" for one in await conditions()]
     text = "".join(lines)
     if ill:
         return text_response(503, text)

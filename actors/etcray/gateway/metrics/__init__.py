@@ -11,11 +11,12 @@ In etcd each port is a process, so `up` tells whether a member is alive. Here ga
     /metrics/members/ID       one member; 503 if it does not respond, so that `up` describes the member
     /metrics/gateway          this gateway
     /metrics/history          the history
+    /metrics/conditions       the cluster's conditions, also at /metrics; with /json, for `etcray status`
     /metrics/targets          all of these, for Prometheus' HTTP service discovery
 
 `pages` has these routes, and `targets` the list. Every gateway returns the same list, so Prometheus may be
-given several. The label `role` lets rules count members and gateways separately. The history is a separate
-job, because etcd's rules do not apply to it.
+given several. The label `role` lets rules count members and gateways separately. The history and the
+conditions are separate jobs, because etcd's rules do not apply to them.
 
 Design
 ------

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from etcray.gateway.grpc.tally import CODES, UNARY, Tally
 from etcray.gateway.http.listener import Traffic
 from etcray.gateway.metrics.text import Page, labels
+from etcray.protocol.conditions import Condition, is_healthy
 from etcray.protocol.counts import durations
 from etcray.protocol.gateway import GatewayCounters
 from etcray_storage.errors import Code
@@ -68,3 +69,18 @@ def _add_calls(page: Page, tallies: Mapping[str, Tally]) -> None:
 
 def _ended(tally: Tally, code: Code) -> int:
     return int(tally.succeeded) if code is Code.OK else tally.failed[code]
+
+
+def add_conditions(page: Page, conditions: Sequence[Condition]) -> None:
+    """These describe the whole cluster, as this gateway learns it."""
+    named = [
+        (labels(name=one.name, severity=one.severity, subject=one.subject, host=one.host), one.since_ms)
+        for one in conditions
+    ]
+    page.gauge("etcray_healthy", "1 while no condition needs a person, else 0.", int(is_healthy(conditions)))
+    page.gauges("etcray_condition", "1 for each condition that holds.", [(of, 1) for of, _ in named])
+    page.gauges(
+        "etcray_condition_since_timestamp_seconds",
+        "Unix time at which the condition was first seen.",
+        [(of, since_ms / 1000) for of, since_ms in named if since_ms],
+    )

@@ -6,11 +6,11 @@ from typing import Final
 
 from etcray.gateway.metrics.text import Page, labels
 from etcray.gateway.services.context import CLUSTER_VERSION, SERVER_VERSION
+from etcray.health.alarms import alarm_name
 from etcray.protocol.counts import MemberCounts
 from etcray.protocol.member import MemberStatus
 from etcray.support.quantities import show_key
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
-from etcray_storage.proto.rpc_pb2 import AlarmType
 from etcray_storage.types import NOBODY
 
 
@@ -62,7 +62,7 @@ def _add_server(page: Page, status: MemberStatus, counts: MemberCounts) -> None:
         "etcd_debugging_server_alarms",
         "Active alarms.",
         [
-            (labels(server_id=f"{raised_for:x}", alarm_type=AlarmType.Name(kind)), 1)
+            (labels(server_id=f"{raised_for:x}", alarm_type=alarm_name(kind)), 1)
             for raised_for, kind in status.alarms
         ],
     )

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from etcray.gateway.api.sql import HistoryUnreachableError, SqlApi
 from etcray.gateway.grpc.tally import Tally
 from etcray.gateway.http.listener import Traffic
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, json_response, text_response
-from etcray.gateway.metrics.of_gateway import add_gateway
+from etcray.gateway.metrics.of_gateway import add_conditions, add_gateway
 from etcray.gateway.metrics.of_history import add_history
 from etcray.gateway.metrics.of_member import add_member
 from etcray.gateway.metrics.targets import list_targets
 from etcray.gateway.metrics.text import CONTENT_TYPE, Page
 from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.services.maintenance import MaintenanceService
+from etcray.health.kinds import for_anybody
+from etcray.protocol.conditions import Condition
 from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.history import decode_status
 from etcray.protocol.member import MemberStatus
@@ -38,6 +40,9 @@ class AwayError(Exception):
 
 class MetricsPages:
     """Serves the metrics routes of one gateway."""
+
+    conditions: Callable[[], Awaitable[Sequence[Condition]]]
+    """Set it before the first request."""
 
     def __init__(
         self,
@@ -62,8 +67,15 @@ class MetricsPages:
         try:
             match kind, which:
                 case "", "":
-                    _add_status(page, (await MaintenanceService(self._context, member).asked())[0])
+                    asked = MaintenanceService(self._context, member).asked()
+                    answer, conditions = await asyncio.gather(asked, self.conditions())
+                    _add_status(page, answer[0])
                     self._add_gateway(page)
+                    add_conditions(page, conditions)
+                case "conditions", "":
+                    add_conditions(page, await self.conditions())
+                case "conditions", "json":
+                    return json_response(200, [for_anybody(one) for one in await self.conditions()])
                 case "members", _ if _MEMBER.fullmatch(which):
                     await self._add_member(page, which)
                 case "gateway", "":

@@ -10,6 +10,9 @@ from etcray_storage.machine.members import ListedMember
 from etcray_storage.types import MemberId
 
 HISTORY_JOB: Final = "etcray-history"
+CONDITIONS_JOB: Final = "etcray-conditions"
+CONDITIONS_TARGETS_MAX: Final = 3
+"""Several gateways are asked, since one may be down. Each scrape is a call to the supervisor."""
 
 
 class Target(TypedDict):
@@ -41,6 +44,10 @@ def list_targets(
     targets += [_target(cluster, "gateway", address, "gateway", address) for address in addresses]
     if has_history and addresses:
         targets.append(_target(cluster, "history", addresses[0], "history", "history", job=HISTORY_JOB))
+    targets += [
+        _target(cluster, "conditions", address, "conditions", f"conditions@{address}", job=CONDITIONS_JOB)
+        for address in addresses[:CONDITIONS_TARGETS_MAX]
+    ]
     for target in targets:
         target["labels"]["__scheme__"] = scheme
     return targets

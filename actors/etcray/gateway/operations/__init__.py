@@ -15,7 +15,8 @@ the logs once a second for all subscribers, and keeps the recent samples, from w
 rates and latencies. `overview` assembles the response. `changes` gives the supervisor a goal and reports its
 progress; with `dry_run` it returns only the plan. `pages` has the routes.
 
-While the supervisor is restarting, its last status is shown and the field `problem` says so.
+While the supervisor is restarting, its last status is shown with the conditions that the gateway finds
+itself, and the field `problem` says so.
 
 When authentication is enabled, any user may read the status; events and changes require the role root.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import islice
 from typing import Any, Final, Protocol
@@ -14,6 +14,8 @@ import msgspec
 from etcray.gateway.grpc.tally import Tally
 from etcray.gateway.operations.overview import CALLS, Sample, following, look
 from etcray.gateway.services.context import ServiceContext
+from etcray.health.supervised import conclude, with_conditions
+from etcray.protocol.conditions import Condition
 from etcray.protocol.counts import durations
 from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.status import ClusterStatus, decode_status
@@ -54,6 +56,9 @@ Lines = Callable[[], list[str]]
 
 class Feed:
     """The cluster status feed of one gateway."""
+
+    conditions: Callable[[], Awaitable[Sequence[Condition]]]
+    """Set it before the first request."""
 
     def __init__(
         self, context: ServiceContext, tallies: Mapping[str, Tally], counters: Callable[[], GatewayCounters]
@@ -133,10 +138,15 @@ class Feed:
             await asyncio.sleep(max(0.0, begun + pause - loop.time()))
 
     async def _poll(self) -> None:
-        (problem, statuses) = await asyncio.gather(self._ask(), self._context.dispatcher.statuses())
-        if self._status is None:
-            self._overview = msgspec.json.encode({"problem": problem})
-            return
+        status, statuses = await asyncio.gather(self.supervised(), self._context.dispatcher.statuses())
+        problem = ""
+        self._status = status or self._status
+        if status is None:
+            problem, conditions = "the supervisor does not answer: Ray restarts it", await self.conditions()
+            if self._status is None:
+                self._overview = msgspec.json.encode({"problem": problem, "conditions": conditions})
+                return
+            status = conclude(self._status, conditions)
         seen = Sample(
             asyncio.get_running_loop().time(),
             {status.member: status for status in statuses},
@@ -147,19 +157,21 @@ class Feed:
         time = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         own = self._context.endpoints[self._context.place] if self._context.endpoints else ""
         self._overview = msgspec.json.encode(
-            look(self._status, self._counters(), own, time, problem, self._samples[0], now)
+            look(status, self._counters(), own, time, problem, self._samples[0], now)
         )
-        await self._read_logs(self._status)
+        await self._read_logs(status)
 
-    async def _ask(self) -> str:
-        """Fetch the supervisor's status. Returns the problem, or an empty string."""
-        assert self.supervisor is not None, "followed without a supervisor"
+    async def supervised(self) -> ClusterStatus | None:
+        """The supervisor's status; None if it does not answer."""
+        if self.supervisor is None:
+            return None
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
-                self._status = decode_status(await self.supervisor.status())
+                status = decode_status(await self.supervisor.status())
         except (SupervisorUnreachableError, TimeoutError):
-            return "the supervisor does not answer: Ray restarts it"
-        return ""
+            return None
+        # Another cluster may have taken the name.
+        return with_conditions(status) if status.cluster_id == self._context.cluster_id else None
 
     async def _read_logs(self, status: ClusterStatus) -> None:
         if self.logs is None:

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from etcray.gateway.operations.rates import per_second, took
+from etcray.health.kinds import state_of
 from etcray.protocol.counts import Durations
 from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.member import MemberStatus
@@ -92,6 +93,7 @@ def look(
     return {
         **shown,
         "time": time,
+        "state": state_of(status.conditions),
         "problem": problem,
         "seconds": round(seconds, 3),  # rates and latencies are of the last so many
         "writes_per_second": round(per_second(before.writes, now.writes, seconds), 1),

@@ -27,6 +27,7 @@ from etcray.gateway.services import downgrade
 from etcray.gateway.services.client_urls import deal, front_of
 from etcray.gateway.services.context import SERVER_VERSION, STORAGE_VERSION, ServiceContext, check_size
 from etcray.gateway.services.snapshot import snapshot_responses
+from etcray.health.alarms import alarm_name
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.transport.link import AsyncLink, MemberUnreachableError
@@ -301,5 +302,4 @@ class MaintenanceService:
 
 def _alarm_text(member: int, kind: int) -> str:
     """As Go prints an AlarmMember: fields that are 0 are left out, and there is a space at the end."""
-    name = rpc.AlarmType.Name(kind) if kind in rpc.AlarmType.values() else str(kind)
-    return (f"memberID:{member} " if member else "") + f"alarm:{name} "
+    return (f"memberID:{member} " if member else "") + f"alarm:{alarm_name(kind)} "

@@ -47,6 +47,14 @@ class ServerTls:
         self._looked_at = self._dated_at = float("-inf")
         self._warned_at: dict[str, float] = {}
 
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """Those of the last `look`. Every user may read them, so they omit the files' directories."""
+        warnings = list(self._warned_at)
+        for path in self._paths:
+            warnings = [one.replace(path, path.rpartition("/")[2]) for one in warnings]
+        return tuple(warnings)
+
     def context(self) -> ssl.SSLContext:
         """Return the context for a new connection, after reloading changed files."""
         with self._lock:

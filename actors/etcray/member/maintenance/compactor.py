@@ -34,7 +34,7 @@ class Compactor:
         self._samples: deque[tuple[float, int]] = deque()
         """(time, revision) pairs. The first is the newest one that is older than the retention, if any is."""
         self._next_at = now + self._interval
-        self._target = 0
+        self.target = 0
         """The last revision that was due; returned until the compaction has reached it."""
 
     def due(self, now: float, revision: int, compact_revision: int) -> int | None:
@@ -44,17 +44,17 @@ class Compactor:
         elif not self._keep_revisions:
             return None
         done = max(compact_revision, 0)
-        if self._target > done:
-            return self._target
+        if self.target > done:
+            return self.target
         if now < self._next_at:
             return None
         self._next_at = now + self._interval
         if self._keep_seconds:
             at, sampled = self._samples[0]
-            self._target = sampled if at <= now - self._keep_seconds else 0
+            self.target = sampled if at <= now - self._keep_seconds else 0
         else:
-            self._target = revision - self._keep_revisions
-        return self._target if self._target > done else None
+            self.target = revision - self._keep_revisions
+        return self.target if self.target > done else None
 
     def _sample(self, now: float, revision: int) -> None:
         samples = self._samples

@@ -13,12 +13,10 @@ from collections import deque
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-import msgspec
-
+from etcray.health.supervised import Copies
 from etcray.protocol.history import SILENT_SECONDS
 from etcray.protocol.history_copies import copies_of, copy_name
 from etcray.protocol.spec import HISTORY_NAME, HistoryCopy, NodePin
-from etcray.protocol.status import ClusterStatus
 from etcray.supervisor.calls import DISCARD, CallError
 from etcray.supervisor.history.history_plan import (
     CopyRole,
@@ -129,21 +127,19 @@ class HistoryController:
         handles = {name: self._lifecycle.records[name].handle for name, _ in peers.running}
         return handles, peers.is_active, peers.is_one_starting
 
-    def complete(self, status: ClusterStatus) -> ClusterStatus:
-        """Add the history's warnings and its effect on readiness."""
+    def count(self) -> Copies:
+        """How many copies are usable, and how many should be."""
         history = self._spec_store.spec.history
-        if history is None or status.history is None:
-            return status
-        has_failed = any(copy.problem for copy in status.histories)
-        is_starting = self._now < self._starts_until and not has_failed
+        if history is None:
+            return Copies()
         usable = len({copy.place for copy in self._seen if copy.is_usable})
-        if not usable and (self._has_served or not is_starting):
-            return msgspec.structs.replace(status, ready=False, is_history_down=True)
-        wanted = min(history.replicas, len(set(self._member_places().values())))
-        if not 0 < usable < wanted or is_starting:
-            return status
-        warning = f"only {usable} of {wanted} copies of the history {'is' if usable == 1 else 'are'} complete"
-        return msgspec.structs.replace(status, history_warning=warning)
+        has_failed = any(
+            one.state.problem for one in self._copies() if self.roles.get(one.name, CopyRole()).role != "lost"
+        )
+        is_starting = (
+            self._now < self._starts_until and not has_failed and (usable > 0 or not self._has_served)
+        )
+        return Copies(usable, min(history.replicas, len(set(self._member_places().values()))), is_starting)
 
     # --- facts --------------------------------------------------------------------------------
 

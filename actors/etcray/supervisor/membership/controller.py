@@ -128,10 +128,6 @@ class MembershipController:
         """The current step, and what blocks it."""
         return "; ".join(text for text in (self.doing, self.problem) if text)
 
-    @property
-    def quorum_warning(self) -> str:
-        return spread.quorum_warning(self.facts) if self.facts is not None else ""
-
     # --- goals --------------------------------------------------------------------------------
 
     def submit(self, pending: PendingGoal) -> None:

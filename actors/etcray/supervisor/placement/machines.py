@@ -11,8 +11,6 @@ from etcray.runtime import ray_private
 from etcray.supervisor.runtime import Runtime
 
 POLL_SECONDS: Final = 1.0
-HEAD_SILENT_SECONDS: Final = 5.0
-"""Ray's head is reported if no poll has succeeded for this long after one began."""
 
 
 class Machines:
@@ -40,15 +38,10 @@ class Machines:
         return tuple(node for node in self.living if node["NodeID"] not in self.ending)
 
     @property
-    def head_warning(self) -> str:
-        """Empty while Ray's head answers. The text is constant, so that `up` prints it once."""
+    def head_silent_seconds(self) -> float:
+        """For how long no poll has succeeded after one began."""
         since = self._unanswered_since
-        if since is None or time.monotonic() - since < HEAD_SILENT_SECONDS:
-            return ""
-        return (
-            "Ray's head does not answer the supervisor, so nothing is restarted or replaced, and this status "
-            "may be outdated"
-        )
+        return 0.0 if since is None else time.monotonic() - since
 
     def poll(self) -> None:
         if self._unanswered_since is None:

@@ -109,16 +109,11 @@ def replica_to_move(facts: Facts) -> ObservedMember | None:
     return None
 
 
-def quorum_warning(facts: Facts) -> str:
-    """Which single failure of a member, a node or a zone would cost the quorum; empty if none would. The loss
-    of a Ray cluster's only node or only zone is not reported."""
+def quorum_risk(facts: Facts) -> str:
+    """Which single failure of a node or a zone would cost the quorum; empty if none would. The loss of a Ray
+    cluster's only node or only zone is not reported."""
     needed = len(facts.voters) // 2 + 1
     serving = [voter for voter in facts.voters if voter.serves]
-    count = f"{len(serving)} of {len(facts.voters)} voters are serving, and the quorum is {needed}"
-    if len(serving) < needed:
-        return f"there is no quorum: {count}"
-    if len(serving) == needed > 1:
-        return f"one more failure would cost the quorum: {count}"
     domains: dict[str, list[ObservedMember]] = {}
     for voter in serving if facts.node_count > 1 else ():
         domains.setdefault(voter.place, []).append(voter)

@@ -14,12 +14,14 @@ import { makeLatency } from "./cluster/latency.js";
 
 /** @import { Moved } from "../main.js" */
 /** @import { Series } from "../shared/chart.js" */
-/** @import { Overview } from "./cluster/overview.js" */
+/** @import { Condition, Overview } from "./cluster/overview.js" */
 
 /** How long request rates are kept while the page is open. */
 const CHART_MINUTES = 5;
 /** A rate over a shorter interval is mostly noise. */
 const SECONDS_MIN = 0.9;
+
+const NOTICE_CLASSES = { critical: "notice bad", warning: "notice warn", info: "notice" };
 
 /** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
 export function open(place, signal) {
@@ -40,7 +42,7 @@ export function open(place, signal) {
   /** @param {Overview} overview */
   function received(overview) {
     if (!overview.members) {
-      fill(place, element("p", { class: "notice warn" }, overview.problem));
+      fill(place, element("div", { class: "notices" }, showNotices(overview)));
       isFirst = true;
       return;
     }
@@ -108,9 +110,9 @@ function addButtons() {
 
 /** @param {Overview} overview */
 function showState(overview) {
-  const { serving, ready, members } = overview;
-  const lack = overview.alarms.some((alarm) => alarm.refuses) ? "refuses writes" : "SQL and backups are down";
-  const word = !serving ? "is not serving" : ready ? "serves" : `serves, but ${lack}`;
+  const { ready, healthy, members, state } = overview;
+  const tone = !ready ? "bad" : healthy ? "good" : "warn";
+  const word = ready && !healthy ? `${state}, but needs attention` : state;
   const revision = Math.max(...members.map((member) => member.revision));
   /** @type {[string, string, string?][]} */
   const facts = [
@@ -123,7 +125,7 @@ function showState(overview) {
     ["Waiting requests", count(overview.waiting_requests), "At this gateway"],
   ];
   return [
-    element("h1", {}, overview.name, " ", element("span", { class: ready ? "badge good" : "badge bad" }, word)),
+    element("h1", {}, overview.name, " ", element("span", { class: `badge ${tone}` }, word)),
     element(
       "dl",
       { class: "facts" },
@@ -133,16 +135,18 @@ function showState(overview) {
 }
 
 /** @param {Overview} overview */
-function showNotices({ problem, warning, membership, alarms, history }) {
-  const lag = history && !history.is_following ? `The history is not receiving revisions: ${history.note || history.explanation || "retrying"}.` : "";
-  return [
-    problem && element("p", { class: "notice warn" }, `Not up to date: ${problem}.`),
-    ...alarms.map(({ kind, refuses, advice }) =>
-      element("p", { class: "notice bad", role: "alert" }, `${kind}${refuses ? `, ${refuses} are refused` : ""}: ${advice}`),
-    ),
-    warning && element("p", { class: "notice warn" }, warning),
-    lag && element("p", { class: "notice warn" }, lag),
-    membership && element("p", { class: "notice" }, `In progress: ${membership}.`),
-  ];
+function showNotices({ problem, conditions }) {
+  return [...conditions.map(showCondition), problem && element("p", { class: "notice" }, `Not up to date: ${problem}.`)];
 }
 
+/** @param {Condition} condition */
+function showCondition({ name, severity, host, since_ms, message, advice }) {
+  const where = [severity, host && `on ${host}`, since_ms && `since ${new Date(since_ms).toLocaleString()}`];
+  return element(
+    "p",
+    { class: NOTICE_CLASSES[severity], role: severity === "critical" ? "alert" : undefined },
+    element("strong", {}, name),
+    ` (${where.filter(Boolean).join(", ")}): ${message}.`,
+    advice && ` ${advice}.`,
+  );
+}

@@ -29,13 +29,18 @@
 /** @typedef {{ stage: string, what: string, times: number, median_ms: number, p99_ms: number }} Latency */
 /** @typedef {{ time: string, actor: string, event: string } & Record<string, string | number>} LogEvent */
 /**
+ * @typedef {{ name: string, severity: "critical" | "warning" | "info", host: string, since_ms: number, message: string,
+ *   advice: string }} Condition
+ */
+/**
  * @typedef {object} Overview
  * @property {string} time
  * @property {string} problem
  * @property {string} name
- * @property {boolean} serving
  * @property {boolean} ready
- * @property {string} warning
+ * @property {boolean} healthy
+ * @property {string} state
+ * @property {Condition[]} conditions The worst first.
  * @property {string} membership The current membership step.
  * @property {string} next_name
  * @property {number} seconds
@@ -44,12 +49,10 @@
  * @property {number} connections
  * @property {number} watchers
  * @property {number} waiting_requests
- * @property {{ kind: string, name: string, refuses: string, advice: string }[]} alarms
  * @property {Member[]} members
  * @property {Gateway[]} gateways
  * @property {HistoryActor | null} history
  * @property {HistoryActor[]} history_standbys
- * @property {boolean} is_history_down
  * @property {{ process_id: number, node: string, ray_node: string }} supervisor
  * @property {Latency[]} latency
  * @property {LogEvent[] | null} events Null if this user may not read them.

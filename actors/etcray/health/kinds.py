@@ -1,0 +1,380 @@
+# etcray: pure
+"""The kinds of conditions. Among those of one severity, the first in this file is the worst."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from etcray.protocol.conditions import Condition, Severity
+
+CRITICAL, WARNING, INFO = Severity
+HEALING: Final = "healing"
+BACKUPS: Final = "backups"
+NOT_READY: Final = "is not ready"
+
+KINDS: Final[dict[str, Kind]] = {}
+"""Each kind adds itself, by name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    name: str
+    severity: Severity
+    meaning: str
+    """The manual shows this, and so do users who may not see a condition's message."""
+    advice: str = ""
+    degrades: tuple[str, ...] = ()
+    grace_seconds: int = 0
+    """The condition is normal for a while, and has the severity `info` until it has lasted this long."""
+    state: str = NOT_READY
+    """What the first line of the status says about a cluster whose worst condition is this critical one."""
+
+    def __post_init__(self) -> None:
+        KINDS[self.name] = self
+
+    def found(self, message: str = "", subject: str = "", host: str = "", advice: str = "") -> Condition:
+        return Condition(
+            name=self.name,
+            severity=self.severity,
+            subject=subject,
+            host=host,
+            message=message or self.meaning,
+            advice=advice or self.advice,
+            degrades=self.degrades,
+        )
+
+    def among(self, conditions: Iterable[Condition]) -> list[Condition]:
+        return [one for one in conditions if one.name == self.name]
+
+
+_LOGS: Final = "See `etcray logs`"
+_NETWORK: Final = "Check both processes, and the network between them"
+_RAISE_QUOTA: Final = (
+    "Delete keys and compact, or raise the quota with `etcray config set quota-backend-bytes=SIZE`"
+)
+
+SUPERSEDED: Final = Kind(
+    "Superseded",
+    CRITICAL,
+    "the backups continue another cluster, or hold revisions that this one lacks, so it refuses writes",
+    "Stop this cluster, or run `etcray backup --take-over` if it is the one to keep",
+    (HEALING, BACKUPS),
+    state="is superseded, and refuses writes",
+)
+NO_QUORUM: Final = Kind(
+    "NoQuorum",
+    CRITICAL,
+    "fewer than a majority of the voters answer",
+    "Bring their machines back. If their disks are lost, run `etcray recover`",
+    (HEALING,),
+)
+NO_LEADER: Final = Kind(
+    "NoLeader",
+    CRITICAL,
+    "there is no leader",
+    "If this lasts, check the network between the members",
+    (HEALING,),
+)
+NO_GATEWAY: Final = Kind(
+    "NoGateway",
+    CRITICAL,
+    "a gateway that clients depend on is down, or no gateway reaches the leader",
+    "See the conditions of the gateways",
+    (HEALING,),
+)
+CORRUPT: Final = Kind(
+    "Corrupt",
+    CRITICAL,
+    "members hold different data, so writes are refused",
+    "Remove the wrong member",
+    (HEALING,),
+    state="refuses writes",
+)
+NO_SPACE: Final = Kind(
+    "NoSpace",
+    CRITICAL,
+    "a disk or the quota is full, so puts are refused",
+    "Free disk space, or compact",
+    (HEALING,),
+    state="refuses puts",
+)
+HISTORY_DOWN: Final = Kind(
+    "HistoryDown",
+    CRITICAL,
+    "the history is down, so no queries are answered and no backups are made",
+    _LOGS,
+    (HEALING, BACKUPS),
+    state="serves keys, but SQL and backups are down",
+)
+
+SUPERVISOR_DOWN: Final = Kind(
+    "SupervisorDown",
+    WARNING,
+    "the supervisor does not answer, as when Ray's head is down or was restarted, so nothing is restarted or "
+    "replaced",
+    "If this lasts, check Ray's head",
+    (HEALING,),
+)
+RAY_HEAD_DOWN: Final = Kind(
+    "RayHeadDown",
+    WARNING,
+    "Ray's head does not answer the supervisor, so nothing is restarted or replaced, and this status may be "
+    "outdated",
+    "Bring the head back before Ray stops its nodes",
+    (HEALING,),
+)
+SUPERVISOR_STALLED: Final = Kind(
+    "SupervisorStalled",
+    WARNING,
+    "the supervisor's control loop is blocked, so nothing is restarted or replaced, and this status is "
+    "outdated",
+    "Check the disk of its machine, and Ray's head",
+    (HEALING, BACKUPS),
+)
+BACKUP_FAILING: Final = Kind(
+    "BackupFailing", WARNING, "the last backup failed", "Remove the cause; etcray retries", (BACKUPS,)
+)
+BACKUP_OVERDUE: Final = Kind(
+    "BackupOverdue",
+    WARNING,
+    "the newest backup is older than its schedule allows",
+    "Check that the history's machine reaches --backup-dir",
+    (BACKUPS,),
+)
+BACKUP_DAMAGED: Final = Kind(
+    "BackupDamaged",
+    WARNING,
+    "the newest backup found damage among the earlier ones",
+    "Check what else changes or removes files in --backup-dir",
+    (BACKUPS,),
+)
+NO_BACKUP_YET: Final = Kind(
+    "NoBackupYet",
+    WARNING,
+    "no backup was made yet",
+    "If this lasts, check that the history's machine reaches --backup-dir",
+    (BACKUPS,),
+    60,
+)
+MEMBER_NOT_REPLACED: Final = Kind(
+    "MemberNotReplaced",
+    WARNING,
+    "a voter is lost, and no replacement has begun",
+    "Add a Ray node that matches --members-on, and promote or remove any learner",
+    (HEALING,),
+    15,
+)
+MEMBER_DOWN: Final = Kind(
+    "MemberDown",
+    WARNING,
+    "a member does not serve, or does not answer",
+    "If this lasts, check its machine, and see `etcray logs`",
+    (HEALING,),
+)
+QUORUM_AT_RISK: Final = Kind(
+    "QuorumAtRisk",
+    WARNING,
+    "one more failure would cost the quorum",
+    "Bring missing members back, or add Ray nodes to spread them over",
+    (HEALING,),
+)
+LINK_BROKEN: Final = Kind(
+    "LinkBroken", WARNING, "two running actors cannot reach each other", _NETWORK, (HEALING,)
+)
+GATEWAY_CUT_OFF: Final = Kind(
+    "GatewayCutOff",
+    WARNING,
+    "a gateway does not reach the leader; critical unless each machine has a gateway",
+    _NETWORK,
+)
+GATEWAY_DOWN: Final = Kind(
+    "GatewayDown",
+    WARNING,
+    "a gateway does not serve, or does not answer",
+    "If this lasts, check its machine and its port, and see `etcray logs`",
+)
+CRASH_LOOP: Final = Kind("CrashLoop", WARNING, "an actor dies soon after each start", _LOGS, (HEALING,))
+MEMBER_BEHIND: Final = Kind(
+    "MemberBehind", WARNING, "a member is far behind the log", "Check its disk and its network", (), 300
+)
+MEMBERSHIP_CHANGING: Final = Kind(
+    "MembershipChanging",
+    WARNING,
+    "a replacement, move or resize is not finished",
+    "If this lasts, provide what it waits for",
+    (HEALING,),
+    600,
+)
+REPLICAS_MISSING: Final = Kind(
+    "ReplicasMissing", WARNING, "fewer read replicas serve than --replicas asks for", _LOGS, (), 120
+)
+LEADER_MISPLACED: Final = Kind(
+    "LeaderMisplaced",
+    WARNING,
+    "the leader's node does not match --leader-on",
+    "Bring a voter to a node that matches",
+    (),
+    60,
+)
+OTHER_ALARM: Final = Kind(
+    "OtherAlarm", WARNING, "an alarm is active that blocks no requests", "`etcdctl alarm disarm` clears it"
+)
+QUOTA_NEARLY_FULL: Final = Kind("QuotaNearlyFull", WARNING, "keys take 80 % of the quota", _RAISE_QUOTA)
+DISK_NEARLY_FULL: Final = Kind(
+    "DiskNearlyFull", WARNING, "the disk of a member or of the history is nearly full", "Free disk space"
+)
+PREFIX_NEARLY_FULL: Final = Kind(
+    "PrefixQuotaNearlyFull",
+    WARNING,
+    "the keys below a prefix take 80 % of their quota",
+    "Delete keys, or raise the quota with `etcray config set quota-prefix=PREFIX=SIZE`",
+)
+COMPACTION_OVERDUE: Final = Kind(
+    "CompactionOverdue", WARNING, "an automatic compaction is due, and has not been applied", _LOGS, (), 60
+)
+HISTORY_COPIES_MISSING: Final = Kind(
+    "HistoryCopiesMissing",
+    WARNING,
+    "fewer copies of the history are complete than --history-replicas asks for",
+    "If this lasts, check the machines of the others",
+    (HEALING,),
+)
+HISTORY_NOT_RECORDING: Final = Kind(
+    "HistoryNotRecording", WARNING, "a copy of the history cannot read or store new revisions", _LOGS, (), 10
+)
+RETENTION_FAILING: Final = Kind(
+    "RetentionFailing",
+    WARNING,
+    "a copy of the history cannot drop old revisions",
+    "Free disk space, or run `etcray history prune`",
+)
+ERASURE_PENDING: Final = Kind(
+    "ErasurePending",
+    WARNING,
+    "a copy of the history still has revisions or values that were erased, redacted or pruned",
+    "If this lasts, check its disk",
+    (),
+    60,
+)
+AUDIT_LOG_FAILING: Final = Kind(
+    "AuditLogFailing",
+    WARNING,
+    "requests do not reach the audit log",
+    "Check the history, and its disk",
+)
+FOLLOW_DIVERGED: Final = Kind(
+    "FollowDiverged",
+    WARNING,
+    "the copy no longer matches the etcd of --follow, and has stopped following it",
+    "Make a new copy",
+)
+FOLLOW_BEHIND: Final = Kind(
+    "FollowBehind",
+    WARNING,
+    "the copy is behind the etcd of --follow, or does not reach it",
+    "Check that etcd, and the --follow options",
+    (),
+    30,
+)
+TLS_FILES: Final = Kind(
+    "TlsFilesNeedRenewal",
+    WARNING,
+    "a certificate or revocation list is unusable, has expired or expires soon",
+    "Replace the file; the gateway reloads it",
+)
+SETTINGS_NOT_APPLIED: Final = Kind(
+    "SettingsNotApplied",
+    WARNING,
+    "an actor has not applied the stored settings",
+    "`etcray restart` applies them",
+    (),
+    30,
+)
+SPEC_NOT_SAVED: Final = Kind(
+    "ClusterFileNotSaved", WARNING, "the supervisor cannot write cluster.json", "Check that disk"
+)
+DRAINS_UNDETECTED: Final = Kind(
+    "DrainsUndetected",
+    WARNING,
+    "this version of Ray does not tell which nodes are being drained",
+    "Use a supported version of Ray",
+)
+CLUSTER_VERSION_PENDING: Final = Kind(
+    "ClusterVersionPending",
+    WARNING,
+    "the cluster has not reached the configured --cluster-version",
+    "Upgrade all members, and run `etcray restart`",
+    (),
+    60,
+)
+UNUSED_DATA: Final = Kind(
+    "UnusedData",
+    WARNING,
+    "nodes have data of another cluster of this name, or of replaced members, with keys and secrets",
+    "Remove it with `etcray delete`",
+)
+NODE_NOT_SCANNED: Final = Kind(
+    "NodeNotScanned", WARNING, "a node could not be searched for unused data", "Check that node", (), 900
+)
+UNKNOWN: Final = Kind(
+    "Unknown", WARNING, "part of the cluster cannot be checked", "Remove the cause, and check again"
+)
+
+VERSIONS_DIFFER: Final = Kind(
+    "VersionsDiffer",
+    INFO,
+    "the actors run different versions of etcray",
+    "`etcray restart` starts the installed version",
+)
+HISTORY_STARTING: Final = Kind("HistoryStarting", INFO, "the history does not answer queries yet")
+NO_BACKUPS_SCHEDULED: Final = Kind(
+    "NoBackupsScheduled", INFO, "no backups are scheduled", "See --backup-dir", (BACKUPS,)
+)
+
+STOPS_SERVING: Final = (NO_QUORUM.name, NO_LEADER.name, NO_GATEWAY.name)
+"""With one of these, no linearizable read succeeds at some endpoint that clients depend on."""
+
+_RANKS: Final = {name: rank for rank, name in enumerate(KINDS)}
+_SEVERITIES: Final = tuple(Severity)
+
+
+def worst_first(conditions: Iterable[Condition]) -> tuple[Condition, ...]:
+    """Of several conditions with one name and subject, the first is kept."""
+    unique: dict[tuple[str, str], Condition] = {}
+    for one in conditions:
+        unique.setdefault((one.name, one.subject), one)
+    return tuple(
+        sorted(
+            unique.values(),
+            key=lambda one: (_SEVERITIES.index(one.severity), _RANKS.get(one.name, len(_RANKS))),
+        )
+    )
+
+
+def serves(conditions: Iterable[Condition]) -> bool:
+    return not any(one.name in STOPS_SERVING for one in conditions)
+
+
+def is_ready(conditions: Iterable[Condition]) -> bool:
+    return not any(one.severity is CRITICAL for one in conditions)
+
+
+def state_of(conditions: Sequence[Condition]) -> str:
+    """What to say after the cluster's name. The worst condition comes first."""
+    if is_ready(conditions):
+        return "is ready"
+    worst = KINDS.get(conditions[0].name)
+    cut_off = ", ".join(one.subject for one in GATEWAY_CUT_OFF.among(conditions) if one.subject)
+    if cut_off and worst in (GATEWAY_CUT_OFF, NO_GATEWAY):
+        return f"does not serve at {cut_off}, which cannot reach the leader"
+    return NOT_READY if worst is None else worst.state
+
+
+def for_anybody(condition: Condition) -> Condition:
+    """The condition without its own texts, which may have paths, URLs and the names of users."""
+    kind = KINDS.get(condition.name)
+    return replace(condition, message=kind.meaning if kind else "", advice=kind.advice if kind else "")

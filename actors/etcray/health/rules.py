@@ -1,0 +1,89 @@
+# etcray: pure
+"""The rules that the supervisor and the gateways share. They need only the actors' own answers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from etcray.health import kinds
+from etcray.health.alarms import of_alarms, of_space
+from etcray.protocol.conditions import Condition
+from etcray.protocol.history import BackupStatus, HistoryStatus, SourceStatus
+from etcray.protocol.member import MemberStatus
+from etcray.support.quantities import show_time
+
+
+def of_answers(members: Sequence[MemberStatus], copies: Mapping[str, HistoryStatus]) -> Iterator[Condition]:
+    """`copies` are the running copies of the history, by directory."""
+    yield from of_alarms(members)
+    yield from of_space(members, copies)
+    yield from of_members(members)
+    for directory, status in copies.items():
+        yield from of_copy(directory.rpartition("/")[2], status)
+
+
+def of_quorum(running: int, voters: int, *, has_leader: bool) -> Iterator[Condition]:
+    needed = voters // 2 + 1
+    count = f"{running} of {voters} voters answer, and the quorum is {needed}"
+    if running < needed:
+        yield kinds.NO_QUORUM.found(f"there is no quorum: {count}")
+    elif not has_leader:
+        yield kinds.NO_LEADER.found(f"there is no leader, although {count}")
+    elif running == needed > 1:
+        yield kinds.QUORUM_AT_RISK.found(f"one more failure would cost the quorum: {count}")
+
+
+def of_members(members: Sequence[MemberStatus]) -> Iterator[Condition]:
+    for status in members:
+        if status.role == "leader" and status.compaction_due > max(status.compact_revision, 0):
+            yield kinds.COMPACTION_OVERDUE.found(
+                f"the automatic compaction to revision {status.compaction_due} has not been applied",
+                host=status.host,
+            )
+
+
+def of_copy(name: str, status: HistoryStatus) -> Iterator[Condition]:
+    """The jobs that every copy of the history has."""
+    if status.problem not in ("", status.retention_problem, status.sync_problem):
+        yield kinds.HISTORY_NOT_RECORDING.found(
+            f"{name} is not recording: {status.problem}", name, status.host
+        )
+    if status.retention_problem:
+        yield kinds.RETENTION_FAILING.found(f"{name}: {status.retention_problem}", name, status.host)
+    if status.sync_problem:
+        message = f"{name} has not repeated an erasure or pruning: {status.sync_problem}"
+        yield kinds.ERASURE_PENDING.found(message, name, status.host)
+    elif status.copy is not None and status.copy.is_erasing:
+        yield kinds.ERASURE_PENDING.found(f"{name} is still erasing values", name, status.host)
+    if status.audit_problem:
+        message = f"{name} cannot write the audit log: {status.audit_problem}"
+        yield kinds.AUDIT_LOG_FAILING.found(message, name, status.host)
+
+
+def of_backups(newest: BackupStatus | None, host: str = "") -> Iterator[Condition]:
+    """`newest` is None without a schedule. The subject stays empty, because the job moves between copies."""
+    if newest is None:
+        yield kinds.NO_BACKUPS_SCHEDULED.found()
+        return
+    if newest.problem:
+        yield kinds.BACKUP_FAILING.found(f"the last backup failed: {newest.problem}", host=host)
+    elif not newest.time_ms:
+        yield kinds.NO_BACKUP_YET.found(host=host)
+    if newest.is_overdue:
+        since = f"the newest is from {show_time(newest.time_ms)}" if newest.time_ms else "none was made yet"
+        yield kinds.BACKUP_OVERDUE.found(f"a backup is overdue: {since}", host=host)
+    if newest.warning:
+        yield kinds.BACKUP_DAMAGED.found(newest.warning, host=host)
+
+
+def of_source(source: SourceStatus | None, host: str = "") -> Iterator[Condition]:
+    if source is not None and source.state == "diverged":
+        yield kinds.FOLLOW_DIVERGED.found(source.text, host=host)
+    elif source is not None and (source.is_late or source.state != "following"):
+        yield kinds.FOLLOW_BEHIND.found(source.text, host=host)
+
+
+def without_history() -> Condition:
+    return kinds.NO_BACKUPS_SCHEDULED.found(
+        "the cluster has no history, which makes the backups", advice="See --history"
+    )

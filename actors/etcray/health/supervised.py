@@ -1,0 +1,286 @@
+# etcray: pure
+"""The conditions that the supervisor finds, and the fields of the status that follow from them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from etcray.health import kinds, rules
+from etcray.health.alarms import KIND_OF_ALARM
+from etcray.health.kinds import Kind
+from etcray.protocol.conditions import Condition
+from etcray.protocol.gateway import GatewayStatus
+from etcray.protocol.history import HistoryStatus
+from etcray.protocol.member import MemberStatus
+from etcray.protocol.status import ActorReport, ClusterStatus
+
+SILENT_SECONDS: Final = 5.0
+"""An actor that has owed an answer for this long counts as down."""
+STALLED_SECONDS: Final = 30.0
+BEHIND_ENTRIES: Final = 10_000
+
+
+class Copies(NamedTuple):
+    """The copies of the history, counted by node."""
+
+    usable: int = 0
+    wanted: int = 0
+    is_starting: bool = False
+    """The supervisor has just started, and no copy has failed or become unusable since."""
+
+
+class Voters(NamedTuple):
+    running: int
+    listed: int
+    risk: str = ""
+    """Which failure of a node or a zone would cost the quorum."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Observations:
+    """What the supervisor knows beyond the actors' reports in the status."""
+
+    members: Sequence[MemberStatus] = ()
+    histories: Mapping[str, HistoryStatus] = field(default_factory=dict)
+    """The running copies, by directory."""
+    gateways: Mapping[str, GatewayStatus] = field(default_factory=dict)
+    has_fixed_gateways: bool = True
+    """Clients depend on every gateway, and not on any one of them."""
+    voters: Voters | None = None
+    """None until the member list is known."""
+    copies: Copies = field(default_factory=Copies)
+    unreplaced: Sequence[str] = ()
+    """The lost voters that have no successor."""
+    missing_replicas: int = 0
+    is_leader_misplaced: bool = False
+    crashing: Sequence[str] = ()
+    without_settings: Sequence[str] = ()
+    spec_problem: str = ""
+    drain_problem: str = ""
+    on_nodes: Sequence[Condition] = ()
+    """The results of the scans for unused data."""
+
+
+def assess(status: ClusterStatus, seen: Observations) -> list[Condition]:
+    found = [
+        *_of_leadership(status, seen.voters),
+        *_of_members(status),
+        *_of_gateways(status, are_fixed=seen.has_fixed_gateways),
+        *_of_history(status, seen.copies),
+        *rules.of_answers(seen.members, seen.histories),
+        *_of_gateway_jobs(seen.gateways),
+        *_of_placement(status, seen),
+        *_of_configuration(status, seen),
+        *seen.on_nodes,
+    ]
+    return _with_hosts(status, found)
+
+
+def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus:
+    """The status with these conditions, and with the older fields that say the same."""
+    conditions = kinds.worst_first(found)
+
+    def first(*among: Kind) -> Condition | None:
+        return next((one for kind in among for one in kind.among(conditions)), None)
+
+    def message(*among: Kind) -> str:
+        return "" if (one := first(*among)) is None else one.message
+
+    soon = first(
+        kinds.QUOTA_NEARLY_FULL,
+        kinds.DISK_NEARLY_FULL,
+        kinds.PREFIX_NEARLY_FULL,
+        kinds.SPEC_NOT_SAVED,
+        kinds.DRAINS_UNDETECTED,
+    )
+    return replace(
+        status,
+        conditions=conditions,
+        is_assessed=True,
+        serving=status.serving and first(kinds.NO_QUORUM) is None,
+        ready=kinds.is_ready(conditions),
+        warning="" if soon is None else soon.text,
+        quorum_warning=message(kinds.NO_QUORUM, kinds.NO_LEADER, kinds.QUORUM_AT_RISK),
+        is_history_down=first(kinds.HISTORY_DOWN) is not None,
+        history_warning=message(kinds.HISTORY_COPIES_MISSING),
+        ray_warning=message(kinds.RAY_HEAD_DOWN),
+        leftovers=tuple(one.text for one in kinds.UNUSED_DATA.among(conditions)),
+    )
+
+
+def with_delays(
+    status: ClusterStatus, head_seconds: float, loop_seconds: float, now_ms: int
+) -> ClusterStatus:
+    """Adds what the control loop cannot report while it is blocked: for how long Ray's head has not answered,
+    and how old the status is."""
+    delays = (
+        (kinds.RAY_HEAD_DOWN, head_seconds, SILENT_SECONDS),
+        (kinds.SUPERVISOR_STALLED, loop_seconds, STALLED_SECONDS),
+    )
+    late = [
+        replace(kind.found(), since_ms=now_ms - int(seconds * 1000))
+        for kind, seconds, limit in delays
+        if seconds >= limit
+    ]
+    return conclude(status, [*status.conditions, *late]) if late else status
+
+
+def with_conditions(status: ClusterStatus) -> ClusterStatus:
+    """Translates the status of a supervisor of an earlier release, which has no conditions."""
+    if status.is_assessed:
+        return status
+    texts = (
+        (kinds.RAY_HEAD_DOWN, status.ray_warning),
+        (kinds.QUORUM_AT_RISK, status.quorum_warning),
+        (kinds.HISTORY_COPIES_MISSING, status.history_warning),
+        (kinds.UNUSED_DATA, "; ".join(status.leftovers)),
+    )
+    unknown = "the supervisor runs an earlier release, which checks less"
+    found = [
+        *_of_leadership(status, None),
+        *_of_members(status),
+        *_of_gateways(status, are_fixed=not status.ready),
+        *_of_history(status, Copies(usable=int(not status.is_history_down))),
+        *_of_configuration(status, Observations()),
+        *(kind.found(text) for kind, text in texts if text),
+        *(
+            KIND_OF_ALARM.get(one.kind, kinds.OTHER_ALARM).found(one.advice, one.name)
+            for one in status.alarms
+        ),
+        kinds.UNKNOWN.found(
+            "; ".join(filter(None, (unknown, status.warning))), advice="Run `etcray restart`"
+        ),
+    ]
+    return replace(status, conditions=kinds.worst_first(_with_hosts(status, found)), is_assessed=True)
+
+
+def _with_hosts(status: ClusterStatus, found: list[Condition]) -> list[Condition]:
+    nodes = {actor.name: actor.node for actor in status.actors}
+    return [one if one.host else replace(one, host=nodes.get(one.subject, "")) for one in found]
+
+
+def _of_leadership(status: ClusterStatus, voters: Voters | None) -> Iterator[Condition]:
+    found = []
+    if voters is not None:
+        found = list(rules.of_quorum(voters.running, voters.listed, has_leader=bool(status.leader)))
+    cut_off = ", ".join(one.name for one in status.members if one.phase == "serving" and one.unreachable)
+    if not status.leader and not kinds.NO_QUORUM.among(found) and (cut_off or not found):
+        yield kinds.NO_LEADER.found(
+            cut_off and f"there is no leader, and {cut_off} cannot reach other members"
+        )
+    elif found:
+        yield from found
+    elif voters is not None and voters.risk:
+        yield kinds.QUORUM_AT_RISK.found(voters.risk)
+
+
+def _why_down(actor: ActorReport) -> str:
+    if actor.phase != "serving":
+        return f"{actor.name} is {actor.phase}" + (f": {actor.explanation}" if actor.explanation else "")
+    if actor.silent_seconds >= SILENT_SECONDS:
+        return f"{actor.name} has not answered for {actor.silent_seconds:.0f} s"
+    return ""
+
+
+def _of_members(status: ClusterStatus) -> Iterator[Condition]:
+    for member in status.members:
+        if why := _why_down(member):
+            yield kinds.MEMBER_DOWN.found(why, member.name)
+        elif member.unreachable:
+            yield kinds.LINK_BROKEN.found(f"{member.name} {member.unreachable}", member.name)
+        elif member.lag > BEHIND_ENTRIES:
+            yield kinds.MEMBER_BEHIND.found(f"{member.name} is {member.lag} entries behind", member.name)
+    if status.membership:
+        yield kinds.MEMBERSHIP_CHANGING.found(status.membership)
+
+
+def _of_gateways(status: ClusterStatus, *, are_fixed: bool) -> Iterator[Condition]:
+    for gateway in status.gateways:
+        if why := _why_down(gateway):
+            yield kinds.GATEWAY_DOWN.found(why, gateway.name)
+        if gateway.is_cut_off:
+            found = kinds.GATEWAY_CUT_OFF.found(f"{gateway.name} {gateway.unreachable}", gateway.name)
+            yield replace(found, severity=kinds.CRITICAL) if are_fixed else found
+        elif gateway.unreachable and not why:
+            found = kinds.LINK_BROKEN.found(f"{gateway.name} {gateway.unreachable}", gateway.name)
+            yield replace(found, degrades=())
+    cut_off = [gateway.is_cut_off for gateway in status.gateways if gateway.phase == "serving"]
+    if status.leader and not status.serving:
+        yield kinds.NO_GATEWAY.found("a gateway that clients depend on does not serve")
+    elif cut_off and all(cut_off):
+        yield kinds.NO_GATEWAY.found("no gateway reaches the leader")
+
+
+def _of_gateway_jobs(gateways: Mapping[str, GatewayStatus]) -> Iterator[Condition]:
+    for name, status in gateways.items():
+        if status.tls_warnings:
+            yield kinds.TLS_FILES.found("; ".join(status.tls_warnings), name)
+        if status.audit_problem:
+            yield kinds.AUDIT_LOG_FAILING.found(f"{name} {status.audit_problem}", name)
+
+
+def _of_history(status: ClusterStatus, copies: Copies) -> Iterator[Condition]:
+    active = status.history
+    if active is None:
+        yield rules.without_history()
+        return
+    reasons = [
+        _why_down(copy) or _why_unusable(copy.name, copy.note or copy.building) for copy in status.histories
+    ]
+    unusable = [
+        (copy, why) for copy, why in zip(status.histories, reasons, strict=True) if not copy.is_usable
+    ]
+    host = unusable[0][0].node if unusable else ""
+    if not copies.usable and not copies.is_starting:
+        message = "; ".join([kinds.HISTORY_DOWN.meaning, *(why for _, why in unusable)])
+        yield kinds.HISTORY_DOWN.found(message, host=host)
+        return
+    if not copies.usable:
+        yield kinds.HISTORY_STARTING.found(host=active.node)
+    elif copies.usable < copies.wanted and not copies.is_starting:
+        count = f"{copies.usable} of {copies.wanted} copies of the history"
+        message = f"only {count} {'is' if copies.usable == 1 else 'are'} complete"
+        yield kinds.HISTORY_COPIES_MISSING.found(message, host=host)
+    yield from rules.of_backups(active.backup, active.node)
+    yield from rules.of_source(active.follow, active.node)
+    if status.follows and active.follow is None:
+        yield kinds.FOLLOW_BEHIND.found(f"no copy of the history follows {status.follows}", host=active.node)
+
+
+def _why_unusable(name: str, note: str) -> str:
+    return f"{name} is behind" + (f": {note}" if note else "")
+
+
+def _of_placement(status: ClusterStatus, seen: Observations) -> Iterator[Condition]:
+    for name in seen.unreplaced:
+        yield kinds.MEMBER_NOT_REPLACED.found(f"{name} is lost, and no replacement has begun", name)
+    if seen.missing_replicas > 0:
+        yield kinds.REPLICAS_MISSING.found(f"read replicas that do not serve: {seen.missing_replicas}")
+    if seen.is_leader_misplaced:
+        host = next((member.node for member in status.members if member.id == status.leader), "")
+        yield kinds.LEADER_MISPLACED.found(host=host)
+    problems = {actor.name: actor.problem for actor in status.actors} if seen.crashing else {}
+    for name in seen.crashing:
+        yield kinds.CRASH_LOOP.found(
+            f"{name} keeps dying: {problems.get(name) or 'no reason is known'}", name
+        )
+
+
+def _of_configuration(status: ClusterStatus, seen: Observations) -> Iterator[Condition]:
+    for name in seen.without_settings:
+        yield kinds.SETTINGS_NOT_APPLIED.found(f"{name} has not applied the stored settings", name)
+    if seen.spec_problem:
+        yield kinds.SPEC_NOT_SAVED.found(seen.spec_problem, host=status.supervisor.node)
+    if seen.drain_problem:
+        yield kinds.DRAINS_UNDETECTED.found(seen.drain_problem)
+    if seen.members and status.cluster_version < status.configured_version:
+        yield kinds.CLUSTER_VERSION_PENDING.found(
+            f"the cluster version is {status.cluster_version}, and {status.configured_version} is configured"
+        )
+    if len(versions := status.versions) > 1:
+        listed = "; ".join(f"{version} on {', '.join(names)}" for version, names in versions.items())
+        yield kinds.VERSIONS_DIFFER.found(f"etcray versions differ: {listed}")

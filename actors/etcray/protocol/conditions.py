@@ -1,0 +1,51 @@
+# etcray: pure
+"""A condition is one thing that is wrong with a cluster, or cannot be checked. `etcray.health` finds them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import StrEnum
+
+import msgspec
+
+
+class Severity(StrEnum):
+    """The most severe comes first."""
+
+    CRITICAL = "critical"
+    """The cluster is not ready: some requests fail."""
+    WARNING = "warning"
+    """A person has to look at it."""
+    INFO = "info"
+    """Nothing needs to be done yet."""
+
+
+class Condition(msgspec.Struct, frozen=True, kw_only=True):
+    """The name and the subject identify it. A healthy state has no condition."""
+
+    name: str
+    """One of the names in `health.kinds`, or one that a later release has added."""
+    severity: Severity
+    subject: str = ""
+    """The actor or other thing that it is about; empty for the whole cluster."""
+    host: str = ""
+    """The machine on which to look; empty if there is no single one, or it is unknown."""
+    since_ms: int = 0
+    """When it was first seen, in Unix time. A restart of the supervisor resets it. 0 if it is unknown."""
+    message: str
+    advice: str = ""
+    """What to do."""
+    degrades: tuple[str, ...] = ()
+    """Which of `etcray status --require healing` and `--require backups` it fails."""
+
+    @property
+    def needs_person(self) -> bool:
+        return self.severity is not Severity.INFO
+
+    @property
+    def text(self) -> str:
+        return f"{self.message}. {self.advice}" if self.advice else self.message
+
+
+def is_healthy(conditions: Iterable[Condition]) -> bool:
+    return not any(one.needs_person for one in conditions)
