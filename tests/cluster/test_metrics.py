@@ -33,6 +33,7 @@ def test_every_target_has_a_page(cluster: Cluster) -> None:
     assert {name for role, name in pages if role == "member"} == names
     assert {name for role, name in pages if role == "gateway"} == set(cluster.endpoints)
     assert ("history", "history") in pages
+    assert "etcray_healthy" in pages["conditions", f"conditions@{cluster.endpoints[0]}"]
     of_members = [page for (role, _), page in pages.items() if role == "member"]
     assert sum(page["etcd_server_is_leader"].value() for page in of_members) == 1
     assert len({labels for page in of_members for _, labels in page["etcd_server_id"].samples}) == len(names)

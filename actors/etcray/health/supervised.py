@@ -44,6 +44,8 @@ class Voters(NamedTuple):
 class Observations:
     """What the supervisor knows beyond the actors' reports in the status."""
 
+    host_names: Mapping[str, str] = field(default_factory=dict)
+    """Better names for some of the nodes in the status."""
     members: Sequence[MemberStatus] = ()
     histories: Mapping[str, HistoryStatus] = field(default_factory=dict)
     """The running copies, by directory."""
@@ -77,7 +79,8 @@ def assess(status: ClusterStatus, seen: Observations) -> list[Condition]:
         *_of_configuration(status, seen),
         *seen.on_nodes,
     ]
-    return _with_hosts(status, found)
+    names = seen.host_names
+    return [replace(one, host=names.get(one.host, one.host)) for one in _with_hosts(status, found)]
 
 
 def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus:

@@ -27,6 +27,8 @@ CUT_OFF_SECONDS: Final = 5.0
 """A gateway is reported if the leader has not answered it for this long. It probes the leader after two
 seconds of silence."""
 CRASH_LOOP_DEATHS: Final = 3
+_LOOPBACK_NAMES: Final = {"127.0.0.1": os.uname().nodename}
+"""A Ray that etcray has started names its node by an address that identifies no machine."""
 
 
 def make_report(
@@ -98,9 +100,10 @@ def observe(lifecycle: Lifecycle, status: ClusterStatus, facts: Facts | None) ->
     """The observations that follow from the records and the member list."""
     records, copies = lifecycle.records.values(), {copy.name for copy in status.histories}
     seen = Observations(
+        host_names=_LOOPBACK_NAMES,
         members=_member_statuses(lifecycle),
         histories={
-            one.directory: msgspec.structs.replace(one.status, host=_node_of(lifecycle, one))
+            one.directory: msgspec.structs.replace(one.status, host=_host_of(lifecycle, one))
             for one in records
             if isinstance(one, HistoryRecord) and one.status and one.is_serving and one.name in copies
         },
@@ -122,10 +125,15 @@ def observe(lifecycle: Lifecycle, status: ClusterStatus, facts: Facts | None) ->
 def _member_statuses(lifecycle: Lifecycle) -> list[MemberStatus]:
     """Their hosts get the names that the status uses for nodes."""
     return [
-        msgspec.structs.replace(one.status, host=_node_of(lifecycle, one))
+        msgspec.structs.replace(one.status, host=_host_of(lifecycle, one))
         for one in members_of(lifecycle.records)
         if one.status is not None
     ]
+
+
+def _host_of(lifecycle: Lifecycle, record: ActorRecord) -> str:
+    node = _node_of(lifecycle, record)
+    return _LOOPBACK_NAMES.get(node, node)
 
 
 def _node_of(lifecycle: Lifecycle, record: ActorRecord) -> str:
