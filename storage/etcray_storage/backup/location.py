@@ -136,9 +136,6 @@ class Location:
                 raise NotFoundError(
                     f"backup {added.number} was written, but cannot be restored: {error}"
                 ) from error
-            for newest in current.backups[-1:]:
-                if why := SizeChecker(current.directory).why_damaged(newest):
-                    self.warnings.append(f"backup {newest.number} could no longer be restored: {why}")
             return None
         is_own = found.cluster_id == self._cluster_id
         if added is not None and not (is_own and (found == added or found.number > added.number)):

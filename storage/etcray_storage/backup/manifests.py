@@ -217,6 +217,19 @@ class SizeChecker(Checker):
         )
 
 
+def incomplete_backups(directory: Directory, backups: list[Backup]) -> str:
+    """A warning about the backups whose parts a listing does not show; empty if there are none."""
+    checker = SizeChecker(directory)
+    damaged = [(one, why) for one in backups if (why := checker.why_damaged(one))]
+    if not damaged:
+        return ""
+    (newest, why), others = damaged[-1], f" and {len(damaged) - 1} before it" * (len(damaged) > 1)
+    return (
+        f"backup {newest.number}{others} cannot be restored: {why}. Put the file back, or delete the "
+        "manifests that `etcray backup --check` names"
+    )
+
+
 def check_backups(directory: Directory) -> list[tuple[Backup, str]]:
     """Each backup with a description of its damage, which is empty if it is intact. Backups that a running
     cluster's retention removes during the check are left out."""

@@ -219,6 +219,25 @@ def test_continuously(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert find(directory, Point(), str).revision == 3
 
 
+def test_an_idle_cluster_repairs_its_backup_and_warns_while_one_is_damaged(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(backup_schedule, "LISTING_SECONDS", 0.05)
+    directory = tmp_path / "b"
+    plan = BackupPlan(directory=str(directory), every_seconds=3600)
+    with LocalCluster(tmp_path / "members", nodes=1) as cluster:
+        cluster.open_session(SESSION)
+        cluster.put(SESSION, 1, b"key", b"1")
+        with serving_history(cluster, tmp_path / "history", plan) as service:
+            wait_for(lambda: service.status().backup.revision or None, "the first backup")
+            next(directory.glob("parts/*")).unlink()
+            wait_for(
+                lambda: (newest(directory) == 2 and service.status().backup.revision) or None, "a repair"
+            )
+            assert find(directory, Point(), str).revision == 2
+            assert "backup 1 cannot be restored: 00000001-1-2" in service.status().backup.warning
+            (directory / "backup-00000001.json").unlink()
+            wait_for(lambda: "Put the file back" not in service.status().backup.warning or None, "its end")
+
+
 def test_a_clean_stop_backs_up_the_last_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backup_schedule, "CONTINUOUS_SECONDS", 3600)
     plan = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600, is_continuous=True)

@@ -18,7 +18,7 @@ from etcray.protocol.spec import BackupPlan
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup.generations import Generations, SupersededError
 from etcray_storage.backup.location import Location, LostError, NotFoundError
-from etcray_storage.backup.manifests import Backup, Checker, SizeChecker
+from etcray_storage.backup.manifests import Backup, Checker, SizeChecker, incomplete_backups
 from etcray_storage.backup.writing import Content
 
 RETRY_SECONDS: Final = 30.0
@@ -99,11 +99,11 @@ class Schedule:
             if was_added:
                 location.retain(generations, content, self.plan.keep)
             if self._needs_backup(generations, content):
-                self._show(content, is_recovered=was_added)
+                self._show(generations, content, is_recovered=was_added)
                 self._back_up(generations, content, is_last)
             else:
                 self._is_idle = is_continuous
-                self._show(content)
+                self._show(generations, content)
 
     def fail(self, error: Exception, problem: str) -> None:
         """A store that cannot be reached may still have the backup that was last found."""
@@ -134,7 +134,7 @@ class Schedule:
         if not generations.current.backups or not self._is_usable(self._location.confirm(generations)):
             return False
         self._found = generations.current.backups[-1]
-        self._show(None)
+        self._show(generations, None)
         return True
 
     @staticmethod
@@ -180,16 +180,17 @@ class Schedule:
             generations = location.read_back()
             self._found = generations.current.backups[-1]
             location.retain(generations, content, plan.keep)
-            self._show(content)
+            self._show(generations, content)
         if is_counted:
             self._due_at = time.monotonic() + plan.every_seconds
             self.results += 1
 
-    def _show(self, content: Content | None, *, is_recovered: bool = True) -> None:
+    def _show(self, generations: Generations, content: Content | None, *, is_recovered: bool = True) -> None:
         """Report the backup that was found. Without `is_recovered`, the last attempt's problem stays."""
         location, before, found = self._location, self.status, self._found
         location.warnings[:] = list(dict.fromkeys(location.warnings))[-WARNINGS_MAX:]
-        warning = "; ".join(filter(None, [location.lasting_warning, *location.warnings]))
+        incomplete = incomplete_backups(generations.current.directory, generations.current.backups)
+        warning = "; ".join(filter(None, [location.lasting_warning, incomplete, *location.warnings]))
         problem = "" if is_recovered else before.problem
         if found is None or not self._is_usable(found):
             self.status = BackupStatus(problem=problem, warning=warning)

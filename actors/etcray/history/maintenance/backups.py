@@ -260,6 +260,8 @@ class Backups:
     def _problem_of(self, error: Exception) -> str:
         if isinstance(error, EtcdError):
             return f"the redacted values cannot be read from the members: {error}"
+        if isinstance(error, SupersededError):
+            return f"{error}. Use another directory, or pass --take-over"
         if isinstance(error, StorageCorruptError):
             self._following.suspect_damage()
             return f"{error}. The history fetches these revisions again: try again in a minute"
