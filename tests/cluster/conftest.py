@@ -10,8 +10,10 @@ from typing import Any
 import pytest
 
 from etcray import Cluster
+from etcray.protocol.spec import DEFAULT_TIMING
 from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import Etcdctl, Facts, distributions, require_etcd
+from tests.gateway.metrics.served_cluster import ServedCluster
 
 
 @pytest.fixture(scope="module")
@@ -19,6 +21,13 @@ def etcd_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdClust
     """Three members of the real one."""
     with EtcdCluster(tmp_path_factory.mktemp("etcd-cluster"), members=3, binary=require_etcd()) as launched:
         yield launched
+
+
+@pytest.fixture(scope="module")
+def etcray_endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Three members and a gateway in this process. A file whose tests need Ray overrides this."""
+    with ServedCluster(tmp_path_factory.mktemp("served"), timing=DEFAULT_TIMING) as served:
+        yield served.address
 
 
 @pytest.fixture
@@ -43,7 +52,7 @@ def _targets() -> list[Any]:
     if not releases:
         return [pytest.param(None, marks=pytest.mark.skip(reason="no etcdctl on PATH"))]
     again = pytest.mark.long("checks the test itself against etcd")
-    cases = [("etcray", found, pytest.mark.cluster) for found in releases]
+    cases = [("etcray", found, pytest.mark.slow) for found in releases]
     cases += [("etcd", found, again) for found in releases]
     return [
         pytest.param((kind, found), id=f"{kind}-{found.version}", marks=mark) for kind, found, mark in cases
@@ -56,7 +65,7 @@ def target(request: pytest.FixtureRequest) -> Iterator[Target]:
     expects of etcray is what it sees of etcd."""
     kind, found = request.param
     if kind == "etcray":
-        endpoint = request.getfixturevalue("cluster").endpoints[0]
+        endpoint = request.getfixturevalue("etcray_endpoint")
     else:
         endpoint = request.getfixturevalue("etcd_cluster").endpoints[0]
     facts = Facts(endpoint)

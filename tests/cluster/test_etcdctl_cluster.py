@@ -12,8 +12,16 @@ from etcray_storage.proto.rpc_pb2 import MemberListResponse
 from tests.cluster.conftest import Target
 from tests.etcd_tools import Etcdctl, Facts, numbers, require_release
 
+pytestmark = pytest.mark.cluster
+
 TOOK = r"\d+(\.\d+)?(µs|ms|s)"
 SIZE = r"\d+(\.\d)? [kMG]?B"
+
+
+@pytest.fixture
+def etcray_endpoint(cluster: Cluster) -> str:
+    """Only a supervisor gives the members their client URLs."""
+    return cluster.endpoints[0]
 
 
 def rows(table: str) -> list[list[str]]:
@@ -214,7 +222,6 @@ def test_endpoint_health_of_the_cluster_asks_every_client_url_of_the_members(tar
 # --- check ------------------------------------------------------------------------------------
 
 
-@pytest.mark.cluster
 @pytest.mark.long("etcdctl fixes the load at one minute")
 def test_check_perf_runs_to_its_end_and_cleans_up(cluster: Cluster) -> None:
     """50 clients, 150 puts a second, one minute. The verdict depends on the machine, so it is only printed.

@@ -44,8 +44,7 @@ def test_watch_shows_what_happens_from_now_on(ctl: Etcdctl, tmp_path: Path) -> N
     put(ctl, "k=before")
     with running(ctl, tmp_path, "watch", "k") as watch:
         # Nothing says from outside when the watcher is there: write until it sees something.
-        while not watch.output():
-            put(ctl, "k=ready")
+        wait_for(lambda: ctl.ok("put", "k", "ready") and watch.output(), "the watcher")
         put(ctl, "other=1", "ka=1", "k=last")
         ctl.ok("del", "k")
         watch.wait_for(lambda output: output.endswith("DELETE\nk\n\n"))
@@ -218,8 +217,10 @@ def test_watch_refuses_bad_arguments(ctl: Etcdctl) -> None:
 @pytest.fixture
 def other(target: Target, request: pytest.FixtureRequest) -> Iterator[Etcdctl]:
     """The same etcdctl with the other cluster: etcray's with the real one, the real one with etcray's."""
-    name = "cluster" if target.is_etcd else "etcd_cluster"
-    endpoint = request.getfixturevalue(name).endpoints[0]
+    if target.is_etcd:
+        endpoint = request.getfixturevalue("etcray_endpoint")
+    else:
+        endpoint = request.getfixturevalue("etcd_cluster").endpoints[0]
     ctl = Etcdctl(target.etcdctl.program, target.etcdctl.version, endpoint)
     ctl.ok("del", "", "--from-key")
     yield ctl
@@ -235,7 +236,6 @@ def holds(ctl: Etcdctl, prefix: str, *pairs: str) -> None:
     )
 
 
-@pytest.mark.cluster
 def test_mirror_follows_another_cluster(ctl: Etcdctl, other: Etcdctl, tmp_path: Path) -> None:
     put(ctl, "a=1", "b=2")
     with running(ctl, tmp_path, "make-mirror", other.endpoint):
@@ -248,7 +248,6 @@ def test_mirror_follows_another_cluster(ctl: Etcdctl, other: Etcdctl, tmp_path: 
         holds(other, "")
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize(
     ("flags", "prefix"),
     [([], "app/"), (["--dest-prefix=copy/"], "copy/"), (["--no-dest-prefix"], "")],

@@ -1,4 +1,4 @@
-"""etcd's own command line against a gateway, every release that is installed here."""
+"""Every installed etcdctl asks a gateway about its cluster. `tests/cluster` has the commands on keys."""
 
 from __future__ import annotations
 
@@ -29,30 +29,6 @@ def ctl(program: Path, gateway: ServingGateway, *arguments: str, stdin: str = ""
 
 def test_an_etcdctl_on_the_path_is_used() -> None:
     assert PROGRAMS
-
-
-def test_keys_are_written_read_and_deleted(program: Path, gateway: ServingGateway) -> None:
-    assert ctl(program, gateway, "put", "a", "1") == "OK\n"
-    assert ctl(program, gateway, "put", "ab", "2") == "OK\n"
-    assert ctl(program, gateway, "get", "a") == "a\n1\n"
-    assert ctl(program, gateway, "get", "--consistency=s", "--prefix", "a") == "a\n1\nab\n2\n"
-    got = json.loads(ctl(program, gateway, "get", "a", "-w", "json"))
-    assert got["count"] == 1
-    assert got["kvs"][0]["mod_revision"] == 2
-    assert ctl(program, gateway, "put", "--prev-kv", "a", "3") == "OK\na\n1\n"
-    assert ctl(program, gateway, "get", "--rev=2", "--print-value-only", "a") == "1\n"
-    assert ctl(program, gateway, "del", "--prefix", "a") == "2\n"
-    assert ctl(program, gateway, "get", "--prefix", "a") == ""
-
-
-def test_transaction_and_compaction(program: Path, gateway: ServingGateway) -> None:
-    ctl(program, gateway, "put", "k", "old")
-    script = 'value("k") = "old"\n\nput k new\nget k\n\nput k wrong\n\n'
-    assert ctl(program, gateway, "txn", stdin=script) == "SUCCESS\n\nOK\n\nk\nnew\n"
-    assert "compacted revision 3" in ctl(program, gateway, "compaction", "3")
-    failed = run_etcdctl(program, gateway.address, "get", "--rev=2", "k")
-    assert failed.returncode == 1
-    assert b"required revision has been compacted" in failed.stderr
 
 
 def test_cluster_is_described(program: Path, gateway: ServingGateway) -> None:
