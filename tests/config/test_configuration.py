@@ -6,7 +6,6 @@ from itertools import product
 from pathlib import Path
 
 import pytest
-import typer.main
 from typer.testing import CliRunner
 
 from etcray.cli.cluster.up_options import launch_options
@@ -16,12 +15,12 @@ from etcray.config.options import LaunchOptions
 from etcray.config.sources import ALIASES, NAMES
 from etcray.errors import OptionsError
 from etcray.launching import environments
+from tests.cli.parsing import parse
 
 
 def options(*arguments: str) -> LaunchOptions:
     """As `up` gets them."""
-    context = typer.main.get_command(app).commands["up"].make_context("up", list(arguments))  # type: ignore[attr-defined]
-    return launch_options(context.params)
+    return launch_options(parse("up", *arguments))
 
 
 def test_the_nearest_word_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

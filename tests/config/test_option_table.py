@@ -23,8 +23,8 @@ from etcray.launching import launch
 from etcray.launching.launch import checked
 from etcray.operations.reconfiguring import reconfigured
 from etcray.runtime import state_file
+from tests.cli.parsing import parse
 from tests.config.test_configuration import options
-from tests.gateway.tls.test_options import parse
 
 SAMPLES = {"DURATION": "90s", "FIRST-LAST": "2380-2389", "NAME=VALUE": "append_bytes=9"}
 STORED = {

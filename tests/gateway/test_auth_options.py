@@ -6,10 +6,8 @@ import os
 from pathlib import Path
 
 import pytest
-import typer.main
 
 from etcray.cli.cluster.up_options import launch_options
-from etcray.cli.main import app
 from etcray.config.client_auth import ClientAuthOptions, check, notes
 from etcray.config.option_table import BLANK_SPEC, LaunchOptions
 from etcray.config.options import with_settings
@@ -17,6 +15,7 @@ from etcray.errors import OptionsError
 from etcray.protocol.spec import DEFAULT_AUTH, ClientAuth, ClusterSpec
 from etcray.support.quantities import settled
 from etcray_storage.types import ClusterId
+from tests.cli import parsing
 
 
 def chosen(stored: ClientAuth, options: ClientAuthOptions) -> ClientAuth:
@@ -26,8 +25,7 @@ def chosen(stored: ClientAuth, options: ClientAuthOptions) -> ClientAuth:
 
 
 def parse(*arguments: str) -> ClientAuthOptions:
-    context = typer.main.get_command(app).commands["up"].make_context("up", list(arguments))  # type: ignore[attr-defined]
-    return launch_options(context.params).client_auth
+    return launch_options(parsing.parse("up", *arguments)).client_auth
 
 
 def test_up_takes_etcds_flags_its_environment_and_its_file(

@@ -26,6 +26,7 @@ from etcray.protocol.spec import ClientTls, ClusterSpec, client_urls
 from etcray.runtime import ray_private, ray_protection
 from etcray.runtime.ray_connection import RaySession
 from etcray_storage.types import ClusterId
+from tests.cli.parsing import parse
 from tests.gateway.serving import ServingGateway
 from tests.gateway.tls.authority import Identity
 
@@ -34,13 +35,6 @@ def chosen(stored: ClientTls | None, options: ClientTlsOptions, directory: Path)
     tls = client_tls.chosen(stored, options, directory)
     client_tls.check_files(tls)
     return tls
-
-
-def parse(command: str, *arguments: str) -> dict[str, Any]:
-    found: dict[str, Any] = (
-        typer.main.get_command(app).commands[command].make_context(command, list(arguments)).params  # type: ignore[attr-defined]
-    )
-    return found
 
 
 def test_up_takes_etcds_flags_its_environment_and_its_file(
