@@ -20,6 +20,7 @@ from etcray.client import Client
 from etcray_bench.etcd import EtcdCluster
 from tests.cluster.test_cli_watch import lines, start
 from tests.etcd_tools import require_etcd, require_etcdctl
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -182,8 +183,10 @@ def test_a_list_of_processes_shows_no_password(guarded: str) -> None:
     other = start(guarded, "watch", "a", "--user", "root", "--password", PASSWORD)
     for each in (process, other):
         with Client(guarded, user="root", password=PASSWORD) as client:
-            while client.put("a", "seen").revision and not select([each.stdout], [], [], 0.1)[0]:
-                pass
+            wait_for(
+                lambda each=each: client.put("a", "seen") and select([each.stdout], [], [], 0.1)[0],
+                "an event",
+            )
         assert lines(each, 3) == ["PUT", "a", "seen"]
         shown = Path(f"/proc/{each.pid}/cmdline").read_text()
         assert PASSWORD not in shown

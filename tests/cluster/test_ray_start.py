@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ from etcray.errors import RayError
 from etcray.runtime import actor_settings, idle_agent, ray_connection, ray_runtime
 from etcray.runtime.ray_connection import RaySession
 from etcray.support.processes import descendants
+from tests.waiting import wait_for
 
 
 class SlowRay:
@@ -109,8 +109,10 @@ def test_an_actor_that_cannot_be_created_says_why() -> None:
 @pytest.mark.cluster
 @pytest.mark.filterwarnings("default")
 def test_members_and_gateways_run_with_the_settings_of_our_own_ray(cluster: Cluster) -> None:
-    while not all(actor.process_id for actor in (*cluster.status().members, *cluster.status().gateways)):
-        time.sleep(0.05)  # it was ready with a majority
+    wait_for(
+        lambda: all(actor.process_id for actor in (*cluster.status().members, *cluster.status().gateways)),
+        "all actors",
+    )  # it was ready with a majority
     status = cluster.status()
     actors = (*status.members, *status.gateways)
     assert len(actors) == 4

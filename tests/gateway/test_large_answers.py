@@ -242,8 +242,7 @@ def test_cancelling_stops_the_work(cluster):
 def test_a_stalled_client_loses_its_answer(cluster, monkeypatch):
     monkeypatch.setattr(large_answers, "STALLED_SECONDS", 0.1)
     with SlowReader(cluster, rpc.RangeRequest(**ALL)) as reader:
-        while not isinstance(reader.http.receive(), H2FrameRstStream):
-            pass
+        wait_for(lambda: isinstance(reader.http.receive(), H2FrameRstStream), "the reset of the stream")
 
 
 def test_a_range_continues_at_another_member_and_a_transaction_fails_clearly(cluster):

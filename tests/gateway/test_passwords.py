@@ -25,6 +25,7 @@ from etcray.gateway.auth.passwords import (
 from etcray_storage.commands import Credentials
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, EtcdError
 from tests.this_thread import patch_in_this_thread
+from tests.waiting import wait_for_async
 
 CHEAP = 4
 NOBODY = Credentials(True, False, False, b"", 0, 1, b"secret")
@@ -96,8 +97,7 @@ def test_a_login_that_was_given_up_helps_the_next_one(checks: list[Any]) -> None
         login = asyncio.create_task(passwords.is_right("ann", "a", known, "here"))
         await asyncio.sleep(0)
         login.cancel()
-        while passwords._checks:
-            await asyncio.sleep(0.01)
+        await wait_for_async(lambda: not passwords._checks, "the end of the check")
         assert await passwords.is_right("ann", "a", known, "here")
         assert len(checks) == 1
 

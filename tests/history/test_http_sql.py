@@ -28,7 +28,7 @@ from tests.gateway.serving import ServingGateway
 from tests.history.endless import ENDLESS
 from tests.history.local_history import ServiceChannel, Workload, serving_history
 from tests.member.local_cluster import LocalCluster
-from tests.waiting import wait_for
+from tests.waiting import wait_for, wait_for_async
 
 
 @pytest.fixture(scope="module")
@@ -285,8 +285,7 @@ def test_a_cancelled_task_cancels_the_query(gateway: ServingGateway, history: Hi
         async with AsyncClient(gateway.address) as client:
             assert (await client.sql("SELECT 5")).fetchall() == [(5,)]
             task = asyncio.create_task(client.sql(ENDLESS))
-            while history.status().queries == 0:
-                await asyncio.sleep(0.01)
+            await wait_for_async(lambda: history.status().queries, "the query")
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -70,8 +69,7 @@ def test_watchers_hear_of_few_changes_before_the_writer_and_of_many_after(
 def test_entries_gather_until_somebody_waits_for_one(applier: Applier) -> None:
     applier.enqueue([entry(1)])
     applier.wake()
-    while not applier._is_pausing:
-        time.sleep(0.001)
+    wait_for(lambda: applier._is_pausing, "the pause")
     applier.enqueue([entry(2)])
     applier.wake()
     assert applier.applied_index == 0
@@ -87,8 +85,7 @@ def test_entries_that_nobody_waits_for_are_applied_after_a_pause(
     monkeypatch.setattr(applier_module, "UNAWAITED_PAUSE_SECONDS", 0.001)
     applier.enqueue([entry(1)])
     applier.wake()
-    while applier.applied_index < 1:
-        time.sleep(0.001)
+    wait_for(lambda: applier.applied_index == 1, "the first entry")
 
 
 def test_little_that_somebody_waits_for_is_applied_by_whoever_learned_of_it(applier: Applier) -> None:
@@ -102,24 +99,19 @@ def test_little_that_somebody_waits_for_is_applied_by_whoever_learned_of_it(appl
 def test_what_nobody_waits_for_is_left_to_the_appliers_thread(applier: Applier) -> None:
     applier.enqueue([entry(1)])
     applier.apply_here()
-    while not applier._is_pausing:
-        time.sleep(0.001)
+    wait_for(lambda: applier._is_pausing, "the pause")
     assert applier.applied_index == 0
 
 
 def test_entries_gather_until_they_are_many(applier: Applier) -> None:
     applier.enqueue([entry(1)])
     applier.wake()
-    while not applier._is_pausing:
-        time.sleep(0.001)
+    wait_for(lambda: applier._is_pausing, "the pause")
     last = applier_module.UNAWAITED_BYTES // len(entry(1).data) + 1
     with applier.state:  # a follower's thread has heartbeats to hear, however long applying takes
         applier.enqueue([entry(index) for index in range(2, last + 1)])
         applier.apply_here()
-    deadline = time.monotonic() + 50  # half of the pause
-    while applier.applied_index < last:
-        assert time.monotonic() < deadline
-        time.sleep(0.001)
+    wait_for(lambda: applier.applied_index == last, "all entries", seconds=50)  # half of the pause
 
 
 def test_much_is_left_to_the_appliers_thread(applier: Applier) -> None:
@@ -149,11 +141,9 @@ def test_nobody_has_to_wake_the_thread_while_entries_keep_coming(
     monkeypatch.setattr(applier_module, "UNAWAITED_PAUSE_SECONDS", 0.5)
     applier.enqueue([entry(1)])
     applier.wake()
-    while applier.applied_index < 1:
-        time.sleep(0.001)
+    wait_for(lambda: applier.applied_index == 1, "the first entry")
     applier.enqueue([entry(2)])  # in the pause that follows
-    while applier.applied_index < 2:
-        time.sleep(0.001)
+    wait_for(lambda: applier.applied_index == 2, "the second entry")
 
 
 def test_nothing_is_applied_behind_an_entry_that_failed() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from pathlib import Path
 
 import pytest
@@ -121,9 +120,10 @@ def test_writers_over_leader_changes_lose_nothing_and_apply_nothing_twice(tmp_pa
                 leader = cluster.leader().spec.id
                 cluster.isolate(leader)
                 enough = len(answered) + 20
-                while len(answered) < enough:
-                    assert writer.is_alive()
-                    time.sleep(0.01)
+                wait_for(
+                    lambda enough=enough: len(answered) >= enough or not writer.is_alive(), "20 more writes"
+                )
+                assert len(answered) >= enough
                 cluster.heal()
         finally:
             done.set()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -60,9 +59,8 @@ class Writer:
     def progress(self, count: int = 10) -> None:
         """Wait until that many more writes are answered."""
         enough = len(self.answered) + count
-        while len(self.answered) < enough:
-            assert self._thread.is_alive()
-            time.sleep(0.005)
+        wait_for(lambda: len(self.answered) >= enough or not self._thread.is_alive(), "more writes")
+        assert len(self.answered) >= enough
 
     @contextmanager
     def writing(self) -> Iterator[Writer]:

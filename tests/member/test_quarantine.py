@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from pathlib import Path
 
 import msgspec
@@ -18,6 +17,7 @@ from etcray_storage.errors import QuarantinedError, StorageBusyError
 from tests.member.local_cluster import STEADY, LocalCluster, make_spec, put_batch
 from tests.member.member_process import MemberProcess
 from tests.storage.duckdb_files import cut_in_half, open_elsewhere
+from tests.waiting import wait_for
 
 SESSION = 41
 
@@ -94,8 +94,7 @@ def test_a_running_member_finds_damage_by_itself_and_ends(tmp_path: Path) -> Non
     directory = tmp_path / "m1"
     with MemberProcess(spec, tmp_path, "m1") as process:
         assert process.opened() is None
-        while process.status().role != "leader":
-            time.sleep(0.05)
+        wait_for(lambda: process.status().role == "leader", "its election")
         process.propose(encode_batch(Batch(SESSION, 0, 0, b"", [])))
         for sequence in range(1, 301):
             value = random.Random(sequence).randbytes(20_000)

@@ -27,7 +27,7 @@ from etcray_storage.proto.rpc_pb2 import CompactionRequest, WatchCreateRequest, 
 from etcray_storage.types import MemberId
 from tests.gateway.watch.validators import Recording, validate
 from tests.member.local_cluster import STEADY, LocalCluster, make_spec, put_batch
-from tests.waiting import wait_for
+from tests.waiting import WAIT_SECONDS, wait_for
 
 SESSION = 77
 
@@ -176,8 +176,10 @@ def test_watchers_over_leader_changes_miss_nothing(cluster: LocalCluster) -> Non
             leader = cluster.leader().spec.id
             cluster.isolate(leader)
             enough = len(written) + 15
+            deadline = time.monotonic() + WAIT_SECONDS
             while len(written) < enough:
                 assert writer.is_alive()
+                assert time.monotonic() < deadline, "no writes under the new leader"
                 gateway.advance()
                 time.sleep(0.002)
             cluster.heal()

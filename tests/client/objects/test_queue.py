@@ -174,6 +174,7 @@ def test_a_cancelled_claim_lets_its_lease_run_out_and_tasks_share_a_handle(gatew
             lease = queue._consumer._holder.lease
             getting = asyncio.create_task(queue.get())
             while not queue._consumer._holder.outstanding:
+                assert not getting.done()
                 await asyncio.sleep(0)
             getting.cancel()
             await asyncio.wait([getting])

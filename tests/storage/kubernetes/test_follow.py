@@ -17,6 +17,7 @@ from etcray_bench.etcd import EtcdCluster, find_etcd
 from tests.operations.migration.test_follow import STATE, state_of
 from tests.storage.kubernetes.api_server import api_server
 from tests.storage.kubernetes.scenario import OBJECTS
+from tests.waiting import wait_for
 
 pytestmark = [
     pytest.mark.cluster,
@@ -76,8 +77,7 @@ def test_kv_at_equals_the_source(tmp_path):
             etcd.signal(0, signal.SIGKILL)
             etcd.restart(0)
             etcd.await_leader()
-            while kubectl.attempt("get", "--raw=/readyz").returncode:
-                time.sleep(0.5)
+            wait_for(lambda: not kubectl.attempt("get", "--raw=/readyz").returncode, "the API server", 180)
             change(kubectl, "after a restart of etcd")
             sample(last + 1)
             stopped = catch_up(cluster, source)

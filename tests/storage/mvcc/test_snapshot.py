@@ -7,7 +7,6 @@ import io
 import shutil
 import tarfile
 import threading
-import time
 from pathlib import Path
 
 import msgspec
@@ -27,6 +26,7 @@ from etcray_storage.mvcc.tables.snapshots.snapshot import (
 )
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import MEMBERSHIP, Model, flush, install_snapshot, names, puts, read_history
+from tests.waiting import wait_for
 
 
 @pytest.fixture(scope="module")
@@ -113,8 +113,7 @@ def test_export_is_consistent_while_writes_go_on(tmp_path: Path) -> None:
     writer = threading.Thread(target=write)
     writer.start()
     files = [tables.export_snapshot(tmp_path / "snapshots") for _ in range(2)]
-    while tables.applied_index <= files[0].meta.index and writer.is_alive():
-        time.sleep(0.001)
+    wait_for(lambda: tables.applied_index > files[0].meta.index or not writer.is_alive(), "another write")
     files.append(tables.export_snapshot(tmp_path / "snapshots"))
     stop.set()
     writer.join()

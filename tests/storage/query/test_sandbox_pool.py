@@ -22,6 +22,7 @@ from etcray_storage.query.messages import Query, QueryAnswer
 from etcray_storage.query.pool import QueryPool
 from tests.history.endless import ENDLESS
 from tests.history.model import Model, open_store, rows_of
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -34,12 +35,12 @@ def wait_until_busy(pool: QueryPool, *query_ids: str) -> list[int]:
 
     That a worker's process is busy does not say that it has a query: it is busy while it starts, too.
     """
-    while None in (workers := [pool.worker_of(query_id) for query_id in query_ids]):
-        time.sleep(0.02)
-    process_ids = [worker for worker in workers if worker is not None]
+    process_ids = wait_for(
+        lambda: None not in (workers := [pool.worker_of(query_id) for query_id in query_ids]) and workers,
+        "workers",
+    )
     begun = {process_id: processor_ticks(process_id) for process_id in process_ids}
-    while any(processor_ticks(process_id) < ticks + 20 for process_id, ticks in begun.items()):
-        time.sleep(0.02)
+    wait_for(lambda: all(processor_ticks(one) >= ticks + 20 for one, ticks in begun.items()), "their work")
     return process_ids
 
 
@@ -137,8 +138,7 @@ def test_a_cancelled_query_stops(served: Served, sql: str) -> None:
     served.ask("SELECT 1")
     with ThreadPoolExecutor(1) as threads:
         running = threads.submit(served.ask, sql, name="to-cancel", timeout_ms=60_000)
-        while not served.pool.cancel("to-cancel"):
-            time.sleep(0.01)
+        wait_for(lambda: served.pool.cancel("to-cancel"), "the query")
         assert running.result().error_code in ("cancelled", "out_of_memory")
     assert not served.pool.cancel("to-cancel")
     assert rows_of(served.ask("SELECT 44")) == [(44,)]
@@ -263,8 +263,7 @@ def test_one_query_too_many_is_told_to_come_back(served: Served) -> None:
     with ThreadPoolExecutor(count) as threads:
         names = [f"busy-{number}" for number in range(count)]
         running = [threads.submit(served.ask, ENDLESS, name=name, timeout_ms=60_000) for name in names]
-        while len(served.pool._jobs) < count:
-            time.sleep(0.01)
+        wait_for(lambda: len(served.pool._jobs) >= count, "a full queue")
         answer = served.ask("SELECT 1")
         assert (answer.error_code, "already running or queued" in answer.error_message) == ("busy", True)
         for name in names:
