@@ -5,54 +5,58 @@ ETCD_VERSION=v3.7.4
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/etcray
 work=$(mktemp -d) || exit
 trap 'rm -rf "$work"' EXIT
-summary=()
-failed=0
 declare -A background
 
-export ETCRAY_TEST_NO_SKIPS=1 ETCRAY_TEST_FAILED_LIST=$work/failed-tests
-export PYTEST_ADDOPTS="--durations=40 ${PYTEST_ADDOPTS:-}"
+export ETCRAY_TEST_NO_SKIPS=1 ETCRAY_TEST_FAILED_LIST=$work/failed-tests ETCRAY_TEST_COSTS=$work/costs.tsv
+export ETCRAY_TEST_ROTATIONS=$work/rotations
+export PYTEST_ADDOPTS="--durations=20 ${PYTEST_ADDOPTS:-}"
 
-record() {
-    local status=$1 seconds=$2 name=$3 verdict=ok
-    [ "$status" = 0 ] || { verdict=FAILED; failed=1; }
-    summary+=("$(printf '%-7s %4d s  %s' "$verdict" "$seconds" "$name")")
-}
-
-# stage NAME COMMAND...
+# stage NAME COMMAND... The summary is a file, so that stages in the background can add to it.
 stage() {
-    local name=$1 began=$SECONDS
+    local name=$1 began=$SECONDS verdict=ok
     shift
     echo "=== $name"
-    "$@"
-    record $? $((SECONDS - began)) "$name"
+    "$@" || verdict=FAILED
+    printf '%-7s %4d s  %s\n' "$verdict" $((SECONDS - began)) "$name" >>"$work/summary"
 }
 
-# begin NAME COMMAND... runs a stage beside the following ones; `finish NAME` waits for it and prints its output.
+# begin FUNCTION runs its stages beside the following ones; `finish FUNCTION` waits for it and prints its output.
 begin() {
-    local name=$1 began=$SECONDS
-    shift
-    (
-        "$@" >"$work/$name.log" 2>&1
-        status=$?
-        echo $((SECONDS - began)) >"$work/$name.seconds"
-        exit $status
-    ) &
-    background[$name]=$!
+    "$1" >"$work/$1.log" 2>&1 &
+    background[$1]=$!
 }
 
 finish() {
-    wait "${background[$1]}"
-    record $? "$(cat "$work/$1.seconds")" "$1"
-    echo "=== $1"
+    wait "${background[$1]}" || echo "FAILED  $1 ended with status $?" >>"$work/summary"
     cat "$work/$1.log"
 }
 
-conclude() {
-    echo "=== summary after $SECONDS s"
-    printf '%s\n' "${summary[@]}"
-    [ ! -e "$ETCRAY_TEST_FAILED_LIST" ] || head -n 10 "$ETCRAY_TEST_FAILED_LIST"
-    exit $failed
+print_costs() {
+    mkdir -p "$cache" && cp "$ETCRAY_TEST_COSTS" "$cache/test-costs.tsv" && echo "all files: $cache/test-costs.tsv"
+    .venv/bin/python -m tests.costs "$ETCRAY_TEST_COSTS"
 }
+
+conclude() {
+    [ ! -e "$ETCRAY_TEST_COSTS" ] || stage "costs of the test files" print_costs
+    echo "=== summary after $SECONDS s"
+    cat "$work/summary"
+    [ ! -e "$ETCRAY_TEST_ROTATIONS" ] || cat "$ETCRAY_TEST_ROTATIONS"
+    [ ! -e "$ETCRAY_TEST_FAILED_LIST" ] || head -n 10 "$ETCRAY_TEST_FAILED_LIST"
+    grep -q ^FAILED "$work/summary"
+    exit $(($? != 1))
+}
+
+pip_install() {
+    .venv/bin/pip install -q --no-compile --root-user-action=ignore "$@"
+}
+
+# The number from which tests/rings.py makes its choices.
+sample_choice() {
+    echo "${ETCRAY_TEST_SAMPLE:-$((16#$(git rev-parse HEAD | cut -c 1-6)))}"
+}
+
+# The tests of mutants are meant to fail, so they are recorded nowhere.
+MUTANTS=(env -u ETCRAY_TEST_FAILED_LIST -u ETCRAY_TEST_COSTS .venv/bin/python -m tests.mutants)
 
 apt_install() {
     local sudo=()

@@ -8,7 +8,8 @@ import signal
 import sys
 import tempfile
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -16,7 +17,7 @@ from hypothesis import settings
 
 from etcray_bench.etcd import EtcdCluster, EtcdNotFoundError
 from etcray_storage.compiled import is_compiled
-from tests import long_parts, rings
+from tests import long_parts, rings, rotation
 from tests.etcd_tools import etcd_program
 
 if TYPE_CHECKING:
@@ -60,13 +61,24 @@ def run_directory() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def own_ray() -> Iterator[None]:
-    """Stays, so that later clusters of this process need not start one."""
+def kept_ray(run_directory: None) -> Iterator[ExitStack]:
+    with ExitStack() as sessions:
+        yield sessions
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_ray_beside_timing_sensitive_tests(request: pytest.FixtureRequest, kept_ray: ExitStack) -> None:
+    """They start, join and kill Rays of their own, whichever file ran before them."""
+    if request.node.nodeid.startswith(rings.TIMING_SENSITIVE):
+        kept_ray.close()
+
+
+@pytest.fixture(scope="module")
+def own_ray(kept_ray: ExitStack) -> None:
+    """Stays after the file, so that later clusters of this process need not start one."""
     from etcray.runtime import ray_connection
 
-    session = ray_connection.start_own()
-    yield
-    ray_connection.leave(session)
+    kept_ray.callback(ray_connection.leave, ray_connection.start_own())
 
 
 @pytest.fixture(scope="module")
@@ -103,13 +115,14 @@ def _skipped_without_etcd() -> Iterator[None]:
         pytest.skip(str(error))
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(rotation)
     parser.addoption("--long", action="store_true", help="also ring 3: campaigns and all cases of samples")
     parser.addoption("--part", choices=list(long_parts.PARTS), help="only what --long adds in this part")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    for plugin in ("tests.failures", "tests.skips"):
+    for plugin in ("tests.costs", "tests.failures", "tests.skips"):
         config.pluginmanager.import_plugin(plugin)
     if os.environ.get("ETCRAY_TEST_WHEEL") and not is_compiled():
         raise pytest.UsageError("ETCRAY_TEST_WHEEL is set, but this Python imports etcray uncompiled")
@@ -139,10 +152,33 @@ def is_long(request: pytest.FixtureRequest) -> bool:
     return takes_everything(request.config)
 
 
+def pytest_collection() -> None:
+    """Collecting makes many objects and little garbage. `pytest_collection_finish` turns this on again."""
+    gc.disable()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    is_test = collection_path.match("test_*.py")
+    return (config.option.markexpr == "ring1" and is_test and rings.is_outside_ring1(collection_path)) or None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, Any, Any]:
+    """Every second worker of xdist collects from the other end. In a new checkout, each then compiles half of
+    the modules, and finds the bytecode of the others."""
+    report = yield
+    worker = getattr(collector.config, "workerinput", {}).get("workerid", "gw0")
+    if isinstance(collector, pytest.Directory) and int(worker.removeprefix("gw")) % 2:
+        report.result.reverse()
+    return report
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
     """Marks each test with its ring before `-m` selects. Then puts the slowest files first, so that the
     workers finish together."""
+    if hasattr(config, "workerinput"):
+        items.sort(key=lambda item: item.path)  # xdist needs the same order from all workers
     config.stash[COLLECTED] = frozenset(item.nodeid for item in items)
     rings.assign(items, with_third=takes_everything(config))
     if part := config.getoption("--part", None):
@@ -171,6 +207,7 @@ def pytest_collection_finish() -> None:
     """Modules and tests stay to the end: no collection of garbage has to look through them again."""
     gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 COLLECTED = pytest.StashKey[frozenset[str]]()

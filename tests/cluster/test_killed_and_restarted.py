@@ -1,4 +1,4 @@
-"""The real cluster of ring 1."""
+"""A real cluster loses a follower, and then all its processes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from etcray import Cluster
 from tests.cluster.writers import Writers, kill, kill_all, leader_of, wait_until_healed
 
-pytestmark = [pytest.mark.cluster, pytest.mark.ring1]
+pytestmark = pytest.mark.cluster
 
 
 def test_a_follower_and_then_everything_is_killed_and_no_acknowledged_write_is_lost(tmp_path: Path) -> None:

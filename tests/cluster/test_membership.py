@@ -19,7 +19,7 @@ from tests.cluster.writers import Writers, kill, leader_of
 from tests.etcd_tools import Etcdctl, require_release
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 
 @pytest.fixture

@@ -8,7 +8,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests import long_parts, rings
+import pytest
+
+from tests import costs, long_parts, rings
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 
@@ -82,9 +86,87 @@ def test_the_next_choice_takes_the_other_case_and_an_unexpected_skip_fails(tmp_p
     assert "5 passed, 2 skipped, 1 error" in said
 
 
-def test_the_lists_of_parts_and_of_timing_sensitive_files_name_what_exists() -> None:
+def test_the_lists_of_tests_name_what_exists() -> None:
     names = [f"tests/{name}" for names in long_parts.PARTS.values() for name in names]
-    for name in (*names, *rings.TIMING_SENSITIVE):
+    for name in (*names, *rings.TIMING_SENSITIVE, *rings.ROTATING, *rings.ROTATING_LONG):
         file, _, test = name.partition("::")
         assert list(ROOT.glob(f"{file.rstrip('/')}*")), name
         assert not test or f"def {test}" in (ROOT / file).read_text(), name
+
+
+@pytest.mark.parametrize(
+    ("text", "is_outside"),
+    [
+        ("pytestmark = pytest.mark.slow", True),
+        ("import pytest\npytestmark = [pytest.mark.timeout(9), pytest.mark.cluster]", True),
+        ("pytestmark = [pytest.mark.cluster, pytest.mark.ring1]", False),
+        ("pytestmark = pytest.mark.slow\n@pytest.mark.ring1\ndef test(): pass", False),
+        ("pytestmark = pytest.mark.sample(1)\n@pytest.mark.slow\ndef test(): pass", False),
+        ("class TestSome:\n    pytestmark = pytest.mark.slow", False),
+    ],
+)
+def test_ring_1_imports_every_file_that_may_have_one_of_its_tests(
+    tmp_path: Path, text: str, is_outside: bool
+) -> None:
+    (tmp_path / "test_some.py").write_text(text)
+    assert rings.is_outside_ring1(tmp_path / "test_some.py") is is_outside
+
+
+def test_rotation_runs_the_others_first_and_stops_when_the_time_is_up(tmp_path: Path) -> None:
+    (folder := tmp_path / rings.ROTATING[0]).mkdir(parents=True)
+    for number in range(6):
+        (folder / f"test_{number}.py").write_text(
+            f"import pytest\n@pytest.mark.slow\ndef test_{number}(): pass"
+        )
+
+    def ran(choice: int, *options: str) -> list[str]:
+        always = "import pytest\n@pytest.mark.slow\ndef test_always(): pass"
+        plugins = ("-p", "tests.rotation", "-p", "tests.skips")
+        variables = {rings.SAMPLE_VARIABLE: str(choice), "ETCRAY_TEST_NO_SKIPS": "1"}
+        done = run(tmp_path, always, "-v", *plugins, *options, **variables)
+        assert done.returncode == 0, done.stdout
+        passed = re.findall(r"::test_(\w+) PASSED", done.stdout)
+        assert f"{len(passed) - 1} of 6 tests in rotation ran" in done.stdout
+        assert f"{rings.SAMPLE_VARIABLE}={choice} repeats" in done.stdout
+        return passed
+
+    whole = ran(1, "--rotate=0", "--rotate-until=1e12")
+    assert (whole[0], sorted(whole[1:])) == ("always", list("012345"))
+    assert ran(1, "--rotate=0") == whole[:2]
+    other = ran(2, "--rotate=1000")
+    assert sorted(other) == sorted(whole)
+    assert other != whole
+
+
+ORPHAN = """
+import subprocess, sys
+
+BUSY = "import os, time\\nif not os.fork():\\n    while time.process_time() < 1: pass"
+
+def test_nobody_waits_for_the_busy_process():
+    subprocess.run([sys.executable, "-c", BUSY], stdout=subprocess.PIPE)
+"""
+
+
+@pytest.mark.parametrize("workers", ["0", "1"])
+def test_costs_include_a_process_that_nobody_waits_for(tmp_path: Path, workers: str) -> None:
+    record = tmp_path / "costs"
+    done = run(tmp_path, ORPHAN, "-p", "tests.costs", "-n", workers, **{costs.VARIABLE: str(record)})
+    assert done.returncode == 0, done.stdout
+    rows = {
+        name: (ring, float(cpu)) for ring, name, cpu, _ in map(str.split, record.read_text().splitlines())
+    }
+    assert rows.keys() == {"test_some.py", "(collection)"}
+    ring, cpu = rows["test_some.py"]
+    assert ring == "ring1"
+    assert cpu > 0.9 or "no perf_event_open" in done.stderr
+
+
+def test_only_ring_1_has_a_budget(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    record, half = tmp_path / "costs", costs.RING1_CPU_SECONDS_MAX / 2
+    record.write_text(f"ring1\ta\t{half}\t9999\nring2\tb\t9999\t1\nring1\tc\t{half}\t1\n")
+    assert costs.main(record) == 0
+    record.write_text(record.read_text() + "ring1\tc\t1\t1\n")
+    capsys.readouterr()
+    assert costs.main(record) == 1
+    assert re.search(r"all of ring1\n.* c\n.* a\n(?s:.*)mark tests `slow`", capsys.readouterr().out)
