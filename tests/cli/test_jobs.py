@@ -183,6 +183,7 @@ def test_a_command_without_a_name_takes_default_or_the_only_cluster(tmp_path, mo
     assert Running().name == "default"
 
 
+@pytest.mark.slow
 def test_members_outside_ray_are_recognised_by_their_ids(tmp_path, monkeypatch):
     monkeypatch.setattr(probing, "ANSWER_SECONDS", 60.0)
     monkeypatch.setattr(probing, "CONNECT_SECONDS", 60.0)

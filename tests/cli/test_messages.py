@@ -42,12 +42,14 @@ def test_the_version_is_told() -> None:
     assert (told.exit_code, told.stdout) == (0, f"etcray {version('etcray')}\n")
 
 
+@pytest.mark.slow
 def test_text_in_another_encoding_is_refused_in_a_line() -> None:
     command = [sys.executable, "-m", "etcray.cli", "sql", b"SELECT 'caf\xe9'", "--endpoints=127.0.0.1:1"]
     told = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (told.returncode, told.stderr) == (2, "Error: the input is not valid UTF-8\n")
 
 
+@pytest.mark.slow
 def test_output_is_utf8_in_any_locale(tmp_path: Path) -> None:
     file = tmp_path / "etcd.yaml"
     file.write_text("leader-on: b\u00fcro\n", encoding="utf-8")

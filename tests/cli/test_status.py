@@ -77,6 +77,7 @@ class History:
         return encode(HistoryStatus(**numbers, backup=self._backup))
 
 
+@pytest.mark.slow
 def test_a_worker_finds_its_gateway_while_the_head_is_down(cluster, monkeypatch):
     with pytest.raises(ClusterNotFoundError):
         run()
@@ -109,6 +110,7 @@ def test_the_record_of_an_ended_gateway_is_ignored_and_removed(cluster):
     assert {one.name for one in directory.iterdir()} == {path.name, "foreign.json"}
 
 
+@pytest.mark.slow
 def test_an_endpoint_gives_the_supervisors_status_while_it_answers(cluster, monkeypatch):
     supervisor, at = PlanningSupervisor(cluster), f"--endpoints={cluster.address}"
     monkeypatch.setattr(cluster.server.feed, "supervisor", supervisor)

@@ -212,6 +212,7 @@ def test_server_reads_the_head_of_every_call(paths: list[str]) -> None:
         assert server.heads[call.number][":path"] == path
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     sizes=st.lists(st.integers(0, 300_000), max_size=12),

@@ -68,6 +68,7 @@ def test_an_unexpected_error_keeps_its_traceback() -> None:
     assert exit_code_of(RuntimeError("a defect")) is None
 
 
+@pytest.mark.slow
 def test_importing_the_package_and_a_kv_command_imports_no_ray() -> None:
     program = (
         "import sys, etcray, etcray.cli.main, etcray.cli.keys.kv\n"

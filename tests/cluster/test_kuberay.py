@@ -59,6 +59,7 @@ def head_container(documents: list[dict[str, Any]]) -> dict[str, Any]:
     return head
 
 
+@pytest.mark.slow
 def test_the_manifest_matches_kuberays_schema(documents: list[dict[str, Any]]) -> None:
     schema = strict(json.loads(gzip.decompress(SCHEMA.read_bytes())))
     schema["properties"]["metadata"] = {"type": "object"}

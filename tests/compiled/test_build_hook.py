@@ -12,6 +12,8 @@ import pytest
 
 pytest.importorskip("hatchling")
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 

@@ -77,6 +77,7 @@ BASES = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=8, deadline=None)
 @pytest.mark.parametrize("base", BASES, ids=["new", "by revision", "TLS and backups"])
 @given(earlier=st.lists(st.sampled_from(PAIRS), max_size=30))

@@ -57,6 +57,7 @@ def start(directory: Path, chosen=UNSET):
     return state_file.load(directory, chosen.name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", OPTIONS.values(), ids=OPTIONS)
 def test_every_source_gives_an_option_the_same_value(row, tmp_path, monkeypatch):
     text = "true" if row.type is SWITCH else SAMPLES.get(row.type.metavar, "7")

@@ -45,6 +45,7 @@ def recorded(comparison: Comparison, seed: int) -> Store:
     return lambda: nullcontext(Recorded(path))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_member_answers_as_etcd_does(seed: int) -> None:
     comparison = Comparison()

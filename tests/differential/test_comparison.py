@@ -72,6 +72,7 @@ def test_recorded_requests_show_the_difference_again(good: Side, forgetful: Side
     assert difference.number == 3
 
 
+@pytest.mark.slow
 def test_equal_sides_do_not_differ_and_every_kind_of_answer_occurs(good: Side) -> None:
     comparison = Comparison()
     with stores.one_member()() as other:

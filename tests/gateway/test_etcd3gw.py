@@ -19,6 +19,8 @@ from etcd3gw.exceptions import ConnectionFailedError, Etcd3Exception
 from tests.gateway.serving import ServingGateway
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 PARTS = 4
 PART_OF_ITS_TESTS = f"""
 import sys, unittest
@@ -125,7 +127,6 @@ def test_nobody_listening_is_told_as_usual() -> None:
     lost.session.close()
 
 
-@pytest.mark.slow
 def test_its_own_integration_tests_pass(shared_gateway: ServingGateway, tmp_path: Path) -> None:
     """They are in the package. All that they use of `oslotest`, which is not installed, is a base class."""
     package = tmp_path / "oslotest"

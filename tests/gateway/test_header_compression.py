@@ -23,6 +23,7 @@ VALUES = st.sampled_from((b"", b"POST", b"/a", b"4999857u")) | st.binary(max_siz
 BLOCKS = st.lists(st.lists(st.tuples(NAMES, VALUES), max_size=8), max_size=12)
 
 
+@pytest.mark.slow
 @given(blocks=BLOCKS, huffman=st.booleans(), sizes=st.lists(st.integers(0, TABLE_BYTES_MAX), max_size=12))
 def test_requests_are_read_as_they_were_written(
     blocks: list[list[tuple[str, bytes]]], huffman: bool, sizes: list[int]

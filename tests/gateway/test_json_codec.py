@@ -60,6 +60,7 @@ def codec_of(message_type: type[Message]) -> MessageCodec:
     return codec_for(cast(Descriptor, message_type.DESCRIPTOR))
 
 
+@pytest.mark.slow
 @given(messages)
 def test_messages_are_written_as_protobufs_own_mapping_writes_them(message: Message) -> None:
     written = codec_of(type(message)).encode(message.SerializeToString())

@@ -130,6 +130,7 @@ class SlowReader:
                 return int(received.headers["grpc-status"]), self.data[5:]
 
 
+@pytest.mark.slow
 def test_every_kind_of_range_is_the_same_in_pieces(cluster):
     rng = random.Random(2)
     revision = call(cluster, "Range", rpc.RangeRequest(key=b"k")).header.revision

@@ -29,6 +29,8 @@ from tests.member.local_cluster import LocalCluster, make_spec
 from tests.transport.stream_cluster import StreamCluster, address_of
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 GATEWAYS = RELAY_ABOVE_GATEWAYS + 4
 
 

@@ -276,6 +276,7 @@ def test_stream_that_asked_for_a_leader_ends_without_one(
         assert patient.events(1) == [(PUT, b"k", 2)]
 
 
+@pytest.mark.slow
 def test_reader_that_stops_gets_everything_when_it_goes_on(gateway: ServingGateway) -> None:
     """Nothing is read from the socket, so the queue fills, the watcher is parked and resynchronised."""
     create = rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=b"k")).SerializeToString()

@@ -18,6 +18,7 @@ from tests.history.local_history import Workload, fetch_all, rows_of
 from tests.member.local_cluster import LocalCluster, make_spec
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_every_member_hands_out_every_change_in_order(tmp_path: Path, seed: int) -> None:
@@ -29,6 +30,7 @@ def test_every_member_hands_out_every_change_in_order(tmp_path: Path, seed: int)
             assert fetch_all(member, 1) == workload.changes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["in memory", "on disk", "after a restart"])
 def test_pieces_end_with_whole_revisions_wherever_the_rows_are(tmp_path: Path, where: str) -> None:
     with LocalCluster(tmp_path, nodes=1) as cluster:
@@ -47,6 +49,7 @@ def test_pieces_end_with_whole_revisions_wherever_the_rows_are(tmp_path: Path, w
             assert fetch_all(member, after, bytes_max=700) == wanted
 
 
+@pytest.mark.slow
 def test_a_compaction_takes_nothing_from_a_copy_until_the_tables_are_rewritten(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, nodes=1) as cluster:
         workload = Workload(cluster, 5)
@@ -65,6 +68,7 @@ def test_a_compaction_takes_nothing_from_a_copy_until_the_tables_are_rewritten(t
         ]
 
 
+@pytest.mark.slow
 def test_a_base_is_what_the_compaction_left_of_the_rewritten_tables(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, nodes=1) as cluster:
         workload = Workload(cluster, 6)
@@ -92,6 +96,7 @@ def test_a_base_is_what_the_compaction_left_of_the_rewritten_tables(tmp_path: Pa
         assert ask(member.spec.id, cluster, after=0, base=compacted).complete_from == compacted + 5
 
 
+@pytest.mark.slow
 def test_a_member_keeps_what_the_copy_has_not_read_for_a_while_and_if_there_is_room(tmp_path: Path) -> None:
     spec = make_spec(tmp_path, 1, Timing(heartbeat_ms=30, election_ms=200))
     spec = msgspec.structs.replace(spec, history=HistorySpec(directory=str(tmp_path / "history")))

@@ -40,6 +40,7 @@ def rows_behind(store: HistoryStore) -> list[Row]:
         snapshot.release()
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(2))
 def test_it_holds_every_change_over_leader_changes_and_restarts(tmp_path: Path, seed: int) -> None:
@@ -91,6 +92,7 @@ def spec_with_history(directory: Path) -> ClusterSpec:
     return msgspec.structs.replace(spec, history=HistorySpec(directory=str(directory / "history")))
 
 
+@pytest.mark.slow
 def test_what_is_compacted_while_it_is_away_comes_from_a_member_that_was_not_restarted(
     tmp_path: Path,
 ) -> None:
@@ -115,6 +117,7 @@ def test_what_is_compacted_while_it_is_away_comes_from_a_member_that_was_not_res
             assert rows_in(store) == workload.changes
 
 
+@pytest.mark.slow
 def test_it_goes_on_where_it_was_after_its_own_restart(tmp_path: Path) -> None:
     with LocalCluster(tmp_path / "members", nodes=1) as cluster:
         workload = Workload(cluster, 3)
@@ -127,6 +130,7 @@ def test_it_goes_on_where_it_was_after_its_own_restart(tmp_path: Path) -> None:
                 assert store.status().gaps == []
 
 
+@pytest.mark.slow
 def test_a_member_that_is_cut_off_is_left_for_another(tmp_path: Path) -> None:
     with LocalCluster(tmp_path / "members") as cluster:
         workload = Workload(cluster, 4)
@@ -140,6 +144,7 @@ def test_a_member_that_is_cut_off_is_left_for_another(tmp_path: Path) -> None:
             cluster.heal()
 
 
+@pytest.mark.slow
 def test_what_is_compacted_behind_its_back_begins_anew_behind_a_gap(tmp_path: Path) -> None:
     with LocalCluster(tmp_path / "members", nodes=1) as cluster:
         workload = Workload(cluster, 5)
@@ -163,6 +168,7 @@ def test_what_is_compacted_behind_its_back_begins_anew_behind_a_gap(tmp_path: Pa
             snapshot.release()
 
 
+@pytest.mark.slow
 def test_a_member_that_was_brought_back_by_a_snapshot_can_be_followed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -241,6 +247,7 @@ def fail_for_want_of_room(*_: object) -> None:
     raise StorageFullError("no space left")
 
 
+@pytest.mark.slow
 def test_damage_that_retention_meets_is_fetched_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -71,6 +71,7 @@ def ask(gateway: ServingGateway, query: str, **fields: Any) -> Any:
     return json.loads(data)
 
 
+@pytest.mark.slow
 def test_an_answer_has_the_revision_the_columns_and_the_rows(gateway: ServingGateway) -> None:
     answer = ask(gateway, "SELECT key_text, mod_revision, value FROM history ORDER BY mod_revision")
     assert answer["revision"] == 4
@@ -86,6 +87,7 @@ def test_an_answer_has_the_revision_the_columns_and_the_rows(gateway: ServingGat
     assert answer["elapsed_ms"] > 0
 
 
+@pytest.mark.slow
 def test_parameters_are_bound_by_position_or_by_name(gateway: ServingGateway) -> None:
     query = "SELECT mod_revision FROM history WHERE key_text = {} AND mod_revision > {}"
     assert ask(gateway, query.format("?", "?"), parameters=["/a", 2])["rows"] == [[4]]
@@ -217,6 +219,7 @@ def test_numbers_that_json_would_change_are_texts() -> None:
 # --- the client -----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_result_can_be_had_in_every_form(gateway: ServingGateway) -> None:
     with Client(gateway.address) as client:
         result = client.sql("SELECT key_text, mod_revision AS revision FROM history ORDER BY 2")

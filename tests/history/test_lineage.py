@@ -45,6 +45,7 @@ def test_an_open_feed_goes_on_after_a_restore_unless_it_returned_an_undone_chang
         assert changed.value.shared_revision == shared
 
 
+@pytest.mark.slow
 def test_an_import_is_a_gap_in_the_tail_in_parts_and_after_retention_cuts_it(tmp_path):
     model, store = Model(), open_store(tmp_path)
     model.change({b"before": b""})
@@ -117,6 +118,7 @@ def test_a_query_about_what_retention_dropped_warns(tmp_path):
     store.close()
 
 
+@pytest.mark.slow
 def test_a_time_before_the_restore_of_a_snapshot_warns(with_gap, monkeypatch):
     monkeypatch.setattr(with_gap, "ancestors", Lineage().restored(2, -NO_TIME_MS, 2_000))
     before, after = (datetime.fromtimestamp(second, UTC).isoformat() for second in (1, 2))

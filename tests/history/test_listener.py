@@ -52,6 +52,7 @@ def from_another_host(listener):
     return found._replace(address=msgspec.structs.replace(found.address, hostname="another"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{"transport": Transport.RAY}, {}, {"has_tls": True}])
 def test_results_arrive_whole_after_a_failed_attempt_to_connect(tmp_path, settings):
     spec, listener, _ = listening(tmp_path, **settings)

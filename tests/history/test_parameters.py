@@ -16,6 +16,8 @@ import pytest
 from etcray.client import Client
 from tests.history.test_http_sql import ask, gateway, history, post  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 INDIA = dt.timezone(dt.timedelta(hours=5, minutes=30))
 VALUES = [
     (

@@ -50,6 +50,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace
         yield SimpleNamespace(cluster=cluster, service=service, member=member, name=member.spec.name, log=log)
 
 
+@pytest.mark.slow
 def test_log_is_shown_up_to_the_newest_entry(served, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(table, "PIECE_ENTRIES", 2)
     monkeypatch.setattr(member_logs, "CATCH_UP_SECONDS", 30)

@@ -56,6 +56,7 @@ def test_what_was_asked_is_there_after_a_crash_but_for_a_torn_end(tmp_path: Path
     third.close()
 
 
+@pytest.mark.slow
 def test_the_oldest_go_when_all_are_larger_than_they_may_be(tmp_path: Path) -> None:
     bytes_max = 1 << 20
     log = RequestLog(tmp_path, bytes_max)

@@ -50,6 +50,7 @@ def test_a_fresh_query_sees_every_write_that_was_answered_before_it(
         assert rows_from(service, "SELECT max(mod_revision) FROM history") == [(workload.model.revision,)]
 
 
+@pytest.mark.slow
 def test_a_stale_query_names_the_revision_that_it_saw(service: HistoryService, workload: Workload) -> None:
     workload.run(5)
     reply = ask_sql(service, "SELECT coalesce(max(mod_revision), 1) FROM history", stale=True)
@@ -59,6 +60,7 @@ def test_a_stale_query_names_the_revision_that_it_saw(service: HistoryService, w
     assert seen[0] <= reply.revision <= workload.model.revision
 
 
+@pytest.mark.slow
 def test_the_state_at_any_revision_is_what_it_was(service: HistoryService, workload: Workload) -> None:
     workload.run(100)
     for revision in range(2, workload.model.revision + 1, 17):
@@ -201,6 +203,7 @@ def test_a_damaged_store_is_filled_again_from_the_members(tmp_path: Path, damage
             assert rows_from(service, query) == before
 
 
+@pytest.mark.slow
 def test_a_part_that_a_query_finds_damaged_is_filled_again_from_the_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -31,6 +31,8 @@ from etcray.sql.values import text_of, unique_names
 from etcray_storage.history.store import HistoryStore
 from tests.history.model import ask, open_store
 
+pytestmark = pytest.mark.slow
+
 UTC = datetime.UTC
 PAST_THE_END = datetime.datetime.max
 HUGE = 2**128 - 1
@@ -161,7 +163,6 @@ def test_there_is_a_value_of_every_type() -> None:
 
 
 @pytest.mark.parametrize("sql", VALUES)
-@pytest.mark.slow
 def test_each_value_comes_right_in_each_form_and_spoils_no_other(
     store: HistoryStore, sql: str, tmp_path: Path
 ) -> None:

@@ -25,6 +25,8 @@ from tests.gateway.serving import ServingGateway
 from tests.history.local_history import ServiceChannel, serving_history
 from tests.member.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Served(NamedTuple):
     address: str
@@ -82,7 +84,6 @@ def run_command(served: Served, *arguments: str, user: str = "ann") -> str:
     return result.stdout
 
 
-@pytest.mark.slow
 def test_a_user_sees_the_keys_that_he_may_read_and_who_changed_them(served: Served) -> None:
     sql = "SELECT key_text, value_text, author FROM history ORDER BY mod_revision"
     with Client(served.address, user="ann", password="ann-canary") as ann:
@@ -162,7 +163,6 @@ def test_without_any_member_nobody_is_shown_what_only_some_may_read(served: Serv
         served.gateway.call(lambda: dispatcher.set_links(channels))
 
 
-@pytest.mark.slow
 def test_queries_are_heard_of_with_their_user(served: Served) -> None:
     served.heard.clear()
     with Client(served.address, user="ann", password="ann-canary") as ann:

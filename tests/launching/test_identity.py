@@ -56,6 +56,7 @@ def test_the_epochs_of_a_recovery_are_one_cluster() -> None:
     assert outcome(entry("a", version=99), entry("a", "a1"), Entry("node", "history", "a")) == ("a1", [])
 
 
+@pytest.mark.slow
 @given(st.lists(st.builds(entry, st.sampled_from("abc"), version=st.integers(0, 9)), min_size=1))
 def test_versions_never_decide_between_unrelated_clusters(entries: list[Entry]) -> None:
     decision = decide(entries)

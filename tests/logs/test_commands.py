@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 LINES = {
     "member1/leader.log": '2026-12-20T10:15:01.000Z member1 leaderless term=1 reason="silent for 812 ms"',
     "member2/events.log": "2026-12-20T10:15:03.000Z member2 slow_write seconds=0.412",

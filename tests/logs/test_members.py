@@ -36,6 +36,7 @@ def wait_for_event(directory: Path, event: str, by: str | None = None, **fields:
     return wait_for(find, f"{event} in the logs")
 
 
+@pytest.mark.slow
 def test_a_slow_disk_shows_in_the_log_and_in_the_reply(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -64,6 +65,7 @@ def slowest_write(directory: Path) -> float:
     return max(map(float, writes), default=0.0)
 
 
+@pytest.mark.slow
 def test_membership_changes_are_logged(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         added = cluster.grow("m4")

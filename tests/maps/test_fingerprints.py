@@ -15,6 +15,8 @@ from etcray import client
 from etcray.maps import fingerprints as hashing
 from etcray.maps import format1
 
+pytestmark = pytest.mark.slow
+
 SCRIPT = """
 import enum, functools, logging, re, sys, threading
 from dataclasses import dataclass, field
@@ -116,7 +118,6 @@ def fingerprints(programs, seed):
     return done.stdout.split()
 
 
-@pytest.mark.slow
 def test_a_function_has_one_fingerprint_in_all_processes_until_it_is_edited():
     edited = [(SCRIPT.replace(*edit), HELPERS.replace(*edit)) for edit in EDITS]
     original, *others = fingerprints([(SCRIPT, HELPERS), *edited], seed=1)

@@ -67,6 +67,7 @@ def test_with_keys_only_new_items_run_in_any_order(jobs):
         jobs.map(double, ["b"], name="j", on_change="keep")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stream", [False, True])
 def test_without_keys_items_count_by_position_and_content(jobs, is_stream):
     def run(items, **options):

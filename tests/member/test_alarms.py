@@ -19,6 +19,8 @@ from etcray_storage.types import NOBODY, MemberId
 from tests.member.local_cluster import STEADY, LocalCluster
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 SESSION = 21
 
 

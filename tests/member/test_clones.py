@@ -17,6 +17,8 @@ from etcray_storage.files.data_directory import read_identity
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 def requiring(spec: ClusterSpec, minimum: MinimumState) -> ClusterSpec:
     """Of its last member."""

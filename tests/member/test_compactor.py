@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from etcray.member.maintenance.compactor import Compactor
 from etcray.protocol.spec import Upkeep
 from tests.member.local_cluster import LocalCluster
@@ -59,6 +61,7 @@ def test_what_was_not_obeyed_is_asked_for_again_and_a_quiet_cluster_is_left_alon
     assert compactor.due(180.0, 20, 20) is None
 
 
+@pytest.mark.slow
 def test_a_cluster_compacts_by_itself(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, upkeep=Upkeep(keep_seconds=1)) as cluster:
         cluster.open_session(7)

@@ -155,6 +155,7 @@ def test_a_lease_that_is_not_renewed_ends_on_all_members_with_its_keys(tmp_path:
         assert cluster.leader().status().revision == 1 + 5 + 1 + 2
 
 
+@pytest.mark.slow
 def test_renewals_keep_a_lease_alive_and_others_answer_0(tmp_path: Path) -> None:
     with SteppedCluster(tmp_path) as cluster:
         client = Client(cluster)
@@ -211,6 +212,7 @@ def test_a_lease_that_cannot_be_ended_is_not_reported_as_ended(tmp_path: Path) -
         assert cluster.leader().keep_alive(encode(KeepAliveRequest([1, 2]))).errors == [CORRUPT.number, 0]
 
 
+@pytest.mark.slow
 def test_the_leader_tells_the_seconds_that_are_left(tmp_path: Path) -> None:
     with SteppedCluster(tmp_path, timing=STEADY) as cluster:
         client = Client(cluster)
@@ -225,6 +227,7 @@ def test_the_leader_tells_the_seconds_that_are_left(tmp_path: Path) -> None:
         assert (unknown.ID, unknown.TTL, unknown.grantedTTL) == (5, -1, 0)
 
 
+@pytest.mark.slow
 def test_only_the_leader_renews(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         client = Client(cluster)
@@ -237,6 +240,7 @@ def test_only_the_leader_renews(tmp_path: Path) -> None:
                 assert (reply.outcome, reply.leader) == (Outcome.NOT_LEADER, leader.spec.id)
 
 
+@pytest.mark.slow
 def test_a_lease_survives_a_leader_change_and_ends_under_the_new_leader(tmp_path: Path) -> None:
     with SteppedCluster(tmp_path) as cluster:
         client = Client(cluster)
@@ -252,6 +256,7 @@ def test_a_lease_survives_a_leader_change_and_ends_under_the_new_leader(tmp_path
         assert cluster.wait_until_equal() == {}
 
 
+@pytest.mark.slow
 def test_a_renewed_lease_lives_its_whole_ttl_although_a_checkpoint_said_less(tmp_path: Path) -> None:
     with SteppedCluster(tmp_path) as cluster:
         client = Client(cluster)
@@ -309,6 +314,7 @@ def test_what_was_decided_in_one_term_cannot_be_proposed_in_another(tmp_path: Pa
                 leader.driver.propose(b"", Term(other))
 
 
+@pytest.mark.slow
 def test_leases_are_there_after_all_members_were_stopped(tmp_path: Path) -> None:
     with SteppedCluster(tmp_path) as cluster:
         client = Client(cluster)

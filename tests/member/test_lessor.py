@@ -242,6 +242,7 @@ phases = st.tuples(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.lists(phases, min_size=2, max_size=12))
 def test_no_lease_ends_early_and_each_ends_in_the_stated_time(

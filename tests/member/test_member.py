@@ -21,6 +21,7 @@ from tests.waiting import WAIT_SECONDS, wait_for
 SESSION = 77
 
 
+@pytest.mark.slow
 def test_a_put_is_answered_and_read_back_on_every_member(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster:
         cluster.open_session(SESSION)
@@ -46,6 +47,7 @@ def test_a_member_that_is_not_open_has_nothing_to_say_to_its_peers(tmp_path: Pat
             member.answer(Kind.MESSAGES, b"whatever")
 
 
+@pytest.mark.slow
 def test_a_batch_that_arrives_twice_is_applied_once(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         cluster.open_session(SESSION)
@@ -57,6 +59,7 @@ def test_a_batch_that_arrives_twice_is_applied_once(tmp_path: Path) -> None:
         assert cluster.leader().status().revision == 3
 
 
+@pytest.mark.slow
 def test_followers_refuse_proposals_and_name_the_leader(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster:
         cluster.open_session(SESSION)
@@ -77,6 +80,7 @@ def test_followers_refuse_proposals_and_name_the_leader(tmp_path: Path) -> None:
         assert [(reply.outcome, reply.leader) for reply in replies] == [(Outcome.NOT_LEADER, leader_id)] * 4
 
 
+@pytest.mark.slow
 def test_everything_is_there_after_all_members_were_stopped(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster:
         cluster.open_session(SESSION)
@@ -133,6 +137,7 @@ def test_writers_over_leader_changes_lose_nothing_and_apply_nothing_twice(tmp_pa
         assert cluster.wait_until_equal() == {b"n": b"%d" % len(answered)}
 
 
+@pytest.mark.slow
 def test_a_deposed_leader_answers_no_linearizable_read(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster:
         cluster.open_session(SESSION)
@@ -146,6 +151,7 @@ def test_a_deposed_leader_answers_no_linearizable_read(tmp_path: Path) -> None:
         assert cluster.get(b"key") == b"new"
 
 
+@pytest.mark.slow
 def test_a_lost_reply_is_made_up_for(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster:
         cluster.open_session(SESSION)
@@ -194,6 +200,7 @@ def test_a_member_that_lags_behind_the_log_is_brought_back_by_a_snapshot(
         assert cluster.wait_until_equal() == expected
 
 
+@pytest.mark.slow
 def test_a_request_of_the_largest_size_is_replicated(tmp_path: Path) -> None:
     with LocalCluster(tmp_path) as cluster:
         cluster.open_session(SESSION)
@@ -229,6 +236,7 @@ def test_a_transaction_reads_several_old_revisions_at_once(tmp_path: Path) -> No
         assert reply.bodies[2] == reply.bodies[0]
 
 
+@pytest.mark.slow
 def test_members_that_are_told_of_the_leaders_death_do_not_wait_for_the_timeout(tmp_path: Path) -> None:
     patient = Timing(heartbeat_ms=50, election_ms=300_000)
     with LocalCluster(tmp_path, timing=patient) as cluster:
@@ -240,6 +248,7 @@ def test_members_that_are_told_of_the_leaders_death_do_not_wait_for_the_timeout(
         assert cluster.put(SESSION, 1, b"key", b"value").member != died
 
 
+@pytest.mark.slow
 def test_a_leader_that_stops_hands_over_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("etcray.member.consensus.calls.TRANSFER_BEFORE_STOP_SECONDS", WAIT_SECONDS)
     patient = Timing(heartbeat_ms=50, election_ms=300_000)

@@ -30,6 +30,8 @@ from etcray_storage.types import MemberId, Membership
 from tests.member.local_cluster import LocalCluster, member_spec, put_batch
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 SESSION = 11
 CALM = Timing(heartbeat_ms=50, election_ms=1000)
 """On a busy machine a member may be silent for longer than the usual time-out of these tests, and the rules
@@ -89,7 +91,6 @@ def voters(*ids: MemberId) -> Membership:
     return Membership(voters=tuple(sorted(ids)))
 
 
-@pytest.mark.slow
 def test_a_cluster_grows_from_one_to_three_to_five_and_shrinks_again_under_writes(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, nodes=1, timing=CALM) as cluster:
         first = cluster.spec.members[0].id
@@ -177,7 +178,6 @@ def test_a_learner_gets_everything_and_does_not_count(tmp_path: Path) -> None:
         assert cluster.wait_until_equal() == {b"key": b"other"}
 
 
-@pytest.mark.slow
 def test_changes_that_would_endanger_the_quorum_are_refused(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=CALM) as cluster:
         leader = cluster.leader().spec.id
@@ -271,7 +271,6 @@ def test_transfers_under_writes_lose_nothing(tmp_path: Path) -> None:
             assert cluster.leader().spec.id == target
 
 
-@pytest.mark.slow
 def test_a_transfer_to_nobody_or_to_a_silent_member_leaves_the_leader(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=CALM) as cluster:
         leader = cluster.leader()

@@ -58,6 +58,7 @@ def test_a_member_that_reads_large_tables_says_how_far_it_is(
     member.close()
 
 
+@pytest.mark.slow
 def test_work_is_seen_where_nothing_can_be_counted_and_waiting_is_none() -> None:
     jobs: list[Job] = []
     told, may_work, has_worked, may_end = (threading.Event() for _ in range(4))

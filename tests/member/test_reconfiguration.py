@@ -110,6 +110,7 @@ def test_what_the_state_machine_knows_better_is_left_to_it() -> None:
         assert check_change(kind, b"\xc1", seen) is None
 
 
+@pytest.mark.slow
 @given(st.integers(1, 7), st.sets(st.integers(2, 7)), st.integers(1, 7))
 def test_what_is_removed_leaves_a_quorum_that_is_connected(voters: int, down: set[int], gone: int) -> None:
     """Unless it was lost before."""

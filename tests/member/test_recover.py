@@ -18,6 +18,8 @@ from etcray_storage.files import data_directory
 from etcray_storage.types import MemberId
 from tests.member.local_cluster import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 SESSION = 0xA11
 
 

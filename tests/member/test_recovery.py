@@ -43,6 +43,7 @@ def test_tables_that_are_behind_the_log_are_brought_up_to_it(tmp_path: Path) -> 
         assert cluster.get(b"key") == b"value"
 
 
+@pytest.mark.slow
 def test_a_member_without_a_leader_serves_no_older_state_than_before(tmp_path: Path) -> None:
     """Its tables lack what came since their last flush. The log knows it, and no other member is there."""
     cluster = LocalCluster(tmp_path)

@@ -73,6 +73,7 @@ def relayed(batch):
     return api.encode(api.RelayRequest(Kind.PROPOSE, 1, encode_batch(batch)))
 
 
+@pytest.mark.slow
 def test_a_gateway_is_not_told_of_an_expired_session_after_an_attempt_that_it_does_not_know_of(tmp_path):
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         relay, request = relay_of(cluster), relayed(put_batch(7, 1, {b"k": b"v"}))
@@ -98,6 +99,7 @@ def test_a_merged_call_refuses_only_the_commands_that_are_too_new(tmp_path):
         assert told == [([NOT_CAPABLE.number], [1]), ([0], [2]), ([0], [2])]
 
 
+@pytest.mark.slow
 def test_a_member_does_not_relay_to_a_leader_of_an_older_release(tmp_path, monkeypatch):
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         relay = relay_of(cluster)

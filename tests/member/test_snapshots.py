@@ -30,6 +30,8 @@ from etcray_storage.types import MemberId, SnapshotMeta
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
 from tests.waiting import WAIT_SECONDS, wait_for
 
+pytestmark = pytest.mark.slow
+
 SESSION = 77
 
 

@@ -63,6 +63,7 @@ def command(sequence, kind, request):
     return Batch(SESSION, sequence, 0, bytes([kind]), [request.SerializeToString()])
 
 
+@pytest.mark.slow
 def test_only_the_member_that_responds_reads_a_previous_value(tmp_path):
     with started(tmp_path, 3) as cluster:
         batch = command(2, CommandKind.PUT, PutRequest(key=b"a", value=b"new", prev_kv=True))
@@ -132,6 +133,7 @@ def test_a_failed_read_stops_the_member(tmp_path, monkeypatch, error, stops_with
     assert {type(failure) for failure in failures} == {stops_with}
 
 
+@pytest.mark.slow
 def test_a_pin_keeps_compacted_rows_until_it_is_released(tmp_path):
     with started(tmp_path, 1) as cluster:
         (opened,) = all_opened(cluster)
@@ -156,6 +158,7 @@ def test_apply_waits_for_the_tables_instead_of_filling_the_memory(tmp_path, monk
             assert opened.applier.machine.unflushed_bytes < 3_000_000
 
 
+@pytest.mark.slow
 def test_writes_during_a_snapshot_do_not_make_another_one_necessary(tmp_path, monkeypatch):
     monkeypatch.setattr(storage, "LOG_CATCH_UP_ENTRIES", 2)
     exported, may_send = [], threading.Event()

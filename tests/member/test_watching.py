@@ -29,6 +29,8 @@ from tests.gateway.watch.validators import Recording, validate
 from tests.member.local_cluster import STEADY, LocalCluster, make_spec, put_batch
 from tests.waiting import WAIT_SECONDS, wait_for
 
+pytestmark = pytest.mark.slow
+
 SESSION = 77
 
 

@@ -97,6 +97,7 @@ def processes(directory: Path, nodes: int) -> Iterator[Processes]:
         yield Processes(directory, nodes, stack)
 
 
+@pytest.mark.slow
 def test_a_stopped_process_keeps_its_directory_until_it_is_killed(tmp_path: Path) -> None:
     with processes(tmp_path, 1) as cluster:
         cluster.put(b"key", b"value")
@@ -149,6 +150,7 @@ def test_a_leader_that_sleeps_through_its_replacement_wakes_up_to_no_effect(tmp_
         assert old.status().revision <= 3
 
 
+@pytest.mark.slow
 def test_a_process_whose_directory_was_replaced_ends_without_an_answer(tmp_path: Path) -> None:
     with processes(tmp_path, 1) as cluster:
         cluster.put(b"key", b"value")

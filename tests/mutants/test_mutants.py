@@ -55,6 +55,7 @@ def collected_in(files: list[str]) -> set[str]:
     )
 
 
+@pytest.mark.slow
 def test_every_test_that_is_named_exists(request: pytest.FixtureRequest) -> None:
     named = {test for mutant in MUTANTS for test in mutant.caught_by}
     known = set(request.config.stash[COLLECTED])

@@ -17,4 +17,5 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         groups = [range(start, start + 50) for start in range(0, SEEDS, 50)]
         if one is not None:
             groups = [range(one, one + 1)]
-        metafunc.parametrize("simulation_seeds", groups, ids=lambda seeds: f"{seeds.start}-{seeds.stop - 1}")
+        cases = [groups[0], *(pytest.param(group, marks=pytest.mark.slow) for group in groups[1:])]
+        metafunc.parametrize("simulation_seeds", cases, ids=lambda seeds: f"{seeds.start}-{seeds.stop - 1}")

@@ -332,6 +332,7 @@ def test_member_that_one_follower_cannot_reach_does_not_disturb() -> None:
     assert cluster[3].raft.status().term == 1
 
 
+@pytest.mark.slow
 def test_members_that_start_together_elect_soon() -> None:
     """5.2: randomised timeouts resolve split votes quickly (R25)."""
     for seed in range(50):

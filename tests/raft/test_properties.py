@@ -145,6 +145,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(messages, max_size=4))
 def test_messages_survive_the_wire(batch: list[Message]) -> None:
     assert decode_messages(encode_messages(batch)) == batch

@@ -49,6 +49,7 @@ def unguarded(source):
     )
 
 
+@pytest.mark.slow
 def test_the_product_needs_no_optional_name():
     paths = [path for package in ("actors", "storage") for path in (ROOT / package).rglob("*.py")]
     assert len(paths) > 100

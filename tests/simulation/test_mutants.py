@@ -8,6 +8,8 @@ from tests.simulation.mutants import MUTANTS
 from tests.simulation.profiles import profile_named
 from tests.simulation.simulation import run_seed
 
+pytestmark = pytest.mark.slow
+
 SEEDS_MAX = 80
 
 

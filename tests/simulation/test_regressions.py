@@ -14,6 +14,8 @@ import pytest
 from tests.simulation.profiles import profile_named
 from tests.simulation.simulation import run_seed
 
+pytestmark = pytest.mark.slow
+
 DRAWN = "drawn"
 """The profile follows from the seed."""
 

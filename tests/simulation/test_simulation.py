@@ -13,6 +13,8 @@ import pytest
 from tests.simulation.profiles import PROFILES, Profile, profile_named
 from tests.simulation.simulation import Outcome, run_seed
 
+pytestmark = pytest.mark.slow
+
 
 def test_clusters_keep_their_promises_whatever_goes_wrong(simulated_seeds: range) -> None:
     for seed in simulated_seeds:

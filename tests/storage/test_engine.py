@@ -55,6 +55,7 @@ def test_after_an_insert_that_failed_the_next_one_works(engine: Engine) -> None:
     assert engine.query("SELECT count(*) FROM duckdb_views() WHERE view_name = 'arrow_rows'") == [(0,)]
 
 
+@pytest.mark.slow
 def test_arrow_is_small_in_members_and_pandas_stays_there_for_others() -> None:
     code = """
 import sys
@@ -92,6 +93,7 @@ def test_the_limit_returns_when_the_last_write_has_ended(engine: Engine) -> None
     other.close()
 
 
+@pytest.mark.slow
 def test_no_statement_fails_for_the_limit_and_the_limit_returns(tmp_path) -> None:
     engine = Engine.open(tmp_path / "a.duckdb", 8, checkpoint_on_close=False)
     engine.execute(f"CREATE TABLE large AS {LARGE}")

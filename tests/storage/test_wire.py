@@ -49,6 +49,7 @@ def test_key_value_is_what_protobuf_writes(
 EDGES = [1, 127, 128, (1 << 14) - 1, 1 << 14, (1 << 21) - 1, 1 << 21, (1 << 28) - 1, 1 << 28]
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(EDGES) | st.integers(1, 1 << 30),
     st.sampled_from(EDGES) | st.integers(1, 1 << 30),

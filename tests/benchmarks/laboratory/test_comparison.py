@@ -54,6 +54,7 @@ def test_better_and_worse_follow_the_name_or_the_declaration() -> None:
     assert verdict_of(low, high, "uptime_seconds", higher_is_better=("uptime_seconds",)) == BETTER
 
 
+@pytest.mark.slow
 def test_two_files_are_compared_at_the_points_that_both_have(tmp_path: Path) -> None:
     before, after = tmp_path / "before.duckdb", tmp_path / "after.duckdb"
     rates = {1: 100.0, 16: 1000.0, 64: 2000.0}
@@ -90,6 +91,7 @@ def test_two_files_are_compared_at_the_points_that_both_have(tmp_path: Path) -> 
     assert page.count("<tr class=good>") == 3
 
 
+@pytest.mark.slow
 def test_two_runs_of_one_file_are_compared(tmp_path: Path) -> None:
     path = tmp_path / "results.duckdb"
     first, second = [sample(100.0), sample(101.0)], [sample(50.0), sample(51.0)]

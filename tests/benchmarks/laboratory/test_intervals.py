@@ -66,6 +66,7 @@ def test_the_interval_of_a_difference_covers_at_least_95_percent() -> None:
     assert share(covers) >= 0.95 - SLACK
 
 
+@pytest.mark.slow
 def test_noise_is_rarely_called_a_difference_and_a_real_one_is_usually_found() -> None:
     def verdict(rng, ratio):
         return contrast(draw(rng, 1000, 5, 0.05), draw(rng, 1000 * ratio, 5, 0.05)).verdict

@@ -159,6 +159,7 @@ def wired(request, monkeypatch, tmp_path):
         yield wired
 
 
+@pytest.mark.slow
 def test_a_write_takes_a_round_trip_and_a_partition_replaces_the_leader(wired):
     cluster = wired.cluster
     cluster.open_session(1)
@@ -177,6 +178,7 @@ def test_a_write_takes_a_round_trip_and_a_partition_replaces_the_leader(wired):
     wait_for(lambda: deposed.status().revision == revision or None, "the former leader to catch up")
 
 
+@pytest.mark.slow
 def test_calls_are_delayed_side_by_side_and_fail_in_a_partition(wired, monkeypatch):
     monkeypatch.setattr(links, "GIVE_UP_SECONDS", 0.05)
     near, far, _ = wired.sites

@@ -106,6 +106,7 @@ def test_an_open_loop_counts_the_time_that_operations_wait(gateway):
     assert row.latency_ms_p50 > 200, "a closed loop would report 50 ms"
 
 
+@pytest.mark.slow
 def test_a_cell_of_a_notebook_can_run_a_built_in_workload(gateway):
     async def cell():
         return run(Experiment("cell", variables={"clients": range(1, 2)}), {"value_bytes": "1K"}, **BRIEFLY)
@@ -206,6 +207,7 @@ def test_an_error_in_the_users_code_fails_its_point_and_no_other(gateway):
     assert errors[3:] == ["the measure one must be a finite number, not '1'", ""]
 
 
+@pytest.mark.slow
 def test_an_interrupted_run_is_resumed_unless_its_code_has_changed(gateway, tmp_path):
     def experiment(factor):
         def measure(trial):

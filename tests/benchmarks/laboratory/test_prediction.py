@@ -169,6 +169,7 @@ def counted(truth, clients, value_bytes, *, other_cores=0.0, factor=1.0, rate=No
     return options, replace(sample(rate, figures=figures), roles=ray, generator_cpu_seconds=0.0)
 
 
+@pytest.mark.slow
 def test_a_fit_recovers_the_costs_and_leaves_out_disturbed_repetitions(tmp_path):
     leader = Cost(second=0.02, batch=0.002, request=20e-6, byte=10e-9)
     truth = msgspec.structs.replace(costs_of(0.003, leader=leader), network_seconds=200e-6)
@@ -200,6 +201,7 @@ def model(tmp_path):
     return path
 
 
+@pytest.mark.slow
 def test_predictions_are_stored_beside_a_run_and_marked_where_they_extrapolate(tmp_path, model, capsys):
     path = tmp_path / "results.duckdb"
     killed = sample(100, events=(Event(at_seconds=1.0, name="kill"),))
@@ -251,6 +253,7 @@ def test_a_damaged_model_is_refused(model):
         Model.read(model)
 
 
+@pytest.mark.slow
 def test_the_built_in_model_predicts_a_cluster_that_was_never_measured():
     assert Model.read(BUILT_IN).transports.keys() == {"ray", "direct"}
     words = ["predict", "members=5", "gateways=8", "rtt_ms=30", "clients=8", "transport=direct"]

@@ -36,6 +36,7 @@ def run(tmp_path: Path) -> Run:
     return read_runs(path)[0]
 
 
+@pytest.mark.slow
 def test_the_readme_gets_every_row_the_bad_ones_too(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     for table in versus.tables_of(run):
         print_table(table, markdown=True)
@@ -51,6 +52,7 @@ def test_the_readme_gets_every_row_the_bad_ones_too(run: Run, capsys: pytest.Cap
     assert found["put-1"][4] == "0.50 (0.30 to 0.83)"
 
 
+@pytest.mark.slow
 def test_costs_are_per_request_and_per_log_entry(run: Run) -> None:
     _, costs = versus.tables_of(run)
     rows = {(row[0], row[1]): row for row in costs.rows}

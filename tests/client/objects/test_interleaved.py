@@ -152,6 +152,7 @@ def test_participants_of_a_barrier_agree_on_every_round(kv, seed, is_deadly):
     assert world.now < WAIT_SECONDS_MAX
 
 
+@pytest.mark.slow
 def test_each_item_of_a_queue_is_committed_once(kv, seed):
     world, layout, count = World(kv, seed, faults=0.2), Layout(b"/q/"), 48
 

@@ -194,6 +194,7 @@ def test_a_cancelled_claim_lets_its_lease_run_out_and_tasks_share_a_handle(gatew
     asyncio.run(use())
 
 
+@pytest.mark.slow
 def test_the_largest_values_pass_through_every_state(kv):
     queue, values = kv.queue("q", "pickle", max_attempts=2), [os.urandom(2**20 - 100) for _ in range(3)]
     queue.put_many(values)
@@ -218,6 +219,7 @@ def test_what_a_consumer_cannot_read_does_not_block_the_queue(local):
     assert not queue.dead_letters()
 
 
+@pytest.mark.slow
 def test_a_get_reads_a_bounded_range_of_a_long_queue(local, monkeypatch):
     monkeypatch.setattr(queue_consumer, "WINDOW_KEYS", 16)
     monkeypatch.setattr(queue_consumer, "MAINTENANCE_SECONDS", 1_000.0)
@@ -250,6 +252,7 @@ def test_compaction_keeps_a_busy_queue_within_the_quota(tmp_path):
         kv.queue("q").delete()
 
 
+@pytest.mark.slow
 def test_the_command_line_lists_queues_and_retries_dead_letters(local):
     def etcray(*words):
         arguments = ["queue", *words, "--endpoints", local.endpoints[0]]

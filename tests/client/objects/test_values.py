@@ -84,6 +84,7 @@ def test_an_entry_keeps_its_ttl_when_modified_and_a_watch_sees_it_go(kv):
         assert next(others).value == 7
 
 
+@pytest.mark.slow
 def test_pickle_carries_functions_and_classes_of_a_script_and_is_read_only_on_request(local):
     script = (
         "import sys; from etcray import Client\n"

@@ -29,6 +29,7 @@ def test_psql_lists_and_describes(port):
     assert rows(port, "\\dv") == rows(port, "\\di") == []
 
 
+@pytest.mark.slow
 def test_the_catalog_gives_the_types_that_results_have(connection):
     sql = """SELECT relname, array_agg(atttypid ORDER BY attnum) FROM pg_catalog.pg_attribute
         JOIN pg_class c ON c.oid = attrelid GROUP BY relname"""
@@ -53,6 +54,7 @@ def test_drivers_learn_about_the_session_and_about_types(connection):
     ]
 
 
+@pytest.mark.slow
 def test_queries_of_the_kinds_that_grafana_sends(connection):
     def ask(sql):
         return connection.execute(sql).fetchall()

@@ -31,6 +31,7 @@ def root(served):  # noqa: F811
         yield client
 
 
+@pytest.mark.slow
 def test_a_user_sees_only_the_keys_that_they_may_read(port, root):
     sql = "SELECT DISTINCT key_text FROM history ORDER BY 1"
     tables = "SELECT count(*) FROM pg_class WHERE relname = 'requests'"
@@ -152,6 +153,7 @@ def test_a_cluster_with_tls_requires_it(authority):
         assert port.psql("-At", "-c", "SHOW TimeZone", **verified) == "UTC\n"
 
 
+@pytest.mark.slow
 def test_a_certificate_logs_in_the_user_that_it_names(authority, stores):  # noqa: F811
     server, ann, ca = authority.issue("own"), authority.issue("ann"), str(authority.cert)
     tls = ClientTls(cert_file=server.cert, key_file=server.key, trusted_ca_file=ca, client_cert_auth=True)

@@ -65,6 +65,7 @@ def test_a_revoked_certificate_is_refused(server: Identity, tmp_path: Path, form
         assert "was revoked" in refusal(f"{gateway.host}:{port}", **files)
 
 
+@pytest.mark.slow
 def test_only_allowed_host_names_are_accepted(server: Identity, ca: str, authority: Authority) -> None:
     tls = ClientTls(
         cert_file=server.cert,
@@ -83,6 +84,7 @@ def test_only_allowed_host_names_are_accepted(server: Identity, ca: str, authori
             assert "names no host that is allowed" in told, name
 
 
+@pytest.mark.slow
 def test_clients_refuse_an_untrusted_server(
     secure: ServingGateway, authority: Authority, ca: str, tmp_path: Path
 ) -> None:

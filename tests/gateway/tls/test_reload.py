@@ -68,6 +68,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
         yield site
 
 
+@pytest.mark.slow
 def test_a_half_finished_renewal_is_logged_and_holds_back_nothing_else(site: Site, tmp_path: Path) -> None:
     renewed = site.ca.issue("renewed")
     shutil.copy(renewed.cert, site.server.cert)
@@ -93,6 +94,7 @@ def test_a_half_finished_renewal_is_logged_and_holds_back_nothing_else(site: Sit
     assert site.logged("tls_reloaded", "files") == [f"{site.server.key},{site.server.cert}"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["missing", "empty", "truncated"])
 def test_a_damaged_file_keeps_its_previous_content(site: Site, damage: str) -> None:
     gone = site.ca.issue("gone")
@@ -121,6 +123,7 @@ def test_a_renewal_counts_while_the_revocation_list_is_damaged(site: Site) -> No
         kv.put("a", "1")
 
 
+@pytest.mark.slow
 def test_large_bundles_load_without_shared_memory(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from itertools import product
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from etcray.protocol import key_ranges
 from etcray_storage.mvcc.tables.events import in_range
+
+pytestmark = pytest.mark.slow
 
 
 def words(lengths):

@@ -9,6 +9,8 @@ from etcray import Client
 from etcray.protocol.methods import Kind
 from tests.gateway.metrics.served_cluster import ServedCluster
 
+pytestmark = pytest.mark.slow
+
 VALUES = [bytes([number]) * 600_000 for number in range(6)]
 """Several reads of the past."""
 

@@ -179,6 +179,7 @@ def test_a_revision_above_the_request_limit_is_split(etcd: Client, target: Clien
         watch.next_batch(30)
 
 
+@pytest.mark.slow
 def test_an_oversized_value_is_named(etcd: Client, target: Client) -> None:
     refusal = pytest.raises(CommandFailedError, match="key 'huge' has a value of 3,000,000 bytes")
     fill(etcd)

@@ -54,6 +54,7 @@ def copy(target: State, start: int, source: State, goal: int) -> int:
     return revision
 
 
+@pytest.mark.slow
 def test_a_copy_from_any_earlier_state_restores_all_revisions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plan, "DELETIONS_PER_REVISION", 2)
     for seed in range(200):

@@ -20,6 +20,7 @@ def run_seeds(seeds: range) -> None:
         run_seed(seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "first", [0, *(pytest.param(one, marks=LONG) for one in range(GROUP, CAMPAIGN, GROUP))]
 )
@@ -32,6 +33,7 @@ def test_a_seed_repeats_its_run() -> None:
     assert run_seed(seed).world.events == run_seed(seed).world.events
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", PLANTED)
 def test_a_fault_that_is_put_back_is_found(fault: str) -> None:
     patch, symptom = PLANTED[fault]

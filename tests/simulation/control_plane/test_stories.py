@@ -260,6 +260,7 @@ def test_the_directory_of_a_replaced_member_is_reported() -> None:
     assert warning.endswith(f"--cluster-id {scenario.cluster_id:x} --replaced`")
 
 
+@pytest.mark.slow
 def test_only_the_nodes_that_the_cluster_keeps_busy_are_scanned_again() -> None:
     scenario = Scenario(0, hosts=20)
     scenario.start_new()
@@ -269,6 +270,7 @@ def test_only_the_nodes_that_the_cluster_keeps_busy_are_scanned_again() -> None:
     assert calls_in(scenario, int(REPEAT_SECONDS))["task", "scan"] == 3
 
 
+@pytest.mark.slow
 def test_a_node_that_does_not_answer_a_scan_is_logged_and_asked_again() -> None:
     scenario = started()
     scenario.world.boot(host := scenario.world.add_host(Disk({"member1": Directory(0xABC, 7, 1)})))

@@ -72,6 +72,7 @@ def test_options_that_contradict_it(tmp_path: Path, more: dict[str, object]) -> 
         check_options(options_in(tmp_path, **more))
 
 
+@pytest.mark.slow
 def test_revisions_rise_even_if_no_cluster_lives_to_make_a_backup(tmp_path: Path) -> None:
     (tmp_path / "b").mkdir()
     created = new_spec(tmp_path)
@@ -85,6 +86,7 @@ def test_revisions_rise_even_if_no_cluster_lives_to_make_a_backup(tmp_path: Path
         outdated_data.check(created, tmp_path, [], lambda line: None)
 
 
+@pytest.mark.slow
 def test_the_first_backup_of_a_restored_cluster_is_complete(model: Model, tmp_path: Path) -> None:
     """With users, and with the redacted values that the history lacks."""
     model.change({b"/secret": b"current"})

@@ -73,6 +73,7 @@ def pairs_at(model: Model, revision: int) -> list[tuple[bytes, int, int, int, by
     ]
 
 
+@pytest.mark.slow
 def test_every_revision_and_time_can_be_restored(store: HistoryStore, model: Model, tmp_path: Path) -> None:
     """Including a time between two writes."""
     back_up(store, tmp_path / "b", model.time_ms)
@@ -96,6 +97,7 @@ def test_every_revision_and_time_can_be_restored(store: HistoryStore, model: Mod
         find(tmp_path / "b", Point(time_ms=first - 1), str)
 
 
+@pytest.mark.slow
 def test_leases_are_granted_again(store: HistoryStore, model: Model, tmp_path: Path) -> None:
     """With their TTL, if they still existed at the end of the backup."""
     model.change({b"held": b"1"}, lease=8)
@@ -194,6 +196,7 @@ def test_dropped_revisions_are_reported(store: HistoryStore, model: Model, tmp_p
     assert state.pairs == {at: pairs_at(model, at) for at in range(first, first + 4)}
 
 
+@pytest.mark.slow
 def test_a_gap_is_closed(store: HistoryStore, model: Model, tmp_path: Path) -> None:
     """Keys that were deleted in it do not come back."""
     store.append(model.batch(55, 57))
@@ -210,6 +213,7 @@ def test_a_gap_is_closed(store: HistoryStore, model: Model, tmp_path: Path) -> N
     assert restored(tmp_path / "b", Point(revision=57), tmp_path / "before").pairs[57] == pairs_at(model, 57)
 
 
+@pytest.mark.slow
 def test_it_is_compacted_as_it_was(store: HistoryStore, model: Model, tmp_path: Path) -> None:
     time_at = {row.main: row.time_ms for row in model.rows}
     store.append(model.batch(55, 56)._replace(compactions=[Compaction(30, time_at[50])]))

@@ -14,6 +14,8 @@ from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 from tests.history.model import ask, table_of
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def export(store: HistoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):

@@ -195,6 +195,7 @@ def test_sql_output_keeps_links_modes_and_pipes(tmp_path: Path) -> None:
     assert set(tmp_path.iterdir()) == {real, link, pipe}
 
 
+@pytest.mark.slow
 def test_experiment_reports(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("etcray_bench.report.page.describe", lambda run: run)  # plots are slow to draw
     monkeypatch.setattr("etcray_bench.report.page._section", lambda run: "")

@@ -77,6 +77,7 @@ def make(service: HistoryService, directory: Path) -> int:
     return reply.revision
 
 
+@pytest.mark.slow
 def test_under_load_while_the_leader_ends(tmp_path: Path) -> None:
     """Every write that was acknowledged before the backup is in it."""
     with (
@@ -97,6 +98,7 @@ def test_under_load_while_the_leader_ends(tmp_path: Path) -> None:
     assert int(value) == version >= answered
 
 
+@pytest.mark.slow
 def test_users_and_roles_come_back(tmp_path: Path) -> None:
     """The history may read while authentication is on."""
     permission = Permission(key=b"/jobs/")
@@ -137,6 +139,7 @@ def restored(directory: Path) -> Iterator[Stored]:
         yield stored
 
 
+@pytest.mark.slow
 def test_scheduled_backups(tmp_path: Path) -> None:
     """Old backups are removed, and a failure appears in the status."""
     with LocalCluster(tmp_path / "members", nodes=1) as cluster:
@@ -177,6 +180,7 @@ def newest(directory: Path) -> int:
     return max((backup.number for backup in read_backups(directory)[0]), default=0)
 
 
+@pytest.mark.slow
 def test_continuously(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Changes are backed up, an idle cluster writes nothing, and a superseded one refuses writes."""
     monkeypatch.setattr(backup_schedule, "CONTINUOUS_SECONDS", 0.05)
@@ -238,6 +242,7 @@ def test_an_idle_cluster_repairs_its_backup_and_warns_while_one_is_damaged(tmp_p
             wait_for(lambda: "Put the file back" not in service.status().backup.warning or None, "its end")
 
 
+@pytest.mark.slow
 def test_a_clean_stop_backs_up_the_last_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backup_schedule, "CONTINUOUS_SECONDS", 3600)
     plan = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600, is_continuous=True)

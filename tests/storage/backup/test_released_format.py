@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.manifests import read_backups
@@ -15,6 +17,8 @@ from tests.storage.backup.test_backups import write_backup
 from tests.storage.backup.test_foreign_files import files_in, files_of_the_newest
 from tests.storage.backup.test_restoring import history_at
 from tests.upgrade import stored
+
+pytestmark = pytest.mark.slow
 
 
 def test_it_is_restored_and_extended(tmp_path: Path) -> None:

@@ -103,6 +103,7 @@ def test_the_history_keeps_its_base_and_its_gaps(store: HistoryStore, model: Mod
             assert states_of(new, {41, revision}) == {at: model.pairs(at) for at in (41, revision)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [PLAIN, BUMP], ids=["plain", "bumped"])
 def test_sql_continues_from_the_compacted_past(store, model, tmp_path, options) -> None:
     store.append(model.batch(55, 61)._replace(compactions=[Compaction(50, model.time_ms + 5)]))
@@ -129,6 +130,7 @@ def test_sql_continues_from_the_compacted_past(store, model, tmp_path, options) 
         assert service.status().gaps == []
 
 
+@pytest.mark.slow
 def test_a_bumped_snapshot_keeps_its_past_for_sql(tmp_path: Path) -> None:
     changes = [pair(b"a", 2), pair(b"a", 3, create_revision=2, version=2)]
     file = write(tmp_path / "etcd.db", {b"key": changes, b"meta": []})
@@ -170,6 +172,7 @@ def test_without_a_history_none_is_restored(store: HistoryStore, tmp_path: Path)
     assert [path.name for path in (tmp_path / "here").iterdir()] == ["member1"]
 
 
+@pytest.mark.slow
 def test_the_next_launch_finishes_moving_the_history(store, tmp_path, monkeypatch) -> None:
     """But not for a restore that was killed before its cluster existed."""
     back_up(store, tmp_path / "b", 5_000)
@@ -191,6 +194,7 @@ class Restored(Exception):
     pass
 
 
+@pytest.mark.slow
 def test_the_flags_of_up_reach_the_restore(store: HistoryStore, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path / "run"))
     told: list[str] = []

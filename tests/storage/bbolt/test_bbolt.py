@@ -39,6 +39,7 @@ def read(path: Path) -> Content:
         return {name: dict(database.pairs(name)) for name in database.buckets}
 
 
+@pytest.mark.slow
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(content=contents, page_bytes=st.sampled_from([512, 1024, 4096, 65536]))
 def test_what_is_written_is_read(tmp_path: Path, content: Content, page_bytes: int) -> None:
@@ -54,6 +55,7 @@ def test_a_tree_of_any_height(tmp_path: Path, pairs: int) -> None:
     assert read(tmp_path / "db") == content
 
 
+@pytest.mark.slow
 def test_a_branch_has_two_children_or_more(tmp_path: Path) -> None:
     """bbolt counts on it when it removes keys, and does not look for it in a check."""
     for pairs in range(1, 1_500, 7):
@@ -78,6 +80,7 @@ def random_content(generator: random.Random) -> Content:
     }
 
 
+@pytest.mark.slow
 @each_tool()
 @pytest.mark.parametrize("seed", range(6))
 def test_etcds_tools_find_every_page_in_order(tmp_path: Path, tool: Tool, seed: int) -> None:

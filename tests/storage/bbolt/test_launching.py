@@ -63,6 +63,7 @@ def start_others(directory: Path, spec: ClusterSpec) -> LocalCluster:
     return cluster
 
 
+@pytest.mark.slow
 def test_members_without_the_file_never_lead(spec: ClusterSpec, tmp_path: Path) -> None:
     """They would begin an empty cluster."""
     with start_others(tmp_path / "here", spec) as cluster:
@@ -80,6 +81,7 @@ def test_members_without_the_file_never_lead(spec: ClusterSpec, tmp_path: Path) 
         assert wait_for(lambda: cluster.get(b"a"), "the old keys") == b"v"
 
 
+@pytest.mark.slow
 def test_members_on_the_same_machine_have_copies(file: Path, tmp_path: Path) -> None:
     """They need not wait for the first one to serve."""
     spec = begin(tmp_path / "here", file, others_on="a")

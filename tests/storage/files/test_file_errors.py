@@ -123,6 +123,7 @@ def test_a_file_beside_the_wal_of_another_database_is_damaged(database: Path, tm
         read(database)
 
 
+@pytest.mark.slow
 def test_a_file_that_somebody_reads_is_waited_for_and_he_is_named(database: Path) -> None:
     with open_elsewhere(database) as process, pytest.raises(StorageBusyError, match=rf"PID {process}\)"):
         read(database)

@@ -39,6 +39,7 @@ def test_nesting_is_limited():
     assert object_json(nested(5_000)).count("{") == 33
 
 
+@pytest.mark.slow
 def test_damaged_values_give_json_or_nothing():
     rng, decoded = random.Random(1), 0
     for _ in range(3_000):

@@ -18,6 +18,8 @@ from tests.manual.markdown import DOCS
 from tests.storage.kubernetes.scenario import recorded
 from tests.storage.kubernetes.test_sql import WEB, recorded_model, store_of
 
+pytestmark = pytest.mark.slow
+
 NOON_MS = int(datetime(2026, 3, 2, 12, tzinfo=UTC).timestamp() * 1000)
 VERSIONS = [record for record in recorded() if record.key == WEB.decode()]
 
@@ -72,7 +74,6 @@ def shown(place, revision, *, with_managers=False):
     return found
 
 
-@pytest.mark.slow
 def test_the_commands_of_the_page(served):
     run, revisions = served
     lines = example("kubernetes-history.md", "etcray log").splitlines()
@@ -85,7 +86,6 @@ def test_the_commands_of_the_page(served):
     assert json.loads("".join(line.removeprefix("    + ") for line in diff[1:])) == shown(-1, revisions[-1])
 
 
-@pytest.mark.slow
 def test_diff_shows_the_changed_lines_and_json_the_whole_objects(served):
     run, (first, second, *_) = served
     assert [" ".join(line.split()) for line in run("diff", str(first), str(second)).splitlines()[1:]] == [

@@ -86,6 +86,7 @@ def test_changed_paths_leave_out_the_bookkeeping(store):
     ]
 
 
+@pytest.mark.slow
 def test_every_table_decodes(store):
     first, *_, last = (record for record in recorded() if record.key == WEB.decode())
     for source, shown in (
@@ -102,6 +103,7 @@ def test_every_table_decodes(store):
     assert {key for (key,) in rows_of(ask(store, sql))} == OTHERS.keys() - {b"/manifests/other"}
 
 
+@pytest.mark.slow
 def test_a_user_sees_only_permitted_objects(store):
     readable = [(b"/registry/deployments/", b"/registry/deployments0")]
     for source in ("kubernetes_history", "lifetimes", "changes('1970-01-01', now())"):
@@ -130,6 +132,7 @@ def test_a_removed_value_shows_nowhere(tmp_path):
     store.close()
 
 
+@pytest.mark.slow
 def test_an_export_gives_the_same_view_without_python_functions(store):
     with duckdb.connect() as stock:
         stock.register("exported", table_of(ask(store, f"SELECT {EXPORT_COLUMNS} FROM history")))

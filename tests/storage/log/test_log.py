@@ -148,6 +148,7 @@ def test_the_newest_entries_that_fit_a_number_of_bytes_are_known(tmp_path: Path)
     log.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tables", [1, 16])
 def test_log_of_an_earlier_version_goes_on_in_a_journal(tables: int, tmp_path: Path) -> None:
     directory = tmp_path / "log"

@@ -58,6 +58,7 @@ def _filled(directory: Path, count: int = 11) -> Path:
     return directory
 
 
+@pytest.mark.slow
 def test_copy_at_any_moment_has_all_that_was_acknowledged(tmp_path: Path) -> None:
     log = small(tmp_path / "log")
     for index in range(1, 26):
@@ -149,6 +150,7 @@ def test_crash_between_any_two_steps_leaves_before_or_after(
     assert found[-1] == after
 
 
+@pytest.mark.slow
 def test_kill_while_appending_keeps_all_acknowledged_records(tmp_path: Path) -> None:
     code = (
         "import sys, pathlib, threading; from tests.storage.log_workload import fill, small\n"
@@ -296,6 +298,7 @@ _HEADER_BYTES = 12_288
 """The headers of a DuckDB file."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("suffix", "flips"), [(".journal", 120), (".duckdb", 80), ("tip", 40)])
 def test_flipped_bit_is_refused_or_harmless(tmp_path: Path, suffix: str, flips: int, is_long: bool) -> None:
     source = _filled(tmp_path / "log")
@@ -316,6 +319,7 @@ def test_flipped_bit_is_refused_or_harmless(tmp_path: Path, suffix: str, flips: 
     assert outcomes == {"whole"} if suffix == "tip" else "refused" in outcomes
 
 
+@pytest.mark.slow
 def test_shortened_file_is_refused_or_harmless(tmp_path: Path, is_long: bool) -> None:
     source = _filled(tmp_path / "log")
     journal = next(source.glob("*.journal"))
@@ -420,6 +424,7 @@ print("passed")
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", [4, 1000])
 def test_full_disk_changes_nothing_and_can_be_waited_out(tmp_path: Path, rows: int) -> None:
     trial = _in_small_filesystem("print('works')", tmp_path / "trial", "64k")

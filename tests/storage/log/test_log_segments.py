@@ -108,6 +108,7 @@ def test_young_log_is_converted_and_a_trickle_leaves_few_segments(
     log.close()
 
 
+@pytest.mark.slow
 def test_format_switch_decides_what_is_written_and_which_versions_refuse_it(tmp_path: Path) -> None:
     directory = tmp_path / "log"
     turns = [(SEGMENT_FORMAT_BLOB, 1), (SEGMENT_FORMAT_COLUMNS, 2), (SEGMENT_FORMAT_BLOB, 2)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import pairwise
 
+import pytest
 from google.protobuf.message import Message
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -71,6 +72,7 @@ def test_intervals_are_in_order_and_apart(ranges: list[tuple[bytes, bytes]]) -> 
     assert all(KeySet(ranges).holds(start, end or b"\0") for start, end in intervals)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(_PERMISSIONS, st.lists(st.one_of(puts, keeping_puts, deletes, ranges, transactions(2)), max_size=8))
 def test_a_request_is_refused_exactly_if_something_of_it_is_not_allowed(

@@ -176,6 +176,7 @@ COMMANDS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(COMMANDS, max_size=12))
 def test_a_batch_does_what_its_commands_do_alone(requests: list[PutRequest | DeleteRangeRequest]) -> None:
     """Stretches of plain puts take a way of their own, wherever they begin and end."""

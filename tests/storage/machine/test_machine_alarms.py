@@ -134,6 +134,7 @@ def test_unknown_enums_are_answered_and_restored(number: int) -> None:
     driver.put(b"a")
 
 
+@pytest.mark.slow
 def test_alarms_are_bounded() -> None:
     driver = MachineDriver()
     for member in range(ALARMS_MAX):

@@ -8,6 +8,8 @@ import random
 import subprocess
 import sys
 
+import pytest
+
 from etcray_storage.commands import Batch, LeaseCheckpoint, LeaseExpiry, encode_lease_command
 from etcray_storage.proto.rpc_pb2 import (
     CORRUPT,
@@ -22,6 +24,8 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
 )
 from tests.storage.machine_driver import MachineDriver, with_rows
+
+pytestmark = pytest.mark.slow
 
 
 def fingerprint() -> str:

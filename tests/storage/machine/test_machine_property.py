@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from google.protobuf.message import Message
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -34,6 +35,8 @@ from etcray_storage.proto.rpc_pb2 import (
 )
 from tests.storage.machine_driver import MachineDriver, with_rows
 from tests.storage.model import Model
+
+pytestmark = pytest.mark.slow
 
 KEYS = st.sampled_from([b"a", b"ab", b"b", b"c", b"\x00", b"\xff\xff"])
 ENDS = st.sampled_from([b"", b"", b"\x00", b"b", b"c", b"\xff"])

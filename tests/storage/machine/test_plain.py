@@ -79,6 +79,7 @@ def damaged(draw: random.Random, data: bytes) -> bytes:
     return bytes(changed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_plain_requests_come_to_what_protobuf_makes_of_them(seed: int) -> None:
     draw = random.Random(seed)
@@ -162,6 +163,7 @@ def test_reads_of_keys_have_the_same_answers_together() -> None:
     assert machine.read_keys([*requests, UNKNOWN_FIELD + requests[0]]) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_runs_of_plain_puts_come_to_what_protobuf_makes_of_them(seed: int) -> None:
     """Keys repeat within a run, and some are new, deleted, compacted or attached to a lease."""

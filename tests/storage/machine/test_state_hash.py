@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from google.protobuf.message import Message
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -64,6 +65,7 @@ def do(driver: MachineDriver, step: Step) -> None:
         driver.change(step)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.tuples(steps, st.sampled_from(["", "", "flush", "restart"])), max_size=25))
 def test_machines_that_apply_the_same_have_the_same_hash_however_often_they_restart(
@@ -85,6 +87,7 @@ def test_machines_that_apply_the_same_have_the_same_hash_however_often_they_rest
     assert len(seen) == len(script) + 1, "an entry left the hash as it was"
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(steps, min_size=1, max_size=15), steps, st.data())
 def test_hash_tells_a_history_with_one_other_command_for_ever_after(
@@ -208,6 +211,7 @@ def history() -> int:
     return driver.machine.state_hash
 
 
+@pytest.mark.slow
 def test_hash_is_the_same_in_every_process() -> None:
     code = "from tests.storage.machine.test_state_hash import history; print(history())"
     environment = {**os.environ, "PYTHONHASHSEED": "3", "PYTHONPATH": os.pathsep.join(sys.path)}

@@ -62,6 +62,7 @@ def in_chunks(pieces: list[list[RevisionRow]]) -> Rows:
     return Rows(chunks)
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(ROWS, max_size=12), max_size=4), st.data())
 def test_columns_hold_the_rows_that_were_written(pieces: list[list[RevisionRow]], data) -> None:
     made, rows = [row for piece in pieces for row in piece], in_chunks(pieces)

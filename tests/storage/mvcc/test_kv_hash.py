@@ -47,6 +47,7 @@ def test_empty_store_has_a_hash_and_no_other_revision(tables: Tables) -> None:
     tables.close()
 
 
+@pytest.mark.slow
 def test_old_revision_keeps_its_hash_while_history_goes_on(tables: Tables) -> None:
     seen = {}
     for revision in range(2, 12):
@@ -174,6 +175,7 @@ def test_members_that_write_and_drop_at_different_times_have_equal_hashes(
         tables.close()
 
 
+@pytest.mark.slow
 def test_read_that_is_under_way_outlives_a_rewrite_and_the_tables(tables: Tables) -> None:
     """DuckDB closes all connections of an instance with the first one: a read of history that met a
     rewrite used to fail with `Connection already closed`."""

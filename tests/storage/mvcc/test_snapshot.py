@@ -62,6 +62,7 @@ def test_export_names_what_it_holds(exported: SnapshotFile) -> None:
     assert sorted(p.name for p in exported.path.parent.iterdir()) == [exported.path.name, "tables"]
 
 
+@pytest.mark.slow
 def test_install_replaces_the_state_for_good(tmp_path: Path, exported: SnapshotFile) -> None:
     tables = Tables.open(tmp_path)
     tables.stage(puts(1, 2, 500))
@@ -78,6 +79,7 @@ def test_install_replaces_the_state_for_good(tmp_path: Path, exported: SnapshotF
         tables.close()
 
 
+@pytest.mark.slow
 def test_installed_tables_go_on(tmp_path: Path, exported: SnapshotFile) -> None:
     tables = install_snapshot(tmp_path, exported.path, exported.sha256)
     model = Model(5)
@@ -99,6 +101,7 @@ def test_install_replaces_tables_that_cannot_be_opened(tmp_path: Path, exported:
     tables.close()
 
 
+@pytest.mark.slow
 def test_export_is_consistent_while_writes_go_on(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path / "tables")
     tables.stage(puts(1, 2, 20_000))

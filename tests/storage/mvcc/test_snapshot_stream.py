@@ -51,6 +51,7 @@ def test_a_stream_carries_what_a_compaction_leaves(tmp_path: Path, seed: int) ->
     installed.close()
 
 
+@pytest.mark.slow
 def test_writes_and_a_rewrite_between_the_parts_change_nothing(tmp_path: Path, source: Tables) -> None:
     before = read_history(source)
 
@@ -105,6 +106,7 @@ def test_a_damaged_stream_leaves_nothing_and_the_next_one_is_taken(
     assert names(directory) == ["mvcc-00000001.duckdb"]
 
 
+@pytest.mark.slow
 def test_a_stream_that_begins_takes_the_place_of_an_unfinished_one(tmp_path: Path, source: Tables) -> None:
     parts = list(parts_of(source, 0))
     installed = install_stream(tmp_path / "peer", [*parts[:3], *parts])
@@ -112,6 +114,7 @@ def test_a_stream_that_begins_takes_the_place_of_an_unfinished_one(tmp_path: Pat
     installed.close()
 
 
+@pytest.mark.slow
 def test_tables_that_were_built_and_not_installed_are_removed_at_the_next_start(
     tmp_path: Path, source: Tables
 ) -> None:

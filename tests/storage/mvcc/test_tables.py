@@ -46,6 +46,7 @@ def test_fresh_tables_are_empty_at_revision_one(tmp_path: Path) -> None:
     tables.close()
 
 
+@pytest.mark.slow
 def test_membership_is_the_bootstrapped_one_then_that_of_the_newest_flush(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path)
     tables.bootstrap(FOUNDERS)
@@ -61,6 +62,7 @@ def test_membership_is_the_bootstrapped_one_then_that_of_the_newest_flush(tmp_pa
     tables.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, SMALL_INSERT_ROWS, SMALL_INSERT_ROWS + 1, 25_000])
 def test_flush_of_any_size_comes_back_unchanged(tmp_path: Path, count: int) -> None:
     tables = Tables.open(tmp_path)

@@ -20,6 +20,8 @@ from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.small_disk import fill, small_disk
 from tests.storage.tables_model import flush, names, put, puts, read_history
 
+pytestmark = pytest.mark.slow
+
 ROWS = 2_000
 
 
@@ -68,7 +70,6 @@ def test_a_snapshot_without_room_leaves_nothing_behind(tables: Tables, disk: Pat
 
 
 @pytest.mark.parametrize("work", ["checkpoint", "rewrite"])
-@pytest.mark.slow
 def test_a_disk_that_fills_up_in_the_middle_ends_nothing(
     tables: Tables, disk: Path, monkeypatch: pytest.MonkeyPatch, work: str
 ) -> None:
@@ -83,7 +84,6 @@ def test_a_disk_that_fills_up_in_the_middle_ends_nothing(
     check_that_all_goes_on(tables, disk)
 
 
-@pytest.mark.slow
 def test_reads_go_on_while_a_checkpoint_finds_no_room(
     tables: Tables, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

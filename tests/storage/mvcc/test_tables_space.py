@@ -18,6 +18,7 @@ from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import delete, flush, names, put, puts, read_history
 
 
+@pytest.mark.slow
 def test_tombstone_at_the_compact_revision_stays_and_older_ones_go(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path)
     rows = [put(2, b"a"), put(3, b"b"), put(4, b"c"), delete(5, b"a"), delete(6, b"b"), put(7, b"c")]
@@ -32,6 +33,7 @@ def test_tombstone_at_the_compact_revision_stays_and_older_ones_go(tmp_path: Pat
     tables.close()
 
 
+@pytest.mark.slow
 def test_rewrite_gives_the_space_back_to_the_disk(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path)
     noise = random.Random(1)
@@ -49,6 +51,7 @@ def test_rewrite_gives_the_space_back_to_the_disk(tmp_path: Path) -> None:
     tables.close()
 
 
+@pytest.mark.slow
 def test_maintain_rewrites_when_half_is_garbage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(space, "TABLES_GARBAGE_BYTES_MIN", 1)
     tables = Tables.open(tmp_path)
@@ -68,6 +71,7 @@ def test_maintain_rewrites_when_half_is_garbage(tmp_path: Path, monkeypatch: pyt
     tables.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reopened", [False, True])
 def test_what_a_copy_has_not_read_stays_until_it_has(tmp_path: Path, reopened: bool) -> None:
     tables = Tables.open(tmp_path)
@@ -87,6 +91,7 @@ def test_what_a_copy_has_not_read_stays_until_it_has(tmp_path: Path, reopened: b
     tables.close()
 
 
+@pytest.mark.slow
 def test_what_was_to_be_given_back_goes_as_soon_as_the_copy_has_read_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -104,6 +109,7 @@ def test_what_was_to_be_given_back_goes_as_soon_as_the_copy_has_read_it(
     tables.close()
 
 
+@pytest.mark.slow
 def test_for_a_copy_that_does_not_read_no_more_is_kept_than_its_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -166,6 +172,7 @@ def test_maintain_checkpoints_a_long_wal(tmp_path: Path, monkeypatch: pytest.Mon
     tables.close()
 
 
+@pytest.mark.slow
 def test_rewrite_takes_along_what_is_written_meanwhile(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -190,6 +197,7 @@ def test_rewrite_takes_along_what_is_written_meanwhile(
     tables.close()
 
 
+@pytest.mark.slow
 def test_rewrite_on_a_full_disk_leaves_everything_as_it_was(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -212,6 +220,7 @@ def test_rewrite_on_a_full_disk_leaves_everything_as_it_was(
     tables.close()
 
 
+@pytest.mark.slow
 def test_rows_are_found_while_writes_checkpoints_and_rewrites_go_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -60,6 +60,7 @@ def uncached(version: int = versions.NEWEST) -> MachineDriver:
     return driver
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(
     st.lists(writes | ranges | st.sampled_from(["flush", "restart"]), max_size=25),

@@ -42,6 +42,7 @@ def compressions(tables: Tables) -> set[str]:
     return {name for (name,) in tables._file.writer.query(COMPRESSIONS)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "compression"), [(200, "ZSTD"), (10_000, "Uncompressed")])
 def test_only_small_values_are_compressed_and_any_of_them_are_found(tmp_path: Path, size, compression):
     rows = rows_of(3 * MIB // size, size)
@@ -121,6 +122,7 @@ def test_scans_and_the_feed_are_bounded_in_bytes(tmp_path: Path, monkeypatch):
     tables.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_table", [False, True], ids=["upgrade", "upgrade after a rollback"])
 def test_sizes_are_added_for_the_rows_of_an_earlier_version(tmp_path: Path, has_table):
     rows = rows_of(200, 1_000)
@@ -141,6 +143,7 @@ def test_sizes_are_added_for_the_rows_of_an_earlier_version(tmp_path: Path, has_
         tables.close()
 
 
+@pytest.mark.slow
 def test_large_values_of_an_earlier_version_are_rewritten_unless_the_quota_needs_them_compressed(
     tmp_path: Path, monkeypatch
 ):

@@ -48,6 +48,7 @@ def large_offsets(path: Path) -> list[int]:
 # --- the tables ---------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_sound_tables_pass_again_and_again_with_all_their_rows_seen(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path)
     tables.stage(puts(1, 2, 3 * VERIFY_STEP_ROWS))
@@ -88,6 +89,7 @@ def test_transaction_larger_than_a_fetch_is_seen_whole(tmp_path: Path) -> None:
     tables.close()
 
 
+@pytest.mark.slow
 def test_bit_that_flips_under_running_tables_is_found_although_memory_has_the_block(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path)
     tables.stage(flush(1, [put(2 + n, b"k%d" % n, os.urandom(300)) for n in range(20_000)]))
@@ -114,6 +116,7 @@ def test_check_waits_for_a_long_read_to_end(tmp_path: Path) -> None:
     tables.close()
 
 
+@pytest.mark.slow
 def test_rows_that_no_machine_makes_are_found(tmp_path: Path) -> None:
     for number, row in enumerate(
         (
@@ -153,6 +156,7 @@ def write(tables: Tables, driver: MachineDriver) -> None:
     tables.write()
 
 
+@pytest.mark.slow
 def test_rows_agree_with_the_memory_that_made_them_through_deletions_and_compactions(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path)
     driver = machine_on(tables)
@@ -199,6 +203,7 @@ def test_memory_and_disk_that_differ_are_found(tmp_path: Path, damage: str) -> N
     tables.close()
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_sound_tables_are_never_called_damaged(
@@ -238,6 +243,7 @@ def append(log: Log, count: int, size: int = 300) -> None:
     log.maintain()
 
 
+@pytest.mark.slow
 def test_sound_log_passes_while_it_grows_and_is_compacted(tmp_path: Path) -> None:
     log = Log.open(tmp_path / "log", segment_rows=50)
     verifier = log.verifier()
@@ -252,6 +258,7 @@ def test_sound_log_passes_while_it_grows_and_is_compacted(tmp_path: Path) -> Non
     assert not verifier.step()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kept", [20, 16, 7, 1])
 def test_segments_that_go_while_a_pass_is_under_way_are_passed_over(tmp_path: Path, kept: int) -> None:
     """Only those that were checked, the one that is half checked with them, or some more."""
@@ -266,6 +273,7 @@ def test_segments_that_go_while_a_pass_is_under_way_are_passed_over(tmp_path: Pa
     log.close()
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_sound_log_is_never_called_damaged(

@@ -45,6 +45,7 @@ def filled(tmp_path_factory):
     store.close()
 
 
+@pytest.mark.slow
 def test_changes_take_times_revisions_and_both_as_text(filled):
     store, model = filled
     first, last = model.rows[30].time_ms, model.rows[130].time_ms
@@ -65,6 +66,7 @@ def test_changes_take_times_revisions_and_both_as_text(filled):
     assert "yesterday" in ask(store, sql, "yesterday", new).error_message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("readable", [None, [(b"/a", b"/b")]])
 def test_a_time_before_retention_is_refused(tmp_path, readable):
     model = Model()
@@ -109,6 +111,7 @@ def test_lifetimes_run_from_each_creation_to_its_delete(filled):
     assert {life["lease_expired"] for life in lives} == {None, True, False}
 
 
+@pytest.mark.slow
 def test_an_export_gives_the_same_answers_without_python_functions(filled):
     store, model = filled
     with duckdb.connect() as stock:

@@ -48,6 +48,7 @@ def store(tmp_path_factory):
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sql", PIVOTS)
 def test_a_pivot_has_the_columns_and_rows_that_duckdb_gives(store, sql):
     with duckdb.connect() as plain:
