@@ -64,14 +64,11 @@ ROTATING: Final = (
     "tests/cluster/test_watch_guarantees.py",
     "tests/cluster/test_written.py",
     "tests/compiled/test_version.py",
+    "tests/config/",
     "tests/differential/test_cluster_against_etcd.py",
     "tests/examples/",
-    "tests/gateway/console/",
-    "tests/gateway/postgres/",
-    "tests/gateway/tls/test_cluster.py",
-    "tests/history/test_cluster_history.py",
-    "tests/history/test_export.py",
-    "tests/history/test_sql_values.py",
+    "tests/gateway/",
+    "tests/history/",
     "tests/launching/test_detached_cluster.py",
     "tests/logs/",
     "tests/maps/",
@@ -82,10 +79,11 @@ ROTATING: Final = (
     "tests/storage/query/",
     "tests/stress/",
     "tests/tidy/test_failures.py",
+    "tests/tidy/test_rings.py",
     "tests/transport/",
 )
 """The beginnings of the names of ring 2's tests in rotation. CI runs all others every time: among them are
-those of consensus, storage, backups, failover and upgrades."""
+those of consensus, the log and the tables, backups, failover and upgrades."""
 
 ROTATING_LONG: Final = (
     "tests/benchmarks/laboratory/test_interrupted.py",
