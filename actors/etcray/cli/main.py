@@ -3,6 +3,7 @@ runs."""
 
 from __future__ import annotations
 
+import atexit
 import sys
 from io import TextIOWrapper
 from typing import Annotated, Any, Final, NoReturn
@@ -23,7 +24,7 @@ from etcray.cli.options import Address, Answering, ConfigFile, Json, Requirement
 from etcray.cli.summaries import GROUPS
 from etcray.config.sources import WORDS, UpCommand
 from etcray.errors import ClusterError, OptionsError
-from etcray.support.clean_output import ray_messages_on_stderr
+from etcray.support.clean_output import hide_grpc_exit_error, ray_messages_on_stderr
 from etcray.support.terminal import say
 
 EXIT_FAILED: Final = 1
@@ -195,6 +196,7 @@ def main() -> NoReturn:
     """The entry point: every expected error becomes one message and an exit code."""
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")  # regardless of the locale, to match the bytes of keys
+    atexit.register(hide_grpc_exit_error)
     try:
         with ray_messages_on_stderr():
             app()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
@@ -31,3 +32,15 @@ def ray_messages_on_stderr() -> Iterator[None]:
         return
     with redirect_stdout(cast(TextIO, _Diverting(sys.stdout))):
         yield
+
+
+def hide_grpc_exit_error() -> None:
+    """A command registers this with `atexit` before it joins Ray, so that it runs after Ray's own handlers.
+
+    With Ray's TLS, gRPC waits in a C exit handler for a shutdown that never comes, and logs that as an error.
+    `GRPC_VERBOSITY=NONE` would also hide why a handshake fails. Python's standard error stays as it is."""
+    has_tls = os.environ.get("RAY_USE_TLS", "0").lower() in ("1", "true")
+    if has_tls and "ray" in sys.modules and sys.stderr is not None:
+        sys.stderr.flush()
+        sys.stderr = os.fdopen(os.dup(2), "w", buffering=1, errors="backslashreplace")
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
