@@ -113,7 +113,7 @@ class Payload(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The data of one log entry."""
 
     time_ms: int
-    """The leader's wall clock in milliseconds since 1970, made monotonic at append."""
+    """The leader's wall clock in milliseconds since 1970."""
     batches: list[bytes]
     """Encoded `Batch`es."""
 

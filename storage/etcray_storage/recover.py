@@ -235,7 +235,7 @@ class _Opened:
                 if entry.index <= log.hard_state.commit:
                     self.committed_revision = machine.revision
                 if entry.data:
-                    time_ms = max(time_ms, decode_payload(entry.data).time_ms)
+                    time_ms = decode_payload(entry.data).time_ms
             self._flush()
         return time_ms
 

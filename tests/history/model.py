@@ -11,11 +11,14 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 import pyarrow.parquet
 
+from etcray.support.tick_clock import wall_ms
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, HistoryBatch, empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.query.messages import Query, QueryAnswer, Run
 from etcray_storage.query.sandbox import Sandbox
+from etcray_storage.query.schema import may_use_times
+from etcray_storage.timeline import Timeline
 
 KEY_COLUMNS = ("key", "value", "mod_revision", "create_revision", "version", "lease")
 KEYS = (b"/a/x", b"/a/y", b"/b/x/1", b"/b/x/2", b"plain", b"\xff\x00", b"/a", b"")
@@ -141,6 +144,7 @@ def ask(
             part_ranges=[(part.first_revision, part.last_revision) for part in snapshot.sealed],
             imports=snapshot.imports,
             lineage=snapshot.lineage,
+            timeline=snapshot.timeline(wall_ms()) if may_use_times(sql) else Timeline(),
         )
         return _sandbox().run(run, relations)
     finally:

@@ -190,8 +190,8 @@ def test_a_time_is_the_first_revision_at_or_after_it(tmp_path):
     store, model = rotated(tmp_path)
     snapshot = store.snapshot()
     for row in model.rows:
-        assert revision_at(snapshot, row.time_ms) == row.main
-        assert revision_at(snapshot, row.time_ms + 1) == row.main + 1
+        assert revision_at(snapshot, row.time_ms, model.time_ms) == row.main
+        assert revision_at(snapshot, row.time_ms + 1, model.time_ms) == row.main + 1
     store.close()
 
 

@@ -24,6 +24,7 @@ from etcray.client import AsyncClient, Client
 from etcray.errors import CommandFailedError
 from etcray.sql import export as exporting
 from etcray.sql.export_files import DATABASE, STATE, TEMPORARY, opened
+from etcray.support.tick_clock import wall_ms
 from etcray_storage.history import erasing
 from etcray_storage.history.retention import Retention
 from etcray_storage.query import schema
@@ -31,6 +32,7 @@ from etcray_storage.query.pool import QueryPool
 from tests.gateway.postgres.serving import serving
 from tests.history.model import KEY_COLUMNS, Model, open_store
 from tests.history.test_users import served  # noqa: F401
+from tests.history.test_wrong_clocks import BOOT_IN_1970, HOUR, YEAR, World, text_of
 from tests.storage.kubernetes.samples import field, stored
 
 pytestmark = pytest.mark.slow
@@ -119,6 +121,30 @@ def shell(database, *arguments):
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, cwd="/", env={"TZ": "UTC"})
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("error_ms", [YEAR, BOOT_IN_1970])
+def test_an_export_refuses_the_times_that_a_wrong_clock_hides(history, error_ms):
+    world = World(now_ms=wall_ms() - HOUR)
+    for error in (0, error_ms, 0):
+        world.write(3, error)
+    history.model = world.model
+    history.write()
+
+    def revision_at(revision):
+        return history.rows(
+            f"SELECT max(mod_revision) FROM kv_as_of('{text_of(world.moments()[revision - 2])}')"
+        )
+
+    for last, known in ((4, [2, 3]), (6, [2, 3]), (10, [2, 3, 8, 10])):
+        history.export(f"--to={last}")
+        assert [revision_at(one) for one in known] == [[(one,)] for one in known]
+        for unknown in (5, 7):
+            with pytest.raises(duckdb.Error, match="is not known"):
+                revision_at(unknown)
+    logged = CliRunner().invoke(app, ["log", "price", f"--endpoints={history.address}"])
+    assert logged.stderr == "Warning: a clock may have been wrong at revisions 5 to 7\n"
 
 
 def test_a_second_run_adds_only_what_is_new_and_every_table_equals_the_historys(history, monkeypatch):

@@ -217,16 +217,16 @@ MUTANTS = (
         ("tests/storage/machine/test_machine.py::test_delete_of_nothing_keeps_the_revision",),
     ),
     Mutant(
-        "the clock goes back",
+        "the clock goes back below its cluster version",
         "L12",
         (
             Edit(
                 "Clock.advance",
-                "        self.time_ms = max(self.time_ms, time_ms)\n",
-                "        self.time_ms = time_ms\n",
+                "version >= CLOCK_STEPS and ",
+                "",
             ),
         ),
-        ("tests/storage/machine/test_machine.py::test_time_never_goes_back_not_even_over_a_restart",),
+        ("tests/storage/machine/test_machine.py::test_time_goes_back_only_for_a_clock_that_is_far_behind",),
     ),
     Mutant(
         "the clock is forgotten in a restart",
@@ -238,7 +238,7 @@ MUTANTS = (
                 "        self._taken_ms = int.from_bytes",
             ),
         ),
-        ("tests/storage/machine/test_machine.py::test_time_never_goes_back_not_even_over_a_restart",),
+        ("tests/storage/machine/test_machine.py::test_time_goes_back_only_for_a_clock_that_is_far_behind",),
     ),
     Mutant(
         "the state hash does not cover deletions",

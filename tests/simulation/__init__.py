@@ -27,7 +27,8 @@ What is checked
     are sent only when durable; nothing is applied that could still be lost; all members that apply an entry
     get the same changes, responses and state hash, and have the same whole state every few entries and after
     every restart or snapshot; a gateway gets the response from the entry's first application; any quorums of
-    two consecutive configurations overlap; each Raft core's own invariants hold.
+    two consecutive configurations overlap; each Raft core's own invariants hold. A revision has its
+    leader's time, whatever the clocks of earlier leaders said.
     Watchers get every event once and in order, from any member, across compactions and snapshots.
     A user whose permissions change (`users`) is never checked against older ones than were already observed.
     After the faults end, within a bound of virtual time: every request is answered, damaged members are

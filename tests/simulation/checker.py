@@ -22,6 +22,7 @@ from etcray.raft.log import LogReader
 from etcray.raft.messages import AppendResponse, VoteRequest, VoteResponse
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Ready, Role
+from etcray_storage import versions
 from etcray_storage.commands import (
     Batch,
     BatchAnswer,
@@ -32,6 +33,7 @@ from etcray_storage.commands import (
     decode_payload,
 )
 from etcray_storage.errors import SESSION_EXPIRED, TIMEOUT
+from etcray_storage.machine.clock import HELD_MS_MAX
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory import references
@@ -212,6 +214,11 @@ class Checker:
 
     def _first_applied(self, entry: Entry, answers: list[BatchAnswer], machine: Any) -> None:
         before = self.revision
+        if machine.changes and machine.cluster_version >= versions.CLOCK_STEPS:
+            ahead_ms = machine.changes[0].time_ms - decode_payload(entry.data).time_ms
+            assert 0 <= ahead_ms <= HELD_MS_MAX, (
+                f"{entry.index} is dated {ahead_ms} ms after its leader's clock"
+            )
         for change in machine.changes:
             assert change.main >= self.revision, f"revision {change.main} after {self.revision}"
             self.revision = change.main

@@ -27,7 +27,7 @@ def diverge(simulation: Simulation, host: Host) -> int:
     """Change what the member holds in memory; the index from which on its state is another one."""
     machine = machine_of(host)
     simulation.checker.diverged.add(host.id)
-    machine._clock.advance(machine._clock.time_ms + 600_000)
+    machine._clock.time_ms += 600_000
     return int(machine.applied_index) + 1
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import random
 import sys
-import threading
 import time
 import traceback
 from collections.abc import Callable
@@ -85,8 +84,6 @@ class OpenMember:
         self._notes = EventNotes(
             self.directory.path, spec.name, recovered.machine, recovered.commit_index, self._name_of
         )
-        self._last_time_ms = 0
-        self._time_lock = threading.Lock()
         self.links = links
         self._create_parts(cluster, recovered, measure_free)
 
@@ -165,7 +162,7 @@ class OpenMember:
         )
         dependencies = Dependencies(
             clock=self.clock,
-            time_ms=self.time_ms,
+            time_ms=wall_ms,
             rng=random.Random(os.urandom(16)),
             writer=self.writer,
             on_snapshot_wanted=lambda wanted: self.sender.want(wanted),
@@ -203,13 +200,6 @@ class OpenMember:
     @property
     def driver(self) -> Driver:
         return self.replica.driver
-
-    def time_ms(self) -> int:
-        """The wall clock for new entries; never goes back within this process. (Across leaders the
-        state machine keeps it monotonic, because it sees the entries of all of them.)"""
-        with self._time_lock:
-            self._last_time_ms = max(self._last_time_ms, wall_ms())
-            return self._last_time_ms
 
     # --- background work ------------------------------------------------------------------------
 
@@ -308,6 +298,8 @@ class OpenMember:
             cluster_version=machine.cluster_version,
             supported_version=versions.NEWEST,
             host=os.uname().nodename,
+            wall_ms=wall_ms(),
+            replicated_ms=machine.time_ms,
             compaction_due=self.replica.compactor.target,
         )
 

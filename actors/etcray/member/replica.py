@@ -61,7 +61,7 @@ class Dependencies:
     clock: Callable[[], float]
     """Monotonic seconds, for all timeouts; see `tick_clock`."""
     time_ms: Callable[[], int]
-    """The wall clock for new entries, in milliseconds since 1970; must not go back."""
+    """The wall clock for new entries, in milliseconds since 1970."""
     rng: random.Random
     """Must be seeded differently on each member, or they would draw the same election timeouts."""
     writer: RecordWriter

@@ -24,13 +24,15 @@ from pyarrow import compute, parquet
 
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.export_files import ExportDirectory, other_content
+from etcray_storage.history import times
 from etcray_storage.history.imports import Mark, imported
 from etcray_storage.history.rows import LOST_DELETION_SUB, Gap, merged
 from etcray_storage.limits import MIB
 from etcray_storage.lineage import BEHIND_SOURCE, IMPORT_MARKER, Lineage, UnknownTime
 from etcray_storage.query import exported
-from etcray_storage.query.result_types import LINEAGE, PERMISSIONS, WARNING
+from etcray_storage.query.result_types import LINEAGE, PERMISSIONS, WARNING, timeline_in
 from etcray_storage.query.schema import EXPORT_COLUMNS, LAST_TIME_MS
+from etcray_storage.timeline import Timeline, timeline_of
 
 ROWS_PER_FILE: Final = 500_000
 BYTES_PER_FILE: Final = 32 * MIB
@@ -60,8 +62,12 @@ _FINGERPRINT: Final = f"""SELECT count(*), sum(mod_revision), sum(epoch_ms(commi
 _KEPT: Final = """SELECT key, mod_revision, committed_at FROM history WHERE mod_revision <= ? AND op = 'put'
     ORDER BY mod_revision DESC LIMIT 100"""
 _IN_COMMON: Final = "SELECT key FROM rows SEMI JOIN kept USING (key, mod_revision, committed_at) LIMIT 1"
-_NEXT_TIME: Final = "SELECT epoch_ms(min(committed_at)) FROM history WHERE mod_revision > ?"
-_LAST_TIME: Final = "SELECT epoch_ms(max(committed_at)) FROM history WHERE mod_revision <= ?"
+_NEXT: Final = """SELECT min(mod_revision), epoch_ms(arg_min(committed_at, mod_revision)) FROM history
+    WHERE mod_revision > ?"""
+_LAST_TIME: Final = """SELECT epoch_ms(arg_max(committed_at, mod_revision)) FROM history
+    WHERE mod_revision <= ?"""
+_BASE_TIME: Final = """SELECT coalesce(arg_min(committed_at, mod_revision), now()) FROM history
+    WHERE mod_revision >= ?"""
 _MARKS: Final = """SELECT create_revision, max(mod_revision) FROM rows WHERE key = ?
     GROUP BY create_revision, CASE WHEN op = 'delete' THEN mod_revision END"""
 _NEWEST: Final = """SELECT $1::BIGINT AS id, key, max(mod_revision) AS mod_revision FROM history
@@ -144,6 +150,7 @@ class Export:
             own += imported(map(Mark._make, _tuples(marks)))
         sides = {name: self._ask(f"FROM {name}", []).arrow() for name in exported.SIDE_TABLES}
         names = [file.path.name for file in chain]
+        timeline = self._timeline([file.path for file in chain])
         return exported.Contents(
             self._directory.path,
             names,
@@ -152,7 +159,8 @@ class Export:
             left_out,
             self._no_rows,
             sides,
-            self._unknown_times(position),
+            [*timeline.unknown_times, self._end(position, timeline)],
+            suspects=timeline.suspects,
         )
 
     def _rows(self, sql: str, *parameters: Any) -> list[tuple[Any, ...]]:
@@ -170,17 +178,34 @@ class Export:
             )
         return answer
 
-    def _unknown_times(self, position: int) -> list[UnknownTime]:
-        """The time ranges whose state the export does not know. The export is complete until the next change
-        after `position`, or else until this run began. If the cluster is behind the source that it follows,
-        and there is no next change, the export is complete only until its last change."""
-        ((next_ms,),) = self._rows(_NEXT_TIME, position) if position < self._now else [(None,)]
+    def _timeline(self, paths: Sequence[Path]) -> Timeline:
+        """From the files, because they may have revisions that the history has dropped."""
+        stretches = []
+        for path in paths:
+            revisions, stamps = parquet.read_table(path, columns=["mod_revision", "committed_at"]).columns
+            in_ms = stamps.cast(pa.timestamp("ms", "UTC"), safe=False).cast(pa.int64())
+            stretches += times.stretches_in(pa.table([revisions, in_ms], names=times.COLUMNS))
+        return timeline_of(stretches, self._begun_ms, self._source.lineage.ancestors)
+
+    def _end(self, position: int, timeline: Timeline) -> UnknownTime:
+        """The export is complete until the next change after `position`, or else until this run began. If the
+        cluster is behind the source that it follows, and there is no next change, the export is complete only
+        until its last change. It ends before a suspect time of either change."""
+        answer = self._ask(_NEXT, [position]).arrow()
+        ((revision, next_ms),) = _tuples(answer) if position < self._now else [(None, None)]
         known_ms = self._begun_ms if next_ms is None else next_ms - 1
         if self._is_behind and next_ms is None:
             known_ms = self._rows(_LAST_TIME, position)[0][0] or 0
+        whole = timeline_in(answer.schema.metadata)
+        suspects = (
+            timeline.suspect_of(position),
+            whole.suspect_of(position),
+            whole.suspect_of(revision or 0),
+        )
+        known_ms = max(0, min((one.after_ms for one in suspects if one), default=known_ms))
         when = datetime.fromtimestamp(known_ms / 1000, UTC).isoformat(" ", "milliseconds")
         reason = f"this export ends at {when}. Export again, or ask for 'infinity' to get its newest state"
-        return [*self._source.lineage.unknown_times(), UnknownTime(known_ms, LAST_TIME_MS, reason)]
+        return UnknownTime(known_ms, LAST_TIME_MS, reason)
 
     # --- lineage ----------------------------------------------------------------------------------
 
@@ -293,9 +318,7 @@ class Export:
         while (keys := self._ask(sql, [base, start]).arrow()).num_rows:
             known.append(keys)
             start = keys["key"][-1].as_py() + b"\0"
-        ((time,),) = self._rows(
-            "SELECT coalesce(min(committed_at), now()) FROM history WHERE mod_revision >= ?", base
-        )
+        ((time,),) = self._rows(_BASE_TIME, base)
         paths = [file.path for file in self._directory.chain()]
         lost = exported.query(paths, _LOST, [base, time], known=pa.concat_tables(known))
         columns = [

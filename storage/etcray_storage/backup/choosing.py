@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
-import pyarrow.parquet as parquet
 
 from etcray_storage.backup import Point
 from etcray_storage.backup.directories import Directory, as_directory
@@ -20,10 +20,14 @@ from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.rows import Gap
+from etcray_storage.history.times import dated, stretches_in, times_in
+from etcray_storage.timeline import CLOCK_SKEW_MS, timeline_of
 
 KEYS_NAMED_MAX: Final = 5
 ATTEMPTS: Final = 3
 """How often a backup is chosen while a running cluster's retention removes the chosen one."""
+BACKUP_SKEW_MS: Final = 60_000
+"""A backup's time is taken when it begins, so it may have revisions that are this much later."""
 
 _CONSENT: Final = "--accept-data-loss"
 
@@ -79,8 +83,19 @@ def find(
 def _generation_at(generations: Generations, point: Point) -> Generation:
     """The generation to restore from. For a time, it is that of the cluster that served then. A revision
     number always refers to the current generation."""
-    earlier = (one for one in generations.earlier if point.time_ms is not None and one.backups)
-    return next((one for one in earlier if _reaches(one.backups[-1], point)), generations.current)
+    if point.time_ms is None:
+        return generations.current
+    ancestors = [one for backup in generations.current.backups[-1:] for one in backup.ancestors]
+    for generation in generations.earlier:
+        for last in generation.backups[-1:]:
+            ends = [_now_ms(), *(one.restored_ms for one in ancestors if one.cluster_id == last.cluster_id)]
+            if point.time_ms <= last.time_ms <= min(ends) + BACKUP_SKEW_MS:
+                return generation
+    return generations.current
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
 
 
 def _find(
@@ -88,6 +103,8 @@ def _find(
 ) -> Found:
     found = choose(generations, point, shown, accept_data_loss=accept_data_loss)
     chosen = next(one for one in reversed(generations.all) if found.backup in one.backups)
+    if point == Point():
+        found = found._replace(time_ms=_end_ms(chosen.directory, found.backup))
     found = _with_values(chosen.directory, chosen.backups, found)
     if not found.lost_keys:
         return found
@@ -197,25 +214,31 @@ def _find_latest(checker: Checker, backups: list[Backup], damage: list[str]) -> 
 
 
 def _find_point(
-    directory: Directory, backups: list[Backup], point: Point, damage: list[str], shown: Callable[[int], str]
+    directory: Directory, backups: list[Backup], point: Point, notes: list[str], shown: Callable[[int], str]
 ) -> Found:
     """The oldest intact backup that has the point: it has lost the least history to retention, and its leases
-    are closest in time. Appends to `damage` what it skips."""
+    are closest in time. Appends to `notes` what it skips, and other warnings."""
     checker, newest = Checker(directory, keeps_downloads=True), backups[-1]
-    lacks = ""
-    for backup in backups:
-        if not _reaches(backup, point):
-            continue
-        why = checker.why_damaged(backup)
-        if why:
-            damage.append(f"backup {backup.number} is damaged: {why}")
-            continue
-        revision, time_ms = _locate(directory, backup, point)
-        gap = _gap_at(backup, revision, by_time=point.time_ms is not None)
+    lacks, damage = "", dict.fromkeys(notes)
+
+    def intact(candidates: Iterable[Backup]) -> Iterator[Backup]:
+        for backup in candidates:
+            if why := checker.why_damaged(backup):
+                damage[f"backup {backup.number} is damaged: {why}"] = None
+            else:
+                yield backup
+
+    revision, warnings = point.revision, list[str]()
+    if point.time_ms is not None:
+        revision, warnings = _revision_at(directory, intact(reversed(backups)), point.time_ms, shown)
+    having = [one for one in backups if revision is not None and one.revision >= revision]
+    for backup in intact(sorted(having, key=lambda one: one.time_ms < (point.time_ms or 0))):
+        assert revision is not None, "no backup has it"
+        gap = _gap_at(backup, revision, by_time=False)
         if gap is None:
-            found = Found(directory.fetched, backup, revision, time_ms, newest)
-            _check_time(directory, found, point, shown)
-            return found
+            notes[:] = [*damage, *warnings]
+            time_ms = point.time_ms or _Times(directory, backup).time_of(revision)
+            return Found(directory.fetched, backup, revision, time_ms, newest)
         lacks = lacks or _lacking(directory, backup, revision, gap, shown)
     if lacks:
         raise DataDirectoryError("; ".join([lacks, *damage]))
@@ -224,8 +247,9 @@ def _find_point(
             f"no intact backup in {directory} has that point in time: {'; '.join(damage)}. "
             "`etcray backup --check` lists what can be restored"
         )
+    end = shown(newest.time_ms if point.time_ms is None else _end_ms(directory, newest))  # it is verified
     raise DataDirectoryError(
-        f"the newest backup in {directory} ends with revision {newest.revision}, at {shown(newest.time_ms)}: "
+        f"the newest backup in {directory} ends with revision {newest.revision}, at {end}: "
         "ask for that or an earlier point"
     )
 
@@ -238,44 +262,84 @@ def _without_manifest(directory: Directory, newest: int) -> list[str]:
     return [f"backup {later} has no manifest and is ignored: it did not finish, or the manifest was removed"]
 
 
-def _reaches(backup: Backup, point: Point) -> bool:
-    if point.revision is not None:
-        return backup.revision >= point.revision
-    return point.time_ms is None or backup.time_ms >= point.time_ms
+class _Times:
+    """The times of the revisions in a backup whose parts are verified."""
+
+    def __init__(self, directory: Directory, backup: Backup) -> None:
+        self._paths = {part: directory.fetched / PARTS / part.name for part in backup.parts}
+        stretches = [one for path in self._paths.values() for one in stretches_in(times_in(path))]
+        now_ms = _now_ms()
+        if all(one.last_ms <= backup.time_ms + BACKUP_SKEW_MS for one in stretches):
+            now_ms = min(now_ms, backup.time_ms + BACKUP_SKEW_MS)  # the time since then is no pause in writes
+        self.timeline: Final = timeline_of(stretches, now_ms, backup.ancestors)
+        self.dated: Final = list(map(self.timeline.dated, stretches))
+
+    def revision_at(self, time_ms: int) -> int:
+        """The newest revision that was written by then."""
+        first = max((one.first for one in self.dated if one.first_ms <= time_ms), default=None)
+        if first is None:
+            return 1
+        rows = self._rows_with(first)
+        mains = rows["main"].filter(compute.less_equal(dated(rows, self.timeline), time_ms))
+        return int(compute.max(mains).as_py())
+
+    def time_of(self, revision: int) -> int:
+        """When a revision was written; for a suspect one, the last time that is known to be before it."""
+        if suspect := self.timeline.suspect_of(revision):
+            return max(suspect.after_ms, 0)
+        first = max((one.first for one in self.dated if one.first <= revision), default=None)
+        if first is None:
+            return 0
+        rows = self._rows_with(first)
+        rows = rows.filter(compute.less_equal(rows["main"], revision))
+        return int(rows["time_ms"][compute.index(rows["main"], compute.max(rows["main"])).as_py()].as_py())
+
+    def _rows_with(self, revision: int) -> pa.Table:
+        return times_in(next(path for part, path in self._paths.items() if part.last_revision >= revision))
 
 
-def _locate(directory: Directory, backup: Backup, point: Point) -> tuple[int, int]:
-    """The revision and the time of a point. Times never decrease from one revision to the next."""
-    for times in _times(directory, backup):
-        if point.revision is not None:
-            before = times.filter(compute.less_equal(times["main"], point.revision))
+def _end_ms(directory: Directory, backup: Backup) -> int:
+    """The time until which an intact backup has all writes. It is that of its last revision if the backup's
+    own time comes from a wrong clock: is in the future, or before its revisions."""
+    last_ms = max((part.time_ms_max for part in backup.parts[-1:]), default=0)
+    if last_ms - BACKUP_SKEW_MS <= backup.time_ms <= _now_ms() + CLOCK_SKEW_MS:
+        return backup.time_ms
+    times = _Times(directory, backup)
+    return times.time_of(times.dated[-1].last) if times.dated else 0
+
+
+def _revision_at(
+    directory: Directory, backups: Iterable[Backup], time_ms: int, shown: Callable[[int], str]
+) -> tuple[int | None, list[str]]:
+    """The revision at a time, and warnings; None if the backups end before it. `backups` are intact, and
+    newest first, because later revisions show which clock was wrong. Older ones are asked only for a gap.
+
+    Raises DataDirectoryError if a gap or a wrong clock hides the revision, and for a time before the first
+    write: a mistyped year must not restore an empty cluster."""
+    lacks = ""
+    for backup in backups:
+        times = _Times(directory, backup)
+        revision = times.revision_at(time_ms)
+        if suspect := times.timeline.suspect_at(time_ms):
+            raise DataDirectoryError(
+                f"the revision at {shown(time_ms)} is not known: {suspect.reason}. Ask for another time, or "
+                "use --at-revision"
+            )
+        if not any(one.last > revision for one in times.dated) and _end_ms(directory, backup) < time_ms:
+            break
+        if gap := _gap_at(backup, revision, by_time=True):
+            lacks = _lacking(directory, backup, revision, gap, shown)
+        elif revision == 1 and times.dated:
+            raise DataDirectoryError(
+                f"nothing was written until {shown(time_ms)}: the first change in {directory} is at "
+                f"{shown(times.dated[0].first_ms)}. Ask for that or a later time"
+            )
         else:
-            before = times.filter(compute.less_equal(times["time_ms"], point.time_ms))
-        if before.num_rows:
-            revision = point.revision or int(compute.max(before["main"]).as_py())
-            return revision, point.time_ms or int(compute.max(before["time_ms"]).as_py())
-    return point.revision or 1, point.time_ms or 0
-
-
-def _check_time(directory: Directory, found: Found, point: Point, shown: Callable[[int], str]) -> None:
-    """Raises DataDirectoryError for a time before the first write: a mistyped year must not restore an empty
-    cluster."""
-    if point.time_ms is None or found.revision > 1:
-        return
-    firsts = [
-        compute.min(times["time_ms"]).as_py() for times in _times(directory, found.backup) if times.num_rows
-    ]
-    if firsts:
-        raise DataDirectoryError(
-            f"nothing was written until {shown(point.time_ms)}: the first change in {directory} is at "
-            f"{shown(min(firsts))}. Ask for that or a later time"
-        )
-
-
-def _times(directory: Directory, backup: Backup) -> Iterator[pa.Table]:
-    """Revisions and their times, newest part first."""
-    for part in reversed(backup.parts):
-        yield parquet.read_table(directory.fetched / PARTS / part.name, columns=["main", "time_ms"])
+            unknown = (one for one in times.timeline.restores if one.after_ms < time_ms < one.before_ms)
+            return revision, [one.text for one in unknown]
+    if lacks:
+        raise DataDirectoryError(lacks)
+    return None, []
 
 
 def _gap_at(backup: Backup, revision: int, *, by_time: bool) -> Gap | None:
@@ -287,7 +351,7 @@ def _gap_at(backup: Backup, revision: int, *, by_time: bool) -> Gap | None:
 def _lacking(
     directory: Directory, backup: Backup, revision: int, gap: Gap, shown: Callable[[int], str]
 ) -> str:
-    _, after_ms = _locate(directory, backup, Point(revision=gap.last + 1))
+    after_ms = _Times(directory, backup).time_of(gap.last + 1)
     before = f"{gap.first - 1} or " if gap.first > 1 else ""
     return (
         f"the state at revision {revision} is in no backup: the history had dropped revisions {gap.first} "

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 import pyarrow as pa
+import pyarrow.compute as compute
 
 from etcray_storage.backup.directories import Directory
 from etcray_storage.backup.generations import Generation, Generations
@@ -155,6 +156,13 @@ class _Tail:
         index = bisect_right(self._starts, row) - 1
         return int(self._tables[index][column][row - self._starts[index]].as_py())
 
+    def _has_latest_time(self, part: Part, end: int) -> bool:
+        """Whether the part's rows before `end` have its latest time: last, unless a clock was set back."""
+        if self._value("time_ms", end - 1) == part.time_ms_max:
+            return True
+        rows = pa.concat_tables(self.from_row(end - part.rows)).slice(0, part.rows)
+        return bool(compute.max(rows["time_ms"]).as_py() == part.time_ms_max)
+
     def shared_with(self, backup: Backup) -> list[Part]:
         """The backup's parts that hold the first rows of this tail, in order."""
         shared: list[Part] = []
@@ -166,7 +174,7 @@ class _Tail:
             if part.first_revision != first or end > self.rows:
                 break
             # The range alone is not enough: after a rollback of the data directory it holds other writes.
-            if self._value("time_ms", end - 1) != part.time_ms_max:
+            if not self._has_latest_time(part, end):
                 break
             if self._value("main", end - 1) > part.last_revision:
                 break

@@ -93,7 +93,7 @@ class BaseBuilder:
         last = compute.max(rows["main"]).as_py()
         assert last <= self._compact_revision, f"a row at {last} in a base at {self._compact_revision}"
         assert rows.schema.equals(ROWS_SCHEMA), f"rows of another shape: {rows.schema}"
-        self._time_ms = max(self._time_ms, compute.max(rows["time_ms"]).as_py())
+        self._time_ms = rows["time_ms"][-1].as_py()
         self._add_keys(rows["key"])
         new = above(rows, self._position)
         if not new.num_rows:

@@ -24,6 +24,7 @@ import pyarrow as pa
 import pyarrow.compute as compute
 
 from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.history import times
 from etcray_storage.history.copying import with_missed
 from etcray_storage.history.erasures import NO_LIMIT, Erasure, within_limit, without_values
 from etcray_storage.history.manifest import PARTS, Part
@@ -33,6 +34,10 @@ from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.history.store import HistoryStore, Snapshot
 
 _as_py = methodcaller("as_py")
+
+
+class UnknownTimeError(Exception):
+    """It is not known which revisions were written before a time."""
 
 
 def request_erasure(
@@ -94,24 +99,27 @@ def adopt_missed(store: HistoryStore, others: Sequence[Erasure]) -> bool:
 
 
 def _next_id(store: HistoryStore, now_ms: int) -> int:
-    """The id of a new erasure, which is its time in microseconds. It is never before the newest row's time,
-    which comes from the leader's clock, because `raft_log()` compares the two."""
+    """The id of a new erasure, which is its time in microseconds. It is never before any row's time,
+    which comes from a leader's clock, because `raft_log()` compares the two."""
     snapshot = store.snapshot()
     snapshot.release()
-    times = [part.time_ms_max for part in snapshot.sealed]
-    times += [compute.max(table["time_ms"]).as_py() for table in snapshot.tail[-1:]]
-    return int(max([max([now_ms, *times]) * 1000, *(one.id + 1 for one in snapshot.erasures)]))
+    stamps = [part.time_ms_max for part in snapshot.sealed]
+    stamps += [compute.max(pa.concat_tables(snapshot.tail)["time_ms"]).as_py()] if snapshot.tail else []
+    return int(max([max([now_ms, *stamps]) * 1000, *(one.id + 1 for one in snapshot.erasures)]))
 
 
-def revision_at(snapshot: Snapshot, time_ms: int) -> int:
-    """The first revision that was written at or after this time. Raises StorageCorruptError."""
-    late = [
-        path
-        for path, part in zip(snapshot.parts, snapshot.sealed, strict=True)
-        if part.time_ms_max >= time_ms
-    ]
-    tables = row_groups(Path(late[0]), ["main", "time_ms"]) if late else snapshot.tail
-    mains = (table["main"].filter(compute.greater_equal(table["time_ms"], time_ms)) for table in tables)
+def revision_at(snapshot: Snapshot, time_ms: int, now_ms: int) -> int:
+    """The first revision that was written at or after this time. Raises StorageCorruptError, or
+    UnknownTimeError if a wrong clock hides it."""
+    timeline = snapshot.timeline(now_ms)
+    if suspect := timeline.suspect_at(time_ms):
+        raise UnknownTimeError(f"{suspect.reason}: give a revision instead of a time")
+    stretches = map(timeline.dated, snapshot.stretches())
+    first = next((one.first for one in stretches if one.last_ms >= time_ms), snapshot.position + 1)
+    parts = zip(snapshot.parts, snapshot.sealed, strict=True)
+    path = next((path for path, part in parts if part.last_revision >= first), None)
+    tables = snapshot.tail if path is None else row_groups(Path(path), times.COLUMNS)
+    mains = (one["main"].filter(compute.greater_equal(times.dated(one, timeline), time_ms)) for one in tables)
     return int(min((compute.min(main).as_py() for main in mains if len(main)), default=snapshot.position + 1))
 
 

@@ -8,11 +8,14 @@ revision and all later ones can still be queried.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import pairwise
 
 import msgspec
 
 from etcray_storage.history.manifest import Part
 from etcray_storage.history.rows import Gap
+from etcray_storage.lineage import ALL_REVISIONS
+from etcray_storage.timeline import CLOCK_SKEW_MS, Stretch, timeline_of
 
 
 class Retention(msgspec.Struct, frozen=True):
@@ -26,14 +29,29 @@ class Retention(msgspec.Struct, frozen=True):
     """The total size of the parts. The newest part and its base are kept regardless."""
 
 
-def parts_to_drop(parts: Sequence[Part], retention: Retention, position: int, now_ms: int) -> int:
-    """How many of the oldest parts can be dropped. A base alone is never dropped."""
+def expired_through(stretches: Sequence[Stretch], age_ms: int, now_ms: int, steady_ms: int) -> int:
+    """The revision up to which all are older than `age_ms`. The clock has not jumped for `steady_ms`.
+
+    A clock that jumped ahead looks like a pause in the writes. So the longest pause does not count towards
+    the age until it is itself that old."""
+    dated = list(map(timeline_of(stretches, now_ms).dated, stretches))
+    limit_ms = now_ms - age_ms
+    pauses = [
+        after.first_ms - before.last_ms
+        for before, after in pairwise([*dated, Stretch(0, 0, now_ms - steady_ms, now_ms)])
+        if after.first_ms > limit_ms
+    ]
+    limit_ms -= max((pause for pause in pauses if pause > CLOCK_SKEW_MS), default=0)
+    return next((one.first - 1 for one in dated if one.last_ms >= limit_ms), ALL_REVISIONS)
+
+
+def parts_to_drop(parts: Sequence[Part], retention: Retention, position: int, expired: int) -> int:
+    """How many of the oldest parts can be dropped; revisions up to `expired` are too old. A base alone is
+    never dropped."""
     droppable = 0
     remaining = sum(part.bytes for part in parts)
     for count, part in enumerate(parts[:-1], start=1):
-        too_old = (
-            retention.age_seconds is not None and part.time_ms_max < now_ms - retention.age_seconds * 1000
-        )
+        too_old = part.last_revision <= expired
         too_far = retention.revisions is not None and position - part.last_revision >= retention.revisions
         too_large = retention.bytes is not None and remaining > retention.bytes
         if not (part.base or too_old or too_far or too_large):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -29,12 +30,14 @@ from etcray_storage.history.imports import Mark, imported, marks_in_part
 from etcray_storage.history.manifest import FORMAT, NAME, PARTS, Manifest, Part, read_manifest, write_manifest
 from etcray_storage.history.merge import in_groups_by_key, newest_rows, side_by_side, without_deletions
 from etcray_storage.history.parts import remove_unlisted, why_damaged, write_part
-from etcray_storage.history.retention import Retention, gaps_after_cut, parts_to_drop
+from etcray_storage.history.retention import Retention, expired_through, gaps_after_cut, parts_to_drop
 from etcray_storage.history.rows import ROWS_SCHEMA, Compaction, Gap, HistoryBatch
 from etcray_storage.history.spill import SPILL, remove_spill_files
 from etcray_storage.history.tail import Tail, above
+from etcray_storage.history.times import StretchCache
 from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.lineage import Ancestor, Lineage
+from etcray_storage.timeline import CLOCK_SKEW_MS, Stretch, Timeline, timeline_of
 
 HISTORY_COMPACTIONS_MAX: Final = 10_000
 """The history remembers this many of the newest compactions."""
@@ -84,6 +87,14 @@ class Snapshot:
         self.is_erasing: Final = manifest.is_erasing
         self.may_spill = False
         """Its reader may copy values to temporary files."""
+        self._stretches: Final = store.stretches
+
+    def stretches(self) -> list[Stretch]:
+        """The times of its revisions. The store's first call reads all parts."""
+        return self._stretches.get(self.sealed, self.parts, self.epoch, self.tail)
+
+    def timeline(self, now_ms: int) -> Timeline:
+        return timeline_of(self.stretches(), now_ms, self.lineage.ancestors)
 
     def release(self) -> None:
         """Unpin the files. Idempotent."""
@@ -112,6 +123,9 @@ class HistoryStore:
         self._tail = tail
         self._marks = {part: marks_in_part(directory / PARTS / part.name, part) for part in manifest.parts}
         self._now_ms: Callable[[], int] = lambda: 0
+        self._steady_since: tuple[int, float] | None = None
+        """The wall clock and the monotonic clock when retention first read them, or last saw a jump."""
+        self.stretches: Final = StretchCache()
         self.forgetting = threading.RLock()
         """Held while parts are dropped. Taken before `changing`."""
         self.changing = threading.RLock()
@@ -356,13 +370,14 @@ class HistoryStore:
             return self._forget(is_cancelled, retention or self.retention)
 
     def _forget(self, is_cancelled: Callable[[], bool], retention: Retention) -> bool:
+        expired = self._expired(retention)
         with self.changing:
-            if not self._droppable(retention):
+            if not self._droppable(retention, expired):
                 return False
             with suppress(StorageFullError):  # dropping may be what makes the space
                 self.seal()  # the newest part always stays: that is not the one before the tail
-            dropped, sequence = self._manifest.parts[: self._droppable(retention)], self._manifest.sequence
-            snapshot = self.snapshot()
+            dropped = self._manifest.parts[: self._droppable(retention, expired)]
+            sequence, snapshot = self._manifest.sequence, self.snapshot()
         try:
             paths = [self.directory / PARTS / part.name for part in dropped]
             dropped = dropped[: side_by_side(paths)]
@@ -376,7 +391,7 @@ class HistoryStore:
                 self._put_in_place(dropped, base)
         finally:
             snapshot.release()
-        return self._droppable(retention) > 0
+        return self._droppable(retention, expired) > 0
 
     def _put_in_place(self, dropped: tuple[Part, ...], base: Part | None) -> None:
         """Replace the oldest parts with their base, unless they were dropped as damaged meanwhile."""
@@ -393,8 +408,24 @@ class HistoryStore:
                     (self.directory / PARTS / base.name).unlink()
                 raise
 
-    def _droppable(self, retention: Retention) -> int:
-        return parts_to_drop(self._manifest.parts, retention, self.position, self._now_ms())
+    def _droppable(self, retention: Retention, expired: int) -> int:
+        return parts_to_drop(self._manifest.parts, retention, self.position, expired)
+
+    def _expired(self, retention: Retention) -> int:
+        if retention.age_seconds is None:
+            return 0
+        now_ms, seconds = self._now_ms(), time.monotonic()
+        since_ms, since_seconds = self._steady_since or (now_ms, seconds)
+        if abs(now_ms - since_ms - (seconds - since_seconds) * 1000) > CLOCK_SKEW_MS:
+            since_ms, since_seconds = now_ms, seconds
+        self._steady_since = since_ms, since_seconds
+        snapshot = self.snapshot()
+        try:
+            stretches = snapshot.stretches()
+        finally:
+            snapshot.release()
+        expired = expired_through(stretches, retention.age_seconds * 1000, now_ms, now_ms - since_ms)
+        return min(expired, snapshot.position)
 
     def clear(self) -> None:
         """Drop all revisions, also on a full disk. The position goes back to 1; the erasures stay."""

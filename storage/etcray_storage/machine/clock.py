@@ -1,28 +1,38 @@
 # etcray: pure
 """The replicated clock: when a revision was committed, by the leaders' wall clocks.
 
-Each entry has its leader's time. Leaders' clocks differ and can be set back, but readers of the history
-expect times not to decrease. So an entry with an earlier time gets the latest time seen. That time is
-replicated state: a member that lost it in a restart would date the next revision differently from its peers.
+Each entry has its leader's time. Leaders' clocks differ a little, so an entry with a slightly earlier time
+gets the latest time seen. That time is replicated state: a member that lost it in a restart would date the
+next revision differently from its peers.
+
+An entry with a much earlier time sets the clock back, because one of the two clocks was wrong, and it may
+have been the first. Readers find the step in the rows: see `etcray_storage.timeline`. Below the cluster
+version `CLOCK_STEPS` the clock never goes back.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from etcray_storage.mvcc.rows import StateItem
+from etcray_storage.versions import CLOCK_STEPS
 
 PART = "clock"
+HELD_MS_MAX: Final = 5_000
+"""The clock waits for a leader that is at most this far behind. A change needs a new cluster version."""
 
 
 class Clock:
-    """The latest time of any applied entry."""
+    """The time of the last applied entry."""
 
     def __init__(self) -> None:
         self.time_ms = 0
-        """Milliseconds since 1970; never goes back."""
+        """Milliseconds since 1970."""
         self._taken_ms = 0
 
-    def advance(self, time_ms: int) -> None:
-        self.time_ms = max(self.time_ms, time_ms)
+    def advance(self, time_ms: int, version: int) -> None:
+        if time_ms > self.time_ms or (version >= CLOCK_STEPS and time_ms < self.time_ms - HELD_MS_MAX):
+            self.time_ms = max(time_ms, 0)
 
     def take_items(self) -> list[StateItem]:
         """The time, if it changed since the last call."""

@@ -200,6 +200,11 @@ class StateMachine:
     def txns(self) -> int:
         return self._handlers.txns
 
+    @property
+    def time_ms(self) -> int:
+        """The replicated clock."""
+        return self._clock.time_ms
+
     def remembers(self, session: int, sequence: int) -> bool:
         """Whether this batch was already applied, or may no longer be. The leader must then propose it
         without its own checks, to get the remembered answer."""
@@ -236,7 +241,7 @@ class StateMachine:
         answers: list[BatchAnswer] = []
         if entry.data:
             payload = decode_payload(entry.data)
-            self._clock.advance(payload.time_ms)
+            self._clock.advance(payload.time_ms, self._version.value)
             answers = [self._apply_batch(data, place) for place, data in enumerate(payload.batches)]
         self.changes = self._store.end_entry()
         self._state_hash.advance(

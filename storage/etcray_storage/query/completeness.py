@@ -37,7 +37,7 @@ def warnings(run: Run, asked: Sequence[Asked], gap_times: Sequence[GapTime]) -> 
     )
     found = [
         span.text
-        for span in run.lineage.unknown_times()
+        for span in run.timeline.restores
         for one in asked
         if one.reference.has_times and one.earliest_ms < span.before_ms and span.after_ms < one.latest_ms
     ]
@@ -46,6 +46,22 @@ def warnings(run: Run, asked: Sequence[Asked], gap_times: Sequence[GapTime]) -> 
         more = f" and {len(gaps) - GAPS_TOLD_MAX} more gaps" if len(gaps) > GAPS_TOLD_MAX else ""
         found.insert(0, f"the history lacks revisions {told}{more}: see the table gaps")
     return found
+
+
+def of_wrong_clocks(run: Run, asked: Sequence[Asked]) -> list[str]:
+    """The warnings for a query that selects, orders or groups changes by their times."""
+    return [
+        f"the times of some changes are not known: {suspect.reason}"
+        for suspect in run.timeline.suspects
+        if any(
+            one.reference.first <= suspect.last
+            and suspect.first <= one.reference.last
+            and one.earliest_ms < span.before_ms
+            and span.after_ms < one.latest_ms
+            for one in asked
+            for span in suspect.unknown_times
+        )
+    ][-GAPS_TOLD_MAX:]
 
 
 def _reaches(asked: Asked, gap: Gap, gap_times: Sequence[GapTime]) -> bool:

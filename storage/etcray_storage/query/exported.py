@@ -15,6 +15,7 @@ from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import UnknownTime
 from etcray_storage.query import schema
 from etcray_storage.query.sql_tokens import literal
+from etcray_storage.timeline import Suspect
 
 Connection: TypeAlias = duckdb.DuckDBPyConnection
 DuckDbError = duckdb.Error
@@ -54,6 +55,7 @@ class Contents(NamedTuple):
     unknown_times: Sequence[UnknownTime]
     url: str = ""
     """Where readers of the database find the files, if `directory` is only a temporary copy."""
+    suspects: Sequence[Suspect] = ()
 
 
 def connect(contents: Contents, database: str = ":memory:", *, copies_rows: bool = False) -> Connection:
@@ -96,6 +98,7 @@ def _statements(contents: Contents, copies_rows: bool) -> Iterator[str]:
         gaps,
         exported="store.exported",
         unknown_times=contents.unknown_times,
+        suspects=contents.suspects,
     )
     if contents.left_out:
         first, last = contents.left_out[0]

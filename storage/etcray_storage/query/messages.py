@@ -24,6 +24,7 @@ from etcray_storage.limits import (
     MIB,
 )
 from etcray_storage.lineage import Lineage
+from etcray_storage.timeline import Timeline
 
 INVALID: Final = "invalid"
 REFUSED: Final = "refused"
@@ -122,6 +123,8 @@ class Run(msgspec.Struct, frozen=True):
     threads: int = 1
     spill_directory: str = ""
     spill_bytes: int = 0
+    timeline: Timeline = Timeline()
+    """Empty unless the statement may use times."""
 
     @property
     def unknown(self) -> list[Gap]:

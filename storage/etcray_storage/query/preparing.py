@@ -24,8 +24,8 @@ from etcray_storage.query.pivots import PIVOT_VALUES_MAX, value_queries, with_en
 from etcray_storage.query.postgres_dialect import to_duckdb
 from etcray_storage.query.postgres_inference import Inferred, infer
 from etcray_storage.query.postgres_operators import with_postgres_operators
-from etcray_storage.query.references import Reference, references
-from etcray_storage.query.schema import OF_REVISIONS, OF_STATES, ROOT_ONLY
+from etcray_storage.query.references import Reference, computes_with, references
+from etcray_storage.query.schema import OF_REVISIONS, OF_STATES, ROOT_ONLY, TIME_COLUMNS
 from etcray_storage.query.sql_tokens import PARAMETER, tokenize
 
 _ROWS_PER_BATCH: Final = 2_048
@@ -48,6 +48,8 @@ class Prepared(NamedTuple):
     """The statement's references to the tables of changes (`schema.OF_REVISIONS`)."""
     only_reader: Reference | None
     """The only reference that reads the history's rows, if it is one that `narrowing` knows."""
+    uses_times: bool
+    """Its result depends on the times of changes, and does not only show them."""
 
     def make_enums(self, engine: QueryEngine, parameters: QueryParameters) -> None:
         """Raises RefusedError, and what a query raises."""
@@ -97,12 +99,14 @@ def prepare(parser: Parser, query: Query) -> Prepared:
     tables = allowed.names.union(postgres_catalog.described_tables(allowed.names, sees_all=sees_all))
     definitions = postgres_catalog.definitions(allowed.names, query.postgres or {}, sees_all=sees_all)
     of_rows = allowed.names & (OF_REVISIONS | OF_STATES)
-    readers = references(msgspec.json.decode(tree), of_rows, query.parameters) if of_rows else []
+    nodes = msgspec.json.decode(tree) if of_rows else {}
+    readers = references(nodes, of_rows, query.parameters)
     found = [one for one in readers if one.table in OF_REVISIONS]
     only = readers[0] if len(readers) == 1 and readers[0].select and of_rows <= _NARROWED else None
     if query.postgres is not None:
         definitions.append("SET integer_division = true")
-    return Prepared(prefix + rest, allowed, tables, definitions, enums, found, only if not enums else None)
+    only, uses_times = None if enums else only, computes_with(nodes, TIME_COLUMNS)
+    return Prepared(prefix + rest, allowed, tables, definitions, enums, found, only, uses_times)
 
 
 def with_types(planner: Callable[[], QueryEngine], parser: Parser, sql: str, query: Query) -> Inferred:

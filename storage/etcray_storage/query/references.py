@@ -86,6 +86,18 @@ def references(tree: Node, tables: Set[str], parameters: QueryParameters) -> lis
     return found
 
 
+def computes_with(tree: Node, columns: Set[str]) -> bool:
+    """Whether the statement does more with one of these columns than to return it."""
+    nodes = list(nodes_in(tree))
+    outermost = next((node for node in nodes if node.get("type") == "SELECT_NODE"), {})
+    returned = {id(node) for node in outermost.get("select_list", ()) if not node["alias"]}
+    return any(
+        node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in columns
+        for node in nodes
+        if id(node) not in returned
+    )
+
+
 def column_of(node: Node, select: Node) -> str:
     """The name of a column of the SELECT's own table; empty for any other expression."""
     *qualifier, name = (part.lower() for part in node.get("column_names", [""]))

@@ -9,10 +9,13 @@ zone are labelled UTC, whatever the query's zone.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, Protocol
 
+import msgspec
 import pyarrow as pa
+
+from etcray_storage.timeline import Timeline
 
 REVISION: Final = b"etcray.revision"
 """In the metadata of a result's schema: the revision at which it was answered."""
@@ -24,6 +27,8 @@ WARNING: Final = b"etcray.warning"
 """Schema metadata: a warning that the result may be incomplete, or empty."""
 LINEAGE: Final = b"etcray.lineage"
 """Schema metadata: the `lineage.Lineage` of the history, as JSON."""
+TIMELINE: Final = b"etcray.timeline"
+"""Schema metadata: the `timeline.Timeline` as JSON, if the statement uses times and some are suspect."""
 PERMISSIONS: Final = b"etcray.permissions"
 """Schema metadata: a digest of the keys that the user may read; empty for the role root."""
 PARAMETER_TYPES: Final = b"etcray.parameter_types"
@@ -45,6 +50,11 @@ class SqlType(Protocol):
     @property
     def children(self) -> list[tuple[str, Any]]:
         """For a nested type: the names and types of its children, and other properties."""
+
+
+def timeline_in(metadata: Mapping[bytes, bytes] | None) -> Timeline:
+    """From the metadata of a result's schema."""
+    return msgspec.json.decode((metadata or {}).get(TIMELINE, b"{}"), type=Timeline)
 
 
 def projection(names: Sequence[str], kinds: Sequence[SqlType]) -> str | None:

@@ -24,7 +24,7 @@ from etcray_storage.history.rows import Gap
 from etcray_storage.limits import MIB
 from etcray_storage.lineage import NO_TIME_MS, UnknownTime
 from etcray_storage.query.allow_list import RefusedError
-from etcray_storage.query.completeness import Asked, warnings
+from etcray_storage.query.completeness import Asked, of_wrong_clocks, warnings
 from etcray_storage.query.engine import (
     SCHEMA,
     Failure,
@@ -62,6 +62,7 @@ from etcray_storage.query.result_types import (
     REVISION,
     SQL_TYPE,
     TIME_ZONE,
+    TIMELINE,
     WARNING,
 )
 from etcray_storage.query.schema import (
@@ -79,22 +80,22 @@ from etcray_storage.query.schema import (
     GapTime,
     statements,
 )
+from etcray_storage.timeline import CLOCK_SKEW_MS
 
 ROWS_PER_BATCH: Final = 8_192
 LOCAL_TIMES_MAX: Final = 16
 """At most this many times without a zone are explained in a result."""
 TIME_BOUNDS_MAX: Final = 4
 """At most this many bounds on each side of `committed_at` are evaluated, to decide on a warning."""
-CLOCK_SKEW_MS: Final = 5_000
-"""A time that is further ahead of this machine's clock is in the future."""
 
 _LOCAL_TIME: Final = re.compile(r"\s*\d+[-/]\d{1,2}[-/]\d{1,2}([ T]\d{1,2}:\d{1,2}(:\d{1,2}(\.\d+)?)?)?\s*")
 
 
 _GAP_TIMES: Final = f"""SELECT first_revision AS first, last_revision AS last,
     CASE WHEN first_revision <= 2 THEN -{1 << 62}
-        ELSE coalesce(min(time_ms) FILTER (main >= first_revision - 1), {1 << 62}) END AS first_ms,
-    coalesce(min(time_ms) FILTER (main > last_revision), {1 << 62}) AS end_ms
+        ELSE coalesce(min(store.dated(main, time_ms)) FILTER (main >= first_revision - 1), {1 << 62})
+        END AS first_ms,
+    coalesce(min(store.dated(main, time_ms)) FILTER (main > last_revision), {1 << 62}) AS end_ms
     FROM gaps LEFT JOIN store.rows ON true GROUP BY first_revision, last_revision"""
 """For each gap, the times whose newest revision is in the gap or just before it."""
 
@@ -166,8 +167,8 @@ class Sandbox:
         if prepared.tables & OF_TIMES:
             soon = int(time.time() * 1000) + CLOCK_SKEW_MS
             unknown_times = [
-                *run.lineage.unknown_times(),
                 UnknownTime(soon, LAST_TIME_MS, "it is in the future"),
+                *run.timeline.unknown_times,
             ]
         try:
             return self._attempt(run, relations, prepared, begun, unknown_times, [])
@@ -204,6 +205,7 @@ class Sandbox:
         try:
             asked = [self._asked(engine, run, one) for one in references]
             notes = [*notes, *warnings(run, asked, gap_times)]
+            notes += of_wrong_clocks(run, asked) if prepared.uses_times else []
             if query.warning and prepared.tables & (OF_REVISIONS | OF_STATES):
                 notes.append(query.warning)
             if "kv" in prepared.tables and any(run.position == gap.last for gap in run.imports):
@@ -287,6 +289,7 @@ class Sandbox:
             gaps=run.unknown,
             has_pairs="pairs" in relations,
             unknown_times=unknown_times,
+            suspects=run.timeline.suspects,
         )
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)
@@ -296,7 +299,7 @@ class Sandbox:
 
     def _asked(self, engine: QueryEngine, run: Run, reference: Reference) -> Asked:
         """A bound that cannot be evaluated is ignored."""
-        if not run.unknown and not run.lineage.ancestors:
+        if not run.unknown and not run.timeline.unknown_times:
             return Asked(reference)
 
         def evaluated(expressions: Sequence[Node]) -> Iterator[int]:
@@ -356,7 +359,7 @@ class Sandbox:
         """Computed from all rows, because the numbers and times of revisions are not secret."""
         if not run.unknown:
             return []
-        made = statements({"gaps"}, run.parts, run.position, run.unknown)
+        made = statements({"gaps"}, run.parts, run.position, run.unknown, suspects=run.timeline.suspects)
         found = self._ask(run, relations, made, run.parts, _GAP_TIMES).to_pylist()
         return [GapTime(Gap(row["first"], row["last"]), row["first_ms"], row["end_ms"]) for row in found]
 
@@ -442,6 +445,7 @@ def _metadata(run: Run, notes: Sequence[str], local_times: dict[str, str]) -> di
         REVISION: str(run.position).encode(),
         TIME_ZONE: run.query.time_zone.encode(),
         LOCAL_TIMES: msgspec.json.encode(local_times),
+        **({TIMELINE: msgspec.json.encode(run.timeline)} if run.timeline.suspects else {}),
     }
 
 

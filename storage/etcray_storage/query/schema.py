@@ -34,6 +34,7 @@ from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
 from etcray_storage.query import json_paths
 from etcray_storage.query.kubernetes_view import OBJECTS, kubernetes_history
 from etcray_storage.query.sql_tokens import literal
+from etcray_storage.timeline import Suspect
 
 RETENTION_MARK: Final = "etcray history: "
 
@@ -71,6 +72,7 @@ SCALAR_FUNCTIONS: Final = {
     "changed_paths(old_json, new_json)": (
         "the list of paths at which two JSON documents differ; NULL if either is NULL"
     ),
+    "revision_at(timestamp)": "the revision whose state `kv_as_of` shows for a time",
 }
 
 NAMES: Final = frozenset({*TABLES, *(name.partition("(")[0] for name in TABLE_FUNCTIONS | SCALAR_FUNCTIONS)})
@@ -82,11 +84,14 @@ OF_REVISIONS: Final = frozenset(
 )
 """Tables that a gap makes incomplete. States are complete outside a gap, and refused inside."""
 
-OF_STATES: Final = frozenset({"kv", "kv_at", "kv_as_of", "changes", "leases"})
+OF_STATES: Final = frozenset({"kv", "kv_at", "kv_as_of", "changes", "leases", "revision_at"})
 """The other tables that read the history's rows."""
 
-OF_TIMES: Final = frozenset({"kv_as_of", "changes"})
-"""Table functions that take a time, and so need `GapTime`."""
+OF_TIMES: Final = frozenset({"kv_as_of", "changes", "revision_at"})
+"""Functions that take a time, and so need `GapTime`."""
+
+TIME_COLUMNS: Final = frozenset({"committed_at", "created_at", "deleted_at", "duration"})
+"""The columns that come from the times of revisions."""
 
 OF_MEMBERS: Final = frozenset({"leases", "members"})
 """Tables without a history: they are fetched from a member when a query begins."""
@@ -141,6 +146,12 @@ class GapTime(NamedTuple):
     end_ms: int
 
 
+def may_use_times(sql: str) -> bool:
+    """Whether a statement needs the history's timeline."""
+    lowered = sql.lower()
+    return any(name in lowered for name in OF_TIMES | TIME_COLUMNS)
+
+
 def _text(column: str) -> str:
     return f"try(decode({column}))"
 
@@ -165,6 +176,7 @@ def statements(
     exported: str = "",
     unknown_times: Sequence[UnknownTime] = (),
     has_pairs: bool = False,
+    suspects: Sequence[Suspect] = (),
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -180,6 +192,8 @@ def statements(
         "history": f"CREATE VIEW history AS SELECT {_HISTORY_COLUMNS} FROM store.rows",
         "history_with_previous": f"CREATE VIEW history_with_previous AS {with_previous}",
         **_states(position),
+        "revision_at": f"""CREATE MACRO revision_at("timestamp")
+            AS {_revision_at('"timestamp"::TIMESTAMPTZ')}""",
         "changes": _CHANGES,
         "history_of": _HISTORY_OF,
         "prefixes": _PREFIXES,
@@ -199,7 +213,7 @@ def statements(
         decoded = "decoded" if exported else "decode_kubernetes(value, main)"
         chosen.insert(0, _json_macro("value_json", "value, main, decoded", decoded))
     rows = _exported_rows(exported) if exported else _rows(parts) if gap_times is None else _READABLE_ROWS
-    return [rows, *_revisions(position, gaps, gap_times, unknown_times), *chosen]
+    return [rows, _dated(suspects), *_revisions(position, gaps, gap_times, unknown_times), *chosen]
 
 
 def _gaps(gaps: Sequence[Gap]) -> str:
@@ -246,6 +260,12 @@ _READABLE_ROWS: Final = f"""CREATE VIEW store.rows AS
     UNION ALL SELECT {_READABLE_COLUMNS}, {KEY_TEXT}, {_NOT_DECODED} FROM store.tail"""
 
 
+def _dated(suspects: Sequence[Suspect]) -> str:
+    """A macro for the time of a row as lookups use it, which never decreases: see `timeline`."""
+    cases = "".join(f"WHEN r BETWEEN {one.first} AND {one.last} THEN {one.before_ms} " for one in suspects)
+    return f"CREATE MACRO store.dated(r, ms) AS {f'CASE {cases} ELSE ms END' if cases else 'ms'}"
+
+
 def _revisions(
     position: int,
     gaps: Sequence[Gap],
@@ -268,7 +288,7 @@ def _revisions(
         for span in unknown_times
     )
     if unknown_times:
-        following = "(SELECT arg_min(author, main) FROM store.rows WHERE time_ms > ms)"
+        following = "(SELECT arg_min(author, main) FROM store.rows WHERE store.dated(main, time_ms) > ms)"
         unknown += f"WHEN {following} = {_LATE_AUTHOR} THEN error({literal(LATE_TIME.text)})"
     future = f"'{RETENTION_MARK}revision ' || r || ' is in the future: the newest is {position}'"
     below = f"'{RETENTION_MARK}there is no revision ' || r || ': the first one is 1'"
@@ -298,7 +318,7 @@ def _newest(at: str) -> str:
 
 def _revision_at(moment: str) -> str:
     time_ms = f"epoch_ms(CASE WHEN {moment} IS NOT NULL THEN least({moment}, {_LAST_TIME}) END)"
-    newest = f"(SELECT coalesce(max(main), 1) FROM store.rows WHERE time_ms <= {time_ms})"
+    newest = f"(SELECT coalesce(max(main), 1) FROM store.rows WHERE store.dated(main, time_ms) <= {time_ms})"
     return f"store.known_time_revision({newest}, {time_ms})"
 
 

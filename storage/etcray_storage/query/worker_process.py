@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, cast
@@ -33,7 +34,9 @@ from etcray_storage.query.messages import (
     write_frame,
 )
 from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
+from etcray_storage.query.schema import may_use_times
 from etcray_storage.query_limits import THREAD_ADDRESS_SPACE_MIB, QueryLimits
+from etcray_storage.timeline import Timeline
 
 HISTORY_QUERY_LEFTOVER_MIB: Final = 512
 """A worker that keeps more address space than this after a query is replaced. Allocators keep what they have
@@ -125,6 +128,7 @@ class WorkerProcess:
             snapshot.imports, snapshot.lineage,
             [(part.first_revision, part.last_revision) for part in snapshot.sealed],
             limits.threads, self._spill, spill_bytes,
+            snapshot.timeline(time.time_ns() // 1_000_000) if may_use_times(query.sql) else Timeline(),
         )  # fmt: skip
         try:
             with self._write_lock:

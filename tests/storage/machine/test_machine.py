@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from etcray_storage import errors
+from etcray_storage import errors, versions
 from etcray_storage.commands import (
     Batch,
     BatchAnswer,
@@ -126,17 +126,28 @@ def test_rows_carry_the_clock_of_the_entry_and_the_flush_its_index() -> None:
     ]
 
 
-def test_time_never_goes_back_not_even_over_a_restart() -> None:
-    """A new leader's clock is behind, or the only member's clock was set back."""
-    driver = MachineDriver()
+@pytest.mark.parametrize(
+    ("version", "behind_ms", "goes_back"),
+    [
+        (versions.CLOCK_STEPS, 5_000, False),
+        (versions.CLOCK_STEPS, 5_001, True),
+        (versions.CLOCK_STEPS - 1, 10**9, False),
+    ],
+)
+def test_time_goes_back_only_for_a_clock_that_is_far_behind(
+    version: int, behind_ms: int, goes_back: bool
+) -> None:
+    """A new leader's clock is behind, or the only member's clock was set back. A restart changes nothing."""
+    driver = MachineDriver(version=version)
+    driver.time_ms = 10**12
     driver.put(b"a")
     latest = driver.time_ms
     for _ in range(2):
-        driver.time_ms = 7
+        driver.time_ms = latest - behind_ms - 5
         driver.put(b"a")
         flush = driver.flush()
         assert flush is not None
-        assert list(flush.rows)[-1].time_ms == latest
+        assert list(flush.rows)[-1].time_ms == (driver.time_ms if goes_back else latest)
         driver.restart()
 
 

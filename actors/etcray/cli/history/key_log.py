@@ -17,6 +17,7 @@ from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
 from etcray_storage.kubernetes import MAGIC, object_json
+from etcray_storage.query.result_types import timeline_in
 
 ROWS_MAX: Final = 1_000_000
 VALUE_CHARACTERS: Final = 60
@@ -95,7 +96,12 @@ def _rows(query: str, parameters: list[Any], at: At, stale: bool) -> tuple[list[
     with at.client() as client:
         result = ask(client, query, parameters, Asked(stale, ROWS_MAX, client.timeout))
     warn_of_gaps(result)
-    return result.arrow().to_pylist(), result.revision
+    table = result.arrow()
+    rows = table.to_pylist()
+    for one in timeline_in(table.schema.metadata).suspects:
+        if any(one.first <= row["mod_revision"] <= one.last for row in rows):
+            say(f"Warning: {one.reason}", sys.stderr)
+    return rows, result.revision
 
 
 def _kubernetes_notes(rows: list[dict[str, Any]], at: At, stale: bool) -> dict[int, str]:

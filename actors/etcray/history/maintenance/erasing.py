@@ -21,6 +21,7 @@ from etcray.runtime.state_file import ASIDE
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history.erasing import (
+    UnknownTimeError,
     adopt,
     current_rows,
     erase_due,
@@ -140,7 +141,7 @@ def _erase(request: EraseRequest, store: HistoryStore, work: Callable[[], str]) 
             requested_by=request.requested_by,
             now_ms=wall_ms(),
         )
-    except (StorageFullError, StorageCorruptError) as error:
+    except (StorageFullError, StorageCorruptError, UnknownTimeError) as error:
         return EraseReply(problem=f"nothing was erased: {error}")
     try:
         if problem := work():
@@ -155,7 +156,7 @@ def _before(request: EraseRequest, store: HistoryStore) -> int:
         return request.before_revision or NO_LIMIT
     snapshot = store.snapshot()
     try:
-        return revision_at(snapshot, request.before_ms)
+        return revision_at(snapshot, request.before_ms, wall_ms())
     finally:
         snapshot.release()
 

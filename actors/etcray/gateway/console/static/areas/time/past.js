@@ -53,20 +53,17 @@ export async function readExtent(signal) {
 
 /** The newest revision at a time, or null if there was none yet. @param {Date} when @param {AbortSignal} signal */
 export async function revisionAt(when, signal) {
-  // changes() refuses a time in a gap, and warns of any other unknown one. The future is shown as the present.
-  const parameters = [when.toISOString()];
-  const { warning } = await sql("SELECT count(*) FROM changes($1, $1)", parameters, { signal });
+  // A time in a gap is refused, and any other unknown one has a warning. The future is shown as the present.
+  const { rows, warning } = await sql("SELECT nullif(revision_at(?), 1)", [when.toISOString()], { signal });
   if (warning && when.getTime() <= Date.now()) {
     throw new Error(warning);
   }
-  const query = "SELECT max(mod_revision) FROM history WHERE committed_at <= ?::TIMESTAMPTZ";
-  const { rows } = await sql(query, parameters, { signal });
   return /** @type {number | null} */ (rows[0][0]);
 }
 
 /** The commit time of a revision, or of the last retained one before it. @param {number} revision @param {AbortSignal} signal */
 export async function timeOf(revision, signal) {
-  const query = "SELECT max(committed_at) FROM history WHERE mod_revision <= ?";
+  const query = "SELECT arg_max(committed_at, mod_revision) FROM history WHERE mod_revision <= ?";
   const { rows } = await sql(query, [revision], { signal });
   return /** @type {string | null} */ (rows[0][0]);
 }
