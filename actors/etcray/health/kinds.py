@@ -236,6 +236,14 @@ PREFIX_NEARLY_FULL: Final = Kind(
 COMPACTION_OVERDUE: Final = Kind(
     "CompactionOverdue", WARNING, "an automatic compaction is due, and has not been applied", _LOGS, (), 60
 )
+CLOCK_WRONG: Final = Kind(
+    "ClockWrong",
+    WARNING,
+    "the cluster's time is not the real time, so lookups by time may warn or fail",
+    "Synchronize the clocks of all machines, for example with NTP",
+    (),
+    30,
+)
 HISTORY_COPIES_MISSING: Final = Kind(
     "HistoryCopiesMissing",
     WARNING,

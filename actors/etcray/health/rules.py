@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
 
 from etcray.health import kinds
 from etcray.health.alarms import of_alarms, of_space
@@ -11,6 +12,10 @@ from etcray.protocol.conditions import Condition
 from etcray.protocol.history import BackupStatus, HistoryStatus, SourceStatus
 from etcray.protocol.member import MemberStatus
 from etcray.support.quantities import show_time
+from etcray_storage.versions import CLOCK_STEPS
+
+CLOCKS_APART_MS_MAX: Final = 60_000
+"""Far more than the skew that lookups allow, because the statuses are not taken at the same instant."""
 
 
 def of_answers(members: Sequence[MemberStatus], copies: Mapping[str, HistoryStatus]) -> Iterator[Condition]:
@@ -18,6 +23,7 @@ def of_answers(members: Sequence[MemberStatus], copies: Mapping[str, HistoryStat
     yield from of_alarms(members)
     yield from of_space(members, copies)
     yield from of_members(members)
+    yield from of_clocks(members)
     for directory, status in copies.items():
         yield from of_copy(directory.rpartition("/")[2], status)
 
@@ -40,6 +46,25 @@ def of_members(members: Sequence[MemberStatus]) -> Iterator[Condition]:
                 f"the automatic compaction to revision {status.compaction_due} has not been applied",
                 host=status.host,
             )
+
+
+def of_clocks(members: Sequence[MemberStatus]) -> Iterator[Condition]:
+    """Compares the leader's clock with the other members', and with the time that revisions get."""
+    known = [one for one in members if one.wall_ms]
+    leader = max((one for one in known if one.role == "leader"), key=lambda one: one.term, default=None)
+    if leader is None:
+        return
+    for one in known:
+        if abs(one.wall_ms - leader.wall_ms) > CLOCKS_APART_MS_MAX:
+            how = "ahead of" if one.wall_ms > leader.wall_ms else "behind"
+            message = f"the clock of {one.name} is more than a minute {how} that of the leader, {leader.name}"
+            yield kinds.CLOCK_WRONG.found(message, one.name, one.host)
+    if leader.cluster_version < CLOCK_STEPS and leader.replicated_ms > leader.wall_ms + CLOCKS_APART_MS_MAX:
+        yield kinds.CLOCK_WRONG.found(
+            f"new revisions get the time {show_time(leader.replicated_ms)}, ahead of the leader's clock",
+            host=leader.host,
+            advice=f"Check that clock, then run `etcray config set cluster-version={CLOCK_STEPS}`",
+        )
 
 
 def of_copy(name: str, status: HistoryStatus) -> Iterator[Condition]:

@@ -493,6 +493,10 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     working_on: tuple[int, ...] = ()
     """The IDs of the gateway calls in progress. A gateway does not resend these."""
     host: str = ""
+    wall_ms: int = 0
+    """The clock of its machine; 0 if it is not known."""
+    replicated_ms: int = 0
+    """The replicated clock, which dates revisions."""
     compaction_due: int = 0
     """The last revision to which an automatic compaction was due; 0 if none was."""
 

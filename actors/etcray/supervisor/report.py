@@ -17,6 +17,7 @@ from etcray.protocol.status import ClusterStatus, GatewayReport, HistoryReport, 
 from etcray.supervisor.facts import Facts
 from etcray.supervisor.history.history_plan import CopyRole
 from etcray.supervisor.lifecycle import Lifecycle
+from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.placement.spread import quorum_risk
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
 from etcray.support.release import VERSION
@@ -123,9 +124,14 @@ def observe(lifecycle: Lifecycle, status: ClusterStatus, facts: Facts | None) ->
 
 
 def _member_statuses(lifecycle: Lifecycle) -> list[MemberStatus]:
-    """Their hosts get the names that the status uses for nodes."""
+    """Their hosts get the names that the status uses for nodes. An old status does not tell the time."""
+    now = lifecycle.clock()
     return [
-        msgspec.structs.replace(one.status, host=_host_of(lifecycle, one))
+        msgspec.structs.replace(
+            one.status,
+            host=_host_of(lifecycle, one),
+            wall_ms=one.status.wall_ms if one.silent_seconds(now) < SILENT_SECONDS else 0,
+        )
         for one in members_of(lifecycle.records)
         if one.status is not None
     ]
