@@ -13,9 +13,10 @@ from etcray.client import Client
 from etcray.gateway import request_notes
 from etcray.gateway.audit import Answered
 from etcray.gateway.request_notes import KEY_BYTES_MAX, RequestNotes
+from etcray.health.rules import of_copy
 from etcray.history.service import HistoryService
 from etcray.protocol.history import RequestsNote
-from etcray_storage.errors import Code
+from etcray_storage.errors import Code, StorageFullError
 from etcray_storage.history.requests import REQUESTS, RequestLog
 from etcray_storage.history.rows import REQUESTS_SCHEMA
 from tests.gateway.serving import ServingGateway
@@ -144,3 +145,25 @@ def test_notes_are_bounded_and_losses_are_told(monkeypatch: pytest.MonkeyPatch) 
         gateway.run(notes.stop())
     assert troubles == ["7 requests are missing from the audit log (table requests)"]
     assert sum(taken) < 100 * (4 * KEY_BYTES_MAX + 200)
+
+
+def test_jobs_that_a_full_disk_stops_are_conditions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise StorageFullError("no space")
+
+    def failing() -> set[str]:
+        return {one.name for one in of_copy("history", service.status())} - {"HistoryNotRecording"}
+
+    monkeypatch.setattr("etcray.history.following.FORGET_SECONDS", 0.01)
+    with (
+        LocalCluster(tmp_path / "members", nodes=1) as cluster,
+        serving_history(cluster, tmp_path / "history", audit_bytes=1 << 20) as service,
+    ):
+        with monkeypatch.context() as full:
+            full.setattr("etcray_storage.history.requests.RequestLog.append", fail)
+            full.setattr("etcray_storage.history.store.HistoryStore.forget", fail)
+            with pytest.raises(StorageFullError):
+                note_rows(service, 0, 1)
+            wait_for(lambda: failing() == {"AuditLogFailing", "RetentionFailing"}, "both conditions")
+        note_rows(service, 0, 1)
+        wait_for(lambda: not failing(), "their end")

@@ -70,3 +70,4 @@ def test_a_cluster_compacts_by_itself(tmp_path: Path) -> None:
         newest = cluster.leader().status().revision
         wait_for(lambda: cluster.leader().status().compact_revision == newest or None, "a compaction")
         assert cluster.get(b"key") == b"5"
+        assert cluster.leader().status().compaction_due == newest

@@ -75,6 +75,7 @@ def test_a_half_finished_renewal_is_logged_and_holds_back_nothing_else(site: Sit
     (warning,) = site.logged("tls_warning", "reason")  # although no client has connected
     assert f"{site.server.key} does not match the certificate {site.server.cert}; still using" in warning
     assert site.logged("tls_warning", "reason") == []
+    assert site.gateway.server.tls_warnings == (warning.replace(f"{Path(site.server.key).parent}/", ""),)
     site.put(site.client)
     port = site.gateway.run(site.gateway.server.member_ports.port_of(MEMBER_ID))
     assert port is not None, "a port that opens meanwhile has the previous certificate, too"

@@ -31,6 +31,7 @@ from etcray.client.errors import EtcrayError
 from etcray.client.sql import answer_of, connect
 from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, OptionsError, RayError
 from etcray.health import kinds, supervised, unsupervised
+from etcray.health.alarms import KIND_OF_ALARM
 from etcray.launching import probing, survivors
 from etcray.launching.survivors import Survivors
 from etcray.operations import listing
@@ -243,7 +244,9 @@ def _public(left: Survivors, problem: str, *, is_missing_in_ray: bool) -> Answer
 
 
 def _state(left: Survivors, conditions: Sequence[Condition]) -> str:
-    return kinds.state_of(conditions) if left.has_quorum and not kinds.is_ready(conditions) else left.state
+    """A cluster that serves reads may still refuse writes."""
+    alarms = [one for kind in KIND_OF_ALARM.values() for one in kind.among(conditions)]
+    return kinds.state_of(kinds.worst_first(alarms)) if left.has_quorum and alarms else left.state
 
 
 def _common(left: Survivors, unknown: str) -> dict[str, Any]:

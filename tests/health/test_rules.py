@@ -1,0 +1,88 @@
+"""The times of conditions, the facts behind them, and actors of earlier releases."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from etcray.gateway import request_notes
+from etcray.gateway.audit import Answered
+from etcray.health import kinds
+from etcray.health.supervised import Copies, Observations, assess, with_conditions
+from etcray.health.timeline import Timeline
+from etcray.health.unsupervised import conditions_of, with_reads
+from etcray.protocol.gateway_view import GatewayView
+from etcray.protocol.status import AlarmReport
+from etcray_storage.errors import Code
+from tests.cli.test_running_clusters import STATUS
+
+SOME_KINDS = st.sets(st.sampled_from(sorted(kinds.KINDS)))
+
+
+def names(conditions):
+    return [one.name for one in conditions]
+
+
+@given(st.lists(st.tuples(SOME_KINDS, st.integers(0, 700), st.integers(0, 2**40)), max_size=8))
+def test_a_condition_dates_from_the_start_of_its_unbroken_run_whatever_the_wall_clock_does(steps):
+    timeline, now, begun = Timeline(), 0, {}
+    for holding, seconds, wall_ms in steps:
+        now += seconds
+        begun = {name: begun.get(name, (now, wall_ms)) for name in holding}
+        found = timeline.update([kinds.KINDS[name].found() for name in holding], now, wall_ms)
+        assert set(names(found)) == holding
+        for one in found:
+            kind, (since, since_ms) = kinds.KINDS[one.name], begun[one.name]
+            assert one.since_ms == since_ms
+            assert one.severity == (kind.severity if now - since >= kind.grace_seconds else "info")
+        order = [["critical", "warning", "info"].index(one.severity) for one in found]
+        assert order == sorted(order)
+
+
+def test_an_observer_that_has_paused_does_not_claim_that_a_condition_has_lasted():
+    timeline, down = Timeline(100), [kinds.MEMBER_DOWN.found()]
+    assert [timeline.update(down, now, now)[0].since_ms for now in (1, 90, 300)] == [1, 1, 300]
+
+
+@given(SOME_KINDS, st.booleans())
+def test_the_reads_of_a_command_decide_whether_the_cluster_serves_it(holding, has_succeeded):
+    found = with_reads([kinds.KINDS[name].found() for name in holding], {}, has_succeeded=has_succeeded)
+    assert kinds.serves(found) == has_succeeded
+    assert holding.difference(kinds.STOPS_SERVING) <= set(names(found))
+
+
+def test_a_history_that_starts_needs_no_person():
+    found = kinds.worst_first(assess(STATUS, Observations(copies=Copies(0, 1, is_starting=True))))
+    assert [(one.name, one.severity) for one in found] == [
+        ("HistoryStarting", "info"),
+        ("NoBackupsScheduled", "info"),
+    ]
+
+
+def test_an_earlier_supervisor_is_never_healthy_and_its_warnings_are_kept():
+    earlier = replace(STATUS, is_assessed=False)
+    assert names(with_conditions(earlier).conditions) == ["Unknown", "NoBackupsScheduled"]
+    alarm = AlarmReport(kind="NOSPACE", member=1, name="member1", refuses="puts", advice="full")
+    texts = {name: name for name in ("ray_warning", "quorum_warning", "history_warning", "membership")}
+    found = with_conditions(replace(earlier, **texts, alarms=(alarm,), warning="soon", leftovers=("left",)))
+    assert {one.message for one in found.conditions if kinds.HEALING in one.degrades} == {*texts, "full"}
+    assert {"left", "soon"} <= {one.message.rpartition("; ")[2] for one in found.conditions}
+
+
+def test_an_earlier_gateway_is_never_healthy_and_its_warnings_are_kept():
+    found = conditions_of(GatewayView(name="c", cluster_id="1", alarms=("alarm NOSPACE",)))
+    assert names(found) == ["SupervisorDown", "Unknown", "NoBackupsScheduled"]
+    assert "alarm NOSPACE" in found[1].message
+
+
+def test_audit_records_that_wait_or_are_dropped_are_reported(monkeypatch):
+    notes = request_notes.RequestNotes("gateway0", lambda *_, **__: None)
+    record = Answered("", "", "/sql", b"", b"", 0, 0, 0, Code.OK)
+    notes.hear(record)
+    assert not notes.problem
+    monkeypatch.setattr(request_notes, "LATE_SECONDS", -1)
+    assert notes.problem.startswith("holds 1 audit records")
+    monkeypatch.setattr(request_notes, "NOTES_WAITING_MAX", 1)
+    notes.hear(record)
+    assert notes.problem.startswith("has dropped 1 audit records")
