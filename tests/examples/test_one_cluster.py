@@ -92,7 +92,7 @@ def test_queue_commands(machine):
 
 
 def test_event_log(machine):
-    logs = machine.start(example("monitoring.md", "etcray logs"), until=r"(?ms)^\{.*^\d\S+ member\d leads")
+    logs = machine.start(example("monitoring.md", "etcray logs -f"), until=r"(?ms)^\{.*^\d\S+ member\d leads")
     lines = logs.interrupt().splitlines()
     assert lines[0].split()[1] == "member2"
     assert all(json.loads(line) for line in lines if line.startswith("{"))

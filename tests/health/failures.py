@@ -15,6 +15,7 @@ from etcray.protocol.history import BackupStatus, CopyStatus, HistoryStatus, Sou
 from etcray.protocol.member import MemberStatus, encode
 from etcray.protocol.spec import BackupPlan, Placement
 from etcray.runtime.ray_private import MissingNameError
+from etcray.supervisor.history.controller import START_SECONDS
 from etcray_storage import versions
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.limits import MIB
@@ -39,7 +40,8 @@ class Cluster(Scenario):
         self.patch(Member.__base__, "locate", lambda actor: (actor.process_id, actor.node, ""))
         self.up()
         self.heal()
-        self.run(61)
+        self.world.time += START_SECONDS
+        self.run(12)
         followers = [one for one in self.world.running(Member) if one.leader != one.id]
         self.victim = next(one for one in followers if one.host is not self.head)
         self.other = next(

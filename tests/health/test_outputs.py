@@ -10,9 +10,11 @@ import re
 import shutil
 import subprocess
 from contextlib import contextmanager
+from functools import cache
 from types import SimpleNamespace
 
 import pytest
+import typer
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
@@ -45,6 +47,15 @@ def served(tmp_path_factory):
     with ServedCluster(tmp_path_factory.mktemp("health"), 1) as cluster:
         wait_until_served(cluster)
         yield cluster
+
+
+build_command = cache(typer.main.get_command)
+
+
+@pytest.fixture(autouse=True)
+def with_one_command(monkeypatch):
+    """Building all commands for each call would take half of these tests' time."""
+    monkeypatch.setattr("typer.testing._get_command", build_command)
 
 
 @contextmanager
@@ -84,7 +95,11 @@ def in_metrics(text):
     return as_seen(found), page["etcray_healthy"].value()
 
 
-@pytest.mark.parametrize("failure", FAILURES, ids=lambda one: f"{one.heading or 'job'}: {one.title}")
+@pytest.mark.parametrize(
+    "failure",
+    [pytest.param(one, marks=[pytest.mark.slow] * (one.seconds > 200)) for one in FAILURES],
+    ids=lambda one: f"{one.heading or 'job'}: {one.title}",
+)
 def test_every_output_says_the_same(failure, served, monkeypatch):
     cluster = Cluster(monkeypatch)
     failure.cause(cluster)
