@@ -12,8 +12,6 @@ from pathlib import Path
 
 import duckdb
 import msgspec
-import pandas as pd
-import polars as pl
 import pyarrow as pa
 import pytest
 from pyarrow import parquet
@@ -329,6 +327,8 @@ def test_it_is_private_and_has_no_state_of_a_later_time(history):
 
 
 def test_a_local_connection_has_the_users_rows_and_joins_with_dataframes(served, tmp_path):  # noqa: F811
+    import pandas as pd
+
     async def asynchronous():
         async with AsyncClient(served.address, user="root", password="root-canary") as root:
             return await root.duckdb()
@@ -345,6 +345,8 @@ def test_a_local_connection_has_the_users_rows_and_joins_with_dataframes(served,
 
 
 def test_a_result_is_an_arrow_stream_and_a_table_in_a_notebook(history):
+    import polars as pl
+
     with Client(history.address) as client:
         result = client.sql("""SELECT range AS n, '<script>' AS "a&b" FROM range(30)""")
     assert pa.table(result).equals(result.arrow())
