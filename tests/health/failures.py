@@ -275,7 +275,7 @@ FAILURES = (
     Failure("", "overdue backup", reports(History, backup=BackupStatus(1, 1, is_overdue=True)), 3,
             "BackupOverdue", "backups"),
     Failure("", "damaged backup", reports(History, backup=BackupStatus(1, 1, warning="damage")), 3,
-            "BackupDamaged", "backups"),
+            "BackupWarning", "backups"),
     Failure("", "first backup", reports(History, backup=BackupStatus()), 3, "", "backups",
             info="NoBackupYet"),
     Failure("", "no first backup", reports(History, backup=BackupStatus()), 63, "NoBackupYet", "backups"),

@@ -145,11 +145,11 @@ BACKUP_OVERDUE: Final = Kind(
     "Check that the history's machine reaches --backup-dir",
     (BACKUPS,),
 )
-BACKUP_DAMAGED: Final = Kind(
-    "BackupDamaged",
+BACKUP_WARNING: Final = Kind(
+    "BackupWarning",
     WARNING,
-    "the newest backup found damage among the earlier ones",
-    "Check what else changes or removes files in --backup-dir",
+    "backups are made, but some are incomplete, damaged or lost, or old ones cannot be removed",
+    "Check the permissions of --backup-dir, and what else changes or removes files there",
     (BACKUPS,),
 )
 NO_BACKUP_YET: Final = Kind(

@@ -98,7 +98,7 @@ def of_backups(newest: BackupStatus | None, host: str = "") -> Iterator[Conditio
         since = f"the newest is from {show_time(newest.time_ms)}" if newest.time_ms else "none was made yet"
         yield kinds.BACKUP_OVERDUE.found(f"a backup is overdue: {since}", host=host)
     if newest.warning:
-        yield kinds.BACKUP_DAMAGED.found(newest.warning, host=host)
+        yield kinds.BACKUP_WARNING.found(newest.warning, host=host)
 
 
 def of_source(source: SourceStatus | None, host: str = "") -> Iterator[Condition]:
