@@ -298,6 +298,8 @@ FAILURES = (
     Failure("", "leader", lambda c: c.change_spec(placement=Placement(leader_on=("none",))), 63,
             "LeaderMisplaced"),
     Failure("", "slow member", lambda c: c.report(Member, c.other, commit_index=10**6), 305, "MemberBehind"),
+    Failure("", "clock", lambda c: (c.report(Member, wall_ms=1), c.report(Member, c.victim, wall_ms=10**6)),
+            33, "ClockWrong", host=victim),
     Failure("", "drains", lose_drains, 2, "DrainsUndetected"),
     Failure("", "scan", lambda c: join_with_other_data(c, is_paused=True), 1_100, "NodeNotScanned"),
     Failure("", "unknown alarm", reports(Member, alarms=((7, 55),)), 3, "OtherAlarm"),
