@@ -123,6 +123,8 @@ def add_backup(
             is_continuous=is_continuous,
             inline=copier.inline,
         )
+        if not is_continuous:  # it may be the only one that is kept, so it gets a listing of its own
+            directory.refresh()
         generation.check_unchanged()
         if why := next(filter(None, map(SizeChecker(directory).check, backup.stored_files)), ""):
             raise DataDirectoryError(f"{directory} lost a part while backup {number} was written: {why}")
