@@ -10,9 +10,12 @@ abandoned in that way, because it could take effect after a later one.
 
 from __future__ import annotations
 
+import ctypes
+import errno
+import os
 import secrets
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -93,7 +96,7 @@ class ObjectStore:
             if not found and not directory:
                 with suppress(OSError):  # a policy may allow the prefix alone
                     if self._files.get_file_info(bucket).type == fs.FileType.NotFound:
-                        raise ObjectStoreError(f"cannot list {self}: the bucket {bucket!r} does not exist")
+                        raise ObjectStoreError(f"cannot list {self}: the bucket does not exist")
             return found
 
         with self._requesting("list"):
@@ -137,13 +140,8 @@ class ObjectStore:
     def upload(self, source: Path, name: str) -> None:
         """An interruption may leave an empty or truncated object, because Arrow completes an upload when its
         stream is dropped. Use this where readers verify a checksum, and `replace` elsewhere."""
-        with (
-            self._requesting("write", name),
-            source.open("rb") as file,
-            self._files.open_output_stream(self._at(name), compression=None) as stream,
-        ):
-            while piece := file.read(PIECE_BYTES):
-                stream.write(piece)
+        with self._requesting("write", name), source.open("rb") as file:
+            write_object(self._files, self._at(name), iter(lambda: file.read(PIECE_BYTES), b""))
 
     def replace(self, source: Path, name: str) -> None:
         """Create or replace an object atomically. A crash may leave an object named `TEMPORARY`... behind."""
@@ -165,7 +163,9 @@ class ObjectStore:
     def remove_if_empty(self) -> None:
         """Remove the directory markers that Arrow leaves, unless there is a file below them."""
         if self._files.type_name != "gcs" and not self.tree():  # on GCS it leaves none
-            with suppress(FileNotFoundError), self._requesting("remove", may_be_missing=True):
+            with suppress(
+                OSError
+            ):  # markers hold no data, and not every server has the batch delete for them
                 self._files.delete_dir(self._path)
 
     def _at(self, name: str) -> str:
@@ -176,11 +176,11 @@ class ObjectStore:
         try:
             yield
         except (OSError, pa.ArrowException, ValueError) as error:
+            place = urls.joined(str(self), name) if name else str(self)
             if may_be_missing and isinstance(error, FileNotFoundError):
-                raise
-            reason = str(error).replace(self.url, str(self))
-            place = urls.shown(urls.joined(self.url, name)) if name else self
-            raise ObjectStoreError(f"cannot {verb} {place}: {reason}") from None  # the cause may hold the URL
+                raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), place) from None
+            reason = " ".join(urls.scrubbed(str(error), self.url).split())
+            raise ObjectStoreError(f"cannot {verb} {place}: {reason}") from None  # the cause holds secrets
 
 
 def open_file_system(url: str) -> tuple[Any, str]:
@@ -202,6 +202,20 @@ def open_file_system(url: str) -> tuple[Any, str]:
         arguments |= {"connect_timeout": S3_STALL_SECONDS, "request_timeout": S3_STALL_SECONDS}
         files = fs.S3FileSystem(**arguments, retry_strategy=fs.AwsDefaultS3RetryStrategy(S3_RETRIES))
     return files, path
+
+
+def write_object(files: Any, path: str, pieces: Iterable[bytes]) -> None:
+    """Raises OSError, whose text the caller must scrub."""
+    stream = files.open_output_stream(path, compression=None)
+    try:
+        with stream:
+            for piece in pieces:
+                stream.write(piece)
+    finally:
+        if files.type_name == "abfs" and not stream.closed:
+            # Its destructor would send the request again, holding the GIL, and print the error with the SAS
+            # token. So the stream is never freed; it no longer holds any data.
+            ctypes.pythonapi.Py_IncRef(ctypes.py_object(stream))
 
 
 def _in_background(call: Callable[[], list[Any]]) -> Future[list[Any]]:

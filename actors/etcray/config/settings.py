@@ -56,3 +56,10 @@ def changes(before: ClusterSpec, now: ClusterSpec) -> Iterator[str]:
         if value != old.get(option, ""):
             was, is_now = (text or "not set" for text in (old.get(option, ""), value))
             yield f"--{option} is now {is_now}; it was {was}"
+        elif option == "backup-dir" and _location(before) != _location(now):
+            yield f"--{option} has other credentials now: {value}"
+
+
+def _location(spec: ClusterSpec) -> str:
+    plan = stored_history(spec).backups
+    return plan.directory if plan else ""

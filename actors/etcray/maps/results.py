@@ -8,6 +8,7 @@ import re
 import secrets
 import zlib
 from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Any, Final
 
@@ -21,6 +22,7 @@ from etcray.client.values import prefix_end
 from etcray.maps import records
 from etcray.maps.errors import MapError
 from etcray.maps.records import Definition
+from etcray_storage import urls
 from etcray_storage.errors import Code
 
 INLINE_BYTES_MAX: Final = 16 * 1024
@@ -55,38 +57,55 @@ def _opened(folder: str) -> tuple[Any, str]:
     """The folder's file system and path. The name is checked, because it may come from the store."""
     from pyarrow import fs
 
-    system, path = fs.FileSystem.from_uri(folder) if "://" in folder else (fs.LocalFileSystem(), folder)
+    from etcray_storage.object_store import open_file_system
+
+    system, path = open_file_system(folder) if "://" in folder else (fs.LocalFileSystem(), folder)
     if not _FOLDER_NAME.fullmatch(path.rpartition("/")[2]):
         raise ValueError(f"{folder} is not the folder of a job")
     return system, path
 
 
+@contextmanager
+def _using(folder: str, failure: str, advice: str = "") -> Iterator[None]:
+    """Raises MapError, without the secrets of the folder's URL."""
+    try:
+        yield
+    except (OSError, ValueError) as error:
+        raise MapError(f"{failure}: {urls.scrubbed(str(error), folder)}{advice}") from None
+
+
 def create_storage(storage: str | os.PathLike[str]) -> None:
     """Raises MapError."""
-    try:
-        system, path = _opened(folder_in(storage, "0" * 16))
+    folder = folder_in(storage, "0" * 16)
+    with _using(folder, f"cannot use storage={urls.shown(os.fspath(storage))!r}"):
+        system, path = _opened(folder)
         system.create_dir(os.path.dirname(path))
-    except (OSError, ValueError) as error:
-        raise MapError(f"cannot use storage={storage!r}: {error}") from error
 
 
 def create_folder(folder: str) -> None:
-    system, path = _opened(folder)
-    system.create_dir(path)
-    _sync(system, os.path.dirname(path))
+    """Raises MapError."""
+    with _using(folder, f"cannot create {urls.shown(folder)}"):
+        system, path = _opened(folder)
+        system.create_dir(path)
+        _sync(system, os.path.dirname(path))
 
 
-def remove_folder(folder: str) -> None:
-    """Remove the result files, and the folder if it holds nothing else."""
+def remove_folder(folder: str, key: str) -> None:
+    """Remove the result files, and the folder if it holds nothing else. `key` is the one that names the
+    folder. Raises MapError."""
     from pyarrow import fs
 
-    system, path = _opened(folder)
-    entries = system.get_file_info(fs.FileSelector(path, allow_not_found=True))
-    ours = [entry for entry in entries if entry.is_file and _FILE_NAME.fullmatch(entry.base_name)]
-    for entry in ours:
-        system.delete_file(entry.path)
-    if len(ours) == len(entries) and system.get_file_info(path).type == fs.FileType.Directory:
-        system.delete_dir(path)
+    advice = f". Try again, or delete the key {key} to leave them"
+    with _using(folder, f"cannot remove the files in {urls.shown(folder)}", advice):
+        system, path = _opened(folder)
+        # Only a recursive listing shows all directories on GCS.
+        entries = system.get_file_info(fs.FileSelector(path, allow_not_found=True, recursive=True))
+        ours = [one for one in entries if one.is_file and _FILE_NAME.fullmatch(one.path[len(path) + 1 :])]
+        for entry in ours:
+            system.delete_file(entry.path)
+    if len(ours) == len(entries):
+        with suppress(OSError):  # it holds no data, and may be gone already
+            system.delete_dir(path)
 
 
 def _sync(system: Any, *paths: str) -> None:
@@ -130,13 +149,12 @@ def encode(value: Any, codec: codecs.Codec, folder: str | None, classes: dict[st
 
 def _write(folder: str, data: bytes) -> _Reference:
     """Write a result under a new name, so that a second computation cannot damage the committed file."""
-    (system, path), name = _opened(folder), secrets.token_hex(16) + ".result"
-    try:
-        with system.open_output_stream(f"{path}/{name}", compression=None) as file:
-            file.write(data)
+    from etcray_storage.object_store import write_object
+
+    with _using(folder, f"a worker cannot write to {urls.shown(folder)}, which all nodes have to share"):
+        (system, path), name = _opened(folder), secrets.token_hex(16) + ".result"
+        write_object(system, f"{path}/{name}", [data])
         _sync(system, f"{path}/{name}", path)
-    except OSError as error:
-        raise MapError(f"a worker cannot write to {folder}, which all nodes have to share: {error}") from None
     return _Reference(folder, name, zlib.crc32(data))
 
 
@@ -162,8 +180,14 @@ class Decoder:
 
 
 def _read(key: bytes, encoded: bytes) -> bytes:
-    try:
+    failure = f"cannot read the result {key.decode(errors='replace')}"
+    advice = (
+        ". Delete that key to compute it again, put the file back where it was, or discard the whole job "
+        "with delete_map"
+    )
+    with _using("", failure, advice):
         reference = msgspec.json.decode(encoded, type=_Reference)
+    with _using(reference.folder, failure, advice):
         system, path = _opened(reference.folder)
         if not _FILE_NAME.fullmatch(reference.file):
             raise ValueError(f"{reference.file} is not the file of a result")
@@ -171,12 +195,6 @@ def _read(key: bytes, encoded: bytes) -> bytes:
             data: bytes = file.read()
         if zlib.crc32(data) != reference.crc32:
             raise ValueError(f"{path}/{reference.file} is damaged")
-    except (OSError, ValueError) as error:
-        name = key.decode(errors="replace")
-        raise MapError(
-            f"cannot read the result {name}: {error}. Delete that key to compute it again, put the file back "
-            "where it was, or discard the whole job with delete_map"
-        ) from None
     return data
 
 

@@ -13,7 +13,6 @@ from etcray.client.core.steps import when
 from etcray.client.generated.object_base import run
 from etcray.client.values import prefix_end
 from etcray.maps import records, results
-from etcray.maps.errors import MapError
 
 QUOTA_SHARE: Final = 0.5
 """Discarding results compacts the store if at least this share of the quota is used."""
@@ -39,13 +38,7 @@ def remove_folders(client: Client, name: str, spared_id: str | None = None) -> N
     (found,) = run(client, steps.read(client._objects, Range(prefix, prefix=True)))
     for pair in found:
         if spared_id is None or not pair.key.startswith(prefix + spared_id.encode()):
-            try:
-                results.remove_folder(pair.text)
-            except (OSError, ValueError) as error:
-                raise MapError(
-                    f"cannot remove the files in {pair.text}: {error}. Try again, or delete the key "
-                    f"{pair.key_text} to leave them"
-                ) from error
+            results.remove_folder(pair.text, pair.key_text)
             run(client, steps.commit(client._objects, when().then(Delete(pair.key))))
 
 

@@ -16,6 +16,7 @@ from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_fr
 from etcray.config.sources import AROUND, Setting
 from etcray.errors import OptionsError
 from etcray.support.job_paths import lasting
+from etcray_storage import urls
 
 app = Commands()
 config_app = Commands(help="Show or change the configuration of a cluster.", no_args_is_help=True)
@@ -133,7 +134,7 @@ def parse_settings(words: Iterable[str]) -> LaunchOptions:
         row = OPTIONS.get(name)
         if row is None or not row.changeable:
             problem = "is not an option" if row is None else "cannot be changed at run time"
-            raise OptionsError(f"{name!r} {problem}. These can be changed: {CHANGEABLE}")
+            raise OptionsError(f"{urls.shown(name)!r} {problem}. These can be changed: {CHANGEABLE}")
         if not (value := value if equals else next(rest, "")):
             raise OptionsError(f"{name} needs a value")
         values[row.keyword] = [*values.get(row.keyword, ()), value] if row.type.is_repeated else value
@@ -155,7 +156,7 @@ def effective_settings(up: typer.Context) -> tuple[dict[str, Setting], OptionsEr
         source = str(directory / state_file.FILE_NAME)
         found |= {option: Setting(value or "-", source) for option, value in settings_of(stored).items()}
     given = up.meta[AROUND]
-    found |= given
+    found |= {option: Setting(urls.shown(one.value), one.source) for option, one in given.items()}
     for option, value in (("name", name), ("data-dir", data_dir)):
         if found[option].value != value:
             found[option] = Setting(value, f"--{option}")
