@@ -27,22 +27,15 @@ from etcray_storage.history.rows import ROWS_SCHEMA, HistoryBatch
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.lineage import Ancestor, Lineage
 from tests.history.model import Model
-from tests.storage.backup.s3 import needs_s3
+from tests.storage.backup.locations import AnyLocation
 from tests.storage.backup.test_backups import back_up, pairs_at, restored, write_backup
 
 Opener = Callable[[], Directory]
 
 
-@pytest.fixture(params=["disk", pytest.param("s3", marks=needs_s3)])
-def place(request: pytest.FixtureRequest, tmp_path: Path) -> Opener:
-    """Opens one location anew, as another process would."""
-    (tmp_path / "b").mkdir()
-    location = str(tmp_path / "b")
-    if request.param == "s3":
-        s3 = request.getfixturevalue("s3")
-        location = s3.url(s3.new_path())
-    numbers = iter(range(1000))
-    return lambda: open_directory(location, tmp_path / f"staging{next(numbers)}")
+@pytest.fixture
+def place(location: AnyLocation) -> Opener:
+    return location.open
 
 
 @pytest.fixture

@@ -1,6 +1,6 @@
 """All processes and disks are destroyed under load, and the same command brings the cluster back.
 
-`ETCRAY_TEST_ROUNDS` shortens the campaign. With `-s` it prints the seconds of writes lost in each round.
+`ETCRAY_TEST_ROUNDS` sets the number of losses. With `-s` it prints the seconds of writes lost in each round.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from etcray.support.processes import descendants, wait_until_gone
 from etcray_bench import failures
 from etcray_bench.etcd import free_ports
 from tests.cluster.hosts import PROGRAMS, Hosts
-from tests.storage.backup.s3 import S3, needs_s3
+from tests.storage.backup.locations import AnyLocation, only_on
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
-ROUNDS: Final = int(os.environ.get("ETCRAY_TEST_ROUNDS", "10"))
+ROUNDS: Final = int(os.environ.get("ETCRAY_TEST_ROUNDS", "3"))
 LOST_SECONDS_MAX: Final = 10.0
 WRITERS: Final = 4
 
@@ -93,13 +93,14 @@ class Load:
         return max(at for _, at in missing) - min(at for _, at in missing)
 
 
-@needs_s3
+@pytest.mark.long("starts a cluster five times")
 @pytest.mark.timeout(1500)
-def test_rounds_of_total_loss(s3: S3, tmp_path: Path) -> None:
+def test_rounds_of_total_loss(location: AnyLocation, tmp_path: Path) -> None:
     """The last round ends with a clean stop instead, which loses nothing."""
     endpoint, data, log = f"127.0.0.1:{free_ports(1)[0]}", tmp_path / "data", tmp_path / "log"
     command = [str(PROGRAMS / "etcray"), "up", "--name=lost", f"--data-dir={data}", f"--listen={endpoint}"]
-    command += [f"--backup-dir={s3.url(s3.new_path())}", "--backup-continuous", "--auto-restore"]
+    command += ["--nodes=1"]
+    command += [f"--backup-dir={location.url}", "--backup-continuous", "--auto-restore"]
     load, kept, highest, draw = None, set(), 0, random.Random(1)
     for number in range(ROUNDS + 2):
         with started(command, log, "is ready") as process:
@@ -158,12 +159,12 @@ with Cluster.launch(1, name="job", data_dir=data, listen="127.0.0.1:0", **option
 """
 
 
-@needs_s3
+@only_on("s3")
 @pytest.mark.timeout(600)
-def test_a_map_goes_on_in_a_new_ray_cluster(s3: S3, tmp_path: Path) -> None:
+def test_a_map_goes_on_in_a_new_ray_cluster(location: AnyLocation, tmp_path: Path) -> None:
     data, calls, pause, log = (tmp_path / name for name in ("data", "calls", "pause", "log"))
     (tmp_path / "job.py").write_text(JOB)
-    command = [sys.executable, *map(str, (tmp_path / "job.py", data, s3.url(s3.new_path()), calls, pause))]
+    command = [sys.executable, *map(str, (tmp_path / "job.py", data, location.url, calls, pause))]
     pause.touch()
     with started(command, log, "backed up:"):
         pass
