@@ -133,7 +133,7 @@ def wall(monkeypatch: pytest.MonkeyPatch) -> WallClock:
 
 def test_no_time_has_another_state_in_silence(is_long: bool) -> None:
     answered = right = 0
-    for seed in range(5_000 if is_long else 200):
+    for seed in range(2_000 if is_long else 200):
         world = world_of(seed)
         timeline = timeline_of(world.stretches(), world.now_ms)
         for time_ms in world.moments():

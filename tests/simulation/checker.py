@@ -215,7 +215,7 @@ class Checker:
     def _first_applied(self, entry: Entry, answers: list[BatchAnswer], machine: Any) -> None:
         before = self.revision
         if machine.changes and machine.cluster_version >= versions.CLOCK_STEPS:
-            ahead_ms = machine.changes[0].time_ms - decode_payload(entry.data).time_ms
+            ahead_ms = next(iter(machine.changes)).time_ms - decode_payload(entry.data).time_ms
             assert 0 <= ahead_ms <= HELD_MS_MAX, (
                 f"{entry.index} is dated {ahead_ms} ms after its leader's clock"
             )

@@ -12,6 +12,7 @@ import threading as real_threading
 import time as real_time
 from collections import deque
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any, Final
 
 from tests.simulation.scheduler import Killed, Process, Task, World
@@ -326,6 +327,10 @@ class Os:
     @staticmethod
     def getpid() -> int:
         return 1
+
+    @staticmethod
+    def uname() -> SimpleNamespace:
+        return SimpleNamespace(nodename="simulated")
 
     @staticmethod
     def _exit(_code: int) -> None:
