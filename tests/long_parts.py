@@ -18,6 +18,7 @@ PARTS: Final = {
         "cluster/test_passive_listener.py",
     ),
     "changes": ("cluster/test_churn.py::test_one_change",),
+    "backup-model": ("storage/backup/model/",),
     "backups": ("storage/backup/",),
     "churn": ("cluster/test_churn.py",),
     "consistency": ("consistency/", "cluster/test_watch_guarantees.py", "cluster/test_membership.py"),

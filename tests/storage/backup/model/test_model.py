@@ -1,0 +1,46 @@
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.rings import sample_choice
+from tests.storage.backup.model.planted import PLANTED
+from tests.storage.backup.model.scenario import Violation, run_seed
+
+SEEDS = 2000
+PLANTED_SEEDS_MAX = 100
+
+
+def test_one_seed() -> None:
+    counts = run_seed(3).counts
+    assert counts["claims"] > 0
+    assert counts["restore"] > 0
+
+
+@pytest.mark.slow
+def test_a_sample_of_the_seeds() -> None:
+    for seed in range(sample_choice() % 50, SEEDS, 50):
+        run_seed(seed)
+
+
+@pytest.mark.long("2,000 seeds take a quarter of an hour")
+@pytest.mark.parametrize("first", range(0, SEEDS, 200))
+def test_all_seeds(first: int) -> None:
+    for seed in range(first, first + 200):
+        run_seed(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("name", PLANTED)
+def test_a_planted_fault_is_found(name: str) -> None:
+    def is_found(seed: int) -> bool:
+        try:
+            run_seed(seed)
+        except Violation as violation:
+            return re.search(PLANTED[name].symptom, str(violation)) is not None
+        return False
+
+    with PLANTED[name].patch():
+        assert any(map(is_found, range(PLANTED_SEEDS_MAX)))
