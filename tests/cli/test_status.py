@@ -136,7 +136,7 @@ def test_an_endpoint_gives_the_supervisors_status_while_it_answers(cluster, monk
     [
         (BackupStatus(7, 1_000), ""),
         (None, "no backups are scheduled"),
-        (BackupStatus(), "no backup was made yet"),
+        (BackupStatus(), "no backup has been found in --backup-dir yet"),
         (BackupStatus(7, 1_000, "the disk is full"), "the last backup failed: the disk is full"),
         (BackupStatus(7, 1_000, warning="a part is damaged"), "a part is damaged"),
         (BackupStatus(7, 1_000, is_overdue=True), "a backup is overdue"),

@@ -155,7 +155,7 @@ BACKUP_WARNING: Final = Kind(
 NO_BACKUP_YET: Final = Kind(
     "NoBackupYet",
     WARNING,
-    "no backup was made yet",
+    "no backup has been found in --backup-dir yet",
     "If this lasts, check that the history's machine reaches --backup-dir",
     (BACKUPS,),
     60,

@@ -298,7 +298,7 @@ def backups_of(history: HistoryReport) -> str:
 
 
 def backup_text(newest: BackupStatus) -> str:
-    text = show_time(newest.time_ms) if newest.time_ms else "none yet"
+    text = show_time(newest.time_ms) if newest.time_ms else "none" if newest.problem else "not confirmed yet"
     text += "; the next one is overdue" if newest.is_overdue else ""
     text += f"; the last attempt failed: {newest.problem}" if newest.problem else ""
     return text + (f"; warning: {newest.warning}" if newest.warning else "")
