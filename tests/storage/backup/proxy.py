@@ -85,6 +85,9 @@ class _Connection(socketserver.BaseRequestHandler):
                 if is_refused := proxy.refuses(request):
                     self.request.sendall(_refusal(request, line[2].decode()))
                 is_passed = not is_refused and not proxy.ignores(request)
+                if b"\r\ncontent-length: 0\r\n" in chunk.lower():
+                    # Azure's SDK misses an answer that arrives together with "100 Continue".
+                    chunk = chunk.replace(b"\r\nexpect: 100-continue\r\n", b"\r\n")
             if is_passed:
                 time.sleep(proxy.pause_seconds)
                 store.sendall(chunk)
