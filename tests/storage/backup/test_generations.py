@@ -56,6 +56,14 @@ def listed(directory: Directory) -> list[tuple[int, int]]:
     return [(one.number, backup.number) for one in Generations(directory).all for backup in one.backups]
 
 
+def numbers_in(location: AnyLocation) -> list[int]:
+    found = Generations(location.open()).all
+    if location.kind == "azure":  # markers of empty directories stay; see `Azure.lacks`
+        names = " ".join(location.names())
+        found = [one for one in found if not one.number or f"generation-{one.number:08}" in names]
+    return [one.number for one in found]
+
+
 def test_a_superseded_cluster_writes_and_removes_nothing(place: Opener, store, model, content) -> None:
     back_up(store, place(), 1_000)
     begin_generation(Generations(place()), content("beef", 2_000))
@@ -103,14 +111,14 @@ def test_of_two_rivals_at_most_one_starts(place: Opener, store, content) -> None
     assert Generations(place()).current.cluster_ids == {"dd"}
 
 
-def test_a_start_that_did_not_finish_supersedes_nobody(place: Opener, store, content) -> None:
+def test_a_start_that_did_not_finish_supersedes_nobody(place: Opener, location, store, content) -> None:
     back_up(store, place(), 1_000)
     with pytest.raises(ZeroDivisionError), Generations(place()).taking_over("aa"):
         raise ZeroDivisionError
     assert back_up(store, place(), 2_000).backup.number == 2
     begin_generation(Generations(place()), content("bb", 3_000))
     write_backup(place(), content("bb", 4_000, Ancestor("cafe", 55, 0, 0)), keep=1)
-    assert [one.number for one in Generations(place()).all] == [0, 2]
+    assert numbers_in(location) == [0, 2]
 
 
 def test_first_revisions_rise_with_each_generation(place: Opener, store, content) -> None:
@@ -125,7 +133,7 @@ def test_first_revisions_rise_with_each_generation(place: Opener, store, content
     assert Generations(place()).next_revision() == 8 * step
 
 
-def test_keep_counts_across_generations(place: Opener, store, content) -> None:
+def test_keep_counts_across_generations(place: Opener, location, store, content) -> None:
     for time_ms in (1_000, 2_000):
         back_up(store, place(), time_ms)
     begin_generation(Generations(place()), content("aa", 3_000))
@@ -137,7 +145,7 @@ def test_keep_counts_across_generations(place: Opener, store, content) -> None:
     write_backup(place(), content("bb", 6_000, *ancestors), keep=1)
     assert listed(place()) == [(2, 3)]
     assert place().entries(PARTS) == {}
-    assert [one.number for one in Generations(place()).all] == [0, 2]
+    assert numbers_in(location) == [0, 2]
 
 
 @pytest.mark.parametrize(("restored_to", "kept"), [(55, [(0, 2)]), (54, [(0, 1), (0, 2)]), (61, [])])
