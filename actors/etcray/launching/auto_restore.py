@@ -125,7 +125,7 @@ def warn_of_other_owner(generations: Generations, spec: ClusterSpec, tell: Tell)
     if not current.backups or (newest := current.backups[-1]).cluster_id == f"{spec.cluster_id:x}":
         return
     owner = f"cluster {newest.cluster} ({newest.cluster_id})"
-    if newest.precedes(spec.ancestors):
+    if newest.precedes(spec.name, spec.ancestors):
         tell(
             f"this cluster takes over the backups in {generations.root}, unless {owner} adds one first. If "
             "that cluster still runs, it then refuses writes"
@@ -133,7 +133,7 @@ def warn_of_other_owner(generations: Generations, spec: ClusterSpec, tell: Tell)
     else:
         tell(
             f"warning: scheduled backups will fail: {generations.root} has those of {owner}. Use another "
-            "--backup-dir"
+            "--backup-dir, or run `etcray backup --take-over` if this cluster replaces that one"
         )
 
 

@@ -173,7 +173,8 @@ class Location:
         made no backup here since. Raises as `add_backup` does."""
         current, receipt = generations.current, self._receipt
         newest = current.backups[-1] if current.backups else None
-        if may_succeed and newest is not None and newest.precedes(content.snapshot.lineage.ancestors):
+        ancestors = content.snapshot.lineage.ancestors
+        if may_succeed and newest is not None and newest.precedes(content.cluster.name, ancestors):
             return self._note(begin_generation(generations, content))
         generations.check_owner(self._cluster_id)
         above = receipt.number if receipt and receipt.generation == current.number else 0

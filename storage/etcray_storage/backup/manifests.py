@@ -76,10 +76,12 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     def lineage(self) -> Lineage:
         return Lineage(self.cluster_id, self.ancestors)
 
-    def precedes(self, ancestors: Iterable[Ancestor]) -> bool:
-        """Whether one of the `ancestors` made this backup, before the restore or recovery that replaced
-        it."""
-        return any(one.cluster_id == self.cluster_id and self.time_ms <= one.restored_ms for one in ancestors)
+    def precedes(self, name: str, ancestors: Iterable[Ancestor]) -> bool:
+        """Whether the cluster with this name and these ancestors has replaced the one that made this backup,
+        after it was made. A restore under another name is a copy, and the original may still be needed."""
+        return name == self.cluster and any(
+            one.cluster_id == self.cluster_id and self.time_ms <= one.restored_ms for one in ancestors
+        )
 
     @property
     def files(self) -> tuple[Part, ...]:

@@ -190,6 +190,8 @@ def test_a_schedule_takes_over_only_from_an_ancestor_that_has_stopped(place: Ope
     recovered = content("aa", 6_000, Ancestor("cafe", 55, 0, 5_500))
     with pytest.raises(DataDirectoryError, match="another cluster"):
         write_backup(place(), recovered)
+    with pytest.raises(DataDirectoryError, match="another cluster"):
+        write_backup(place(), recovered._replace(cluster=Origin("drill", "aa")), may_succeed=True)
     write_backup(place(), recovered, may_succeed=True)
     assert listed(place()) == [(0, 1), (1, 1)]
 
