@@ -291,6 +291,10 @@ def test_a_stale_view_raises_or_waits_for_the_store(make_client, gateway):
         threading.Timer(0.05, network.flows.set).start()
         assert waiting.get("stale/a").text == "new"
         wait_for(lambda: is_served(raising), "recovery")
+        # A probe that is under way when the network goes would be retried for the client's whole timeout.
+        for view in (raising, waiting, lenient):
+            view.close()
+        wait_for(lambda: not copy_threads(), "the end of the copies' threads")
 
 
 @pytest.mark.parametrize("writes", [1, 3, 9], ids=["lower revision", "same revision", "higher revision"])
