@@ -166,6 +166,7 @@ def test_a_wrong_file_is_refused_with_its_place(text, problem, gateway, tmp_path
     assert not (tmp_path / "etcray-results.duckdb").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "variables", "problem"),
     [
