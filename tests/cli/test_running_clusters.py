@@ -117,8 +117,16 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Recorded:
         ("move-leader member2", ("move_leader", "member2"), "a1"),
         ("restart", ("restart",), "a1"),
         ("history status", ("status",), "revisions 1 to 5, 4 rows"),
-        ("backup /saved", ("backup", "/saved", ("keep", None)), "backup 1 has revisions up to 5"),
-        ("backup /saved --keep 1", ("backup", "/saved", ("keep", 1)), "backup 1 has revisions up to 5"),
+        (
+            "backup /saved",
+            ("backup", "/saved", ("keep", None), ("take_over", False)),
+            "backup 1 has revisions up to 5",
+        ),
+        (
+            "backup /saved --keep 1",
+            ("backup", "/saved", ("keep", 1), ("take_over", False)),
+            "backup 1 has revisions up to 5",
+        ),
     ],
 )
 def test_a_command_asks_the_cluster_of_that_name(
