@@ -15,12 +15,16 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
+import ray
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from etcray import Cluster
 from etcray.maps import MapChangedError, MapError
 from etcray.support.processes import wait_until_gone
 from etcray_bench.programs import kills, maps, queues, waiters
 from tests.examples.blocks import examples
+from tests.maps import values
 
 pytestmark = pytest.mark.cluster
 
@@ -185,6 +189,47 @@ def test_map_equals_plain_ray_tasks_also_after_a_resume_in_a_new_process(own, tm
     program = Path(__file__).with_name("differential_program.py")
     for _ in range(2):
         subprocess.run([sys.executable, "-P", program, own.name, tmp_path], check=True)
+
+
+def test_generated_items_and_results_are_those_of_plain_ray_tasks(own):
+    def both(item):
+        return values.describe_and_spoil(item), item
+
+    task, names = ray.remote(both), (f"generated {n}" for n in range(10**6))
+
+    @settings(max_examples=15, deadline=None)
+    @given(st.lists(values.VALUES, min_size=5, max_size=10), values.SOURCES)
+    def check(parts, source):
+        plain = ray.get([task.remote(item) for item in source(parts)])
+        mapped = own.map(both, source(parts), name=next(names), version=1, codec="pickle", progress=False)
+        assert [text for text, _ in mapped] == [text for text, _ in plain]
+        assert values.described(ray.get(ray.put(mapped))) == values.described(ray.get(ray.put(plain)))
+
+    check()
+
+
+def test_references_work_in_items_and_are_refused_in_results(own):
+    class LocalError(Exception):
+        pass
+
+    class Broken:
+        def __init__(self):
+            raise LocalError("no weights")
+
+        def __call__(self, item):
+            return item
+
+    def fetch(item):
+        return ray.get(item[0].ping.remote()) + ray.get(item[1]) if isinstance(item, tuple) else item
+
+    helper = ray.remote(num_cpus=0)(type("Helper", (), {"ping": lambda self: 10})).remote()
+    items = (make() for make in (lambda: ray.put(1), lambda: (helper, ray.put(2))))
+    assert own.map(fetch, items, name="references", version=1) == [1, 12]
+    refused = own.map(list, [[helper], [ray.put(1)]], name="dead", codec="pickle", on_error="collect")
+    assert all("no codec stores a reference" in str(error) for error in refused)
+    with pytest.raises(MapError, match="no weights") as failure:
+        own.map(Broken, [1], name="broken")
+    assert type(failure.value.__cause__) is LocalError
 
 
 def test_a_queue_is_drained_although_a_worker_dies(own):

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import ray
 
-from etcray.maps import output, sources
+from etcray.maps import causes, output, sources
 from etcray.maps.errors import MapError
 from etcray.maps.options import is_worker_class
 
@@ -33,6 +33,15 @@ class Program:
     forwards_output: bool
 
 
+@dataclass(frozen=True, slots=True)
+class Stopped:
+    """An error that ends the run. It is returned, because Ray logs each raised one that the driver no longer
+    collects."""
+
+    error: MapError
+    cause: bytes | None = None
+
+
 @dataclass(slots=True)
 class _Loaded:
     handler: Any
@@ -43,15 +52,15 @@ _loaded: dict[str, _Loaded] = {}
 
 
 def execute(program: Program, work: Any) -> Any:
-    """Returns the handler's result, or None if the task has to be sent again. An error is returned as a
-    MapError, because Ray logs each raised one that the driver no longer collects."""
+    """Returns the handler's result, `Stopped`, or None if the task has to be sent again."""
     with output.forwarded(program.run_id) if program.forwards_output else nullcontext():
         try:
             return _execute(program, work)
         except MapError as error:
-            return error
-        except Exception:
-            return MapError(f"a worker failed outside the function's call:\n{traceback.format_exc()}")
+            return Stopped(error)
+        except Exception as error:
+            text = f"a worker failed outside the function's call:\n{traceback.format_exc()}"
+            return Stopped(MapError(text), causes.pack(error))
 
 
 def _execute(program: Program, work: Any) -> Any:

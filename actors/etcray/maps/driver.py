@@ -22,13 +22,14 @@ from etcray.client import Client, EtcrayError, ExhaustedError, Put
 from etcray.client.core import steps
 from etcray.client.core.requests import Operation
 from etcray.client.generated.object_base import run
-from etcray.maps import jobs, records, results, task
+from etcray.maps import causes, jobs, records, results, task
+from etcray.maps.arguments import Argument, Packer
 from etcray.maps.errors import MapError
 from etcray.maps.inputs import Inputs, Piece
 from etcray.maps.options import Options
 from etcray.maps.pool import WAIT_SECONDS, Lost, Pool, RayAccess
 from etcray.maps.records import Failure, RunStats
-from etcray.maps.task import Outcome
+from etcray.maps.task import Failed, Outcome
 
 BATCH_SECONDS: Final = 0.5
 BATCH_ITEMS_MAX: Final = 1_000
@@ -50,6 +51,8 @@ class _Entry:
     index: int
     id: bytes = field(compare=False)
     item: Any = field(compare=False)
+    argument: Argument | None = field(compare=False)
+    """None if the item cannot change, and is serialized when it is sent."""
     failures: int = field(default=0, compare=False)
 
 
@@ -120,6 +123,7 @@ class _Run:
         self._inputs = inputs
         self._options = options
         self._decoder = results.Decoder(client, opened.job.name, options.codec)
+        self._packer = Packer()
         self._piece, self._offset = first, 0
         """The current piece of input, and the offset of its first unread item."""
         self._waiting: deque[_Entry] = deque()
@@ -193,7 +197,8 @@ class _Run:
         piece, start = self._piece, self._offset
         self._offset = min(start + PIECE_ITEMS_MAX, len(piece.items))
         entries = [
-            _Entry(piece.start + at, piece.id_at(at), piece.items[at]) for at in range(start, self._offset)
+            _Entry(piece.start + at, piece.id_at(at), piece.items[at], piece.argument_at(at))
+            for at in range(start, self._offset)
         ]
         self._waiting += entries if self._opened.is_new else (yield from self._stored(entries))
 
@@ -211,7 +216,7 @@ class _Run:
                 batch = [self._waiting.popleft() for _ in range(size)]
             started = time.thread_time()
             tag = [batch, 0.0]
-            self._pool.submit([(entry.id, entry.item) for entry in batch], tag)
+            self._pool.submit([(one.id, one.argument or self._packer.pack(one.item)) for one in batch], tag)
             tag[1] = time.thread_time() - started
 
     def _resize(self, outcome: Outcome, submit_seconds_per_item: float) -> None:
@@ -244,15 +249,15 @@ class _Run:
         missing = yield from self._stored(batch)
         if isinstance(outcome, Outcome) and outcome.store_error:
             outcome = Lost(outcome.store_error)
-        given_up: list[tuple[_Entry, str]] = []
+        given_up: list[tuple[_Entry, Failed]] = []
         if not isinstance(outcome, Lost):
             failures, suspects = (outcome.failures, outcome.suspects) if outcome else ({}, set())
             self._suspects.extend([entry] for entry in missing if entry.id in suspects)
             untried = [entry for entry in missing if entry.id not in failures and entry.id not in suspects]
             self._waiting.extendleft(reversed(untried))
             for entry in missing:
-                if entry.id in failures and not self._retry(entry, may_retry=failures[entry.id][1]):
-                    given_up.append((entry, failures[entry.id][0]))
+                if entry.id in failures and not self._retry(entry, may_retry=failures[entry.id].may_retry):
+                    given_up.append((entry, failures[entry.id]))
         elif len(batch) > 1:  # in halves, so that only an item that crashes by itself uses up its retries
             self._suspects.extend(filter(None, (missing[: len(missing) // 2], missing[len(missing) // 2 :])))
         elif missing:
@@ -262,9 +267,8 @@ class _Run:
                 self._suspects.append(missing)
             else:
                 cause = "" if self._options.timeout is None else " (by a crash, or ended after its timeout)"
-                given_up.append(
-                    (entry, f"its task was lost {entry.failures} times{cause}, last with {outcome.reason}")
-                )
+                text = f"its task was lost {entry.failures} times{cause}, last with {outcome.reason}"
+                given_up.append((entry, Failed(text)))
         yield from self._give_up(given_up)
 
     def _retry(self, entry: _Entry, *, may_retry: bool) -> bool:
@@ -276,19 +280,21 @@ class _Run:
         heapq.heappush(self._delayed, (time.monotonic() + delay * random.uniform(1, 1.25), entry))
         return True
 
-    def _give_up(self, failed: Sequence[tuple[_Entry, str]]) -> Iterator[Finished]:
+    def _give_up(self, failed: Sequence[tuple[_Entry, Failed]]) -> Iterator[Finished]:
         folder = self._job.prefix + b"errors/"
-        puts = (records.failure_put(folder + e.id, Failure(e.index, text, e.failures)) for e, text in failed)
+        puts = (records.failure_put(folder + e.id, Failure(e.index, f.text, e.failures)) for e, f in failed)
         for some in steps.batches(puts, lambda put: put.message.ByteSize()):
             with suppress(ExhaustedError):  # the caller still gets the error
                 self._write(*some)
-        for entry, text in failed:
+        for entry, (text, _, cause) in failed:
             key = entry.id.decode() if self._opened.definition.has_keys else None
             error = MapError(
                 f"item {entry.index if key is None else repr(key)} of the job {self._job.name!r} failed; the "
                 f"committed results are kept, and the same call resumes the job:\n{text}"
             )
             error.index, error.key = entry.index, key
+            if cause is not None:
+                causes.attach(error, cause)
             if self._options.on_error == "raise":
                 raise error
             yield entry.index, entry.item, error

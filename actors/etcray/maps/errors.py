@@ -4,7 +4,8 @@ from __future__ import annotations
 
 
 class MapError(Exception):
-    """The job stopped. Its committed results are kept, and the same call resumes it.
+    """The job stopped. Its committed results are kept, and the same call resumes it. If the function
+    raised, `__cause__` is a copy of its exception.
 
     With `on_error="collect"`, one of these takes the place of each result that could not be computed."""
 

@@ -69,9 +69,10 @@ def of_code(thing: Any) -> Code:
 
 
 class Items:
-    """Hashes the items of one run. What they share is hashed once."""
+    """Hashes the items of one run. What they share is hashed once, unless it `may_change` between two."""
 
-    def __init__(self, *, is_stream: bool) -> None:
+    def __init__(self, *, is_stream: bool, may_change: bool = False) -> None:
+        self._may_change = may_change
         self.classes: set[type] = set()
         """The user's classes that occur in the items. They count by name here, and as code elsewhere."""
         self._is_stream = is_stream
@@ -85,6 +86,8 @@ class Items:
             digest = hasher.digest(item)
         except RecursionError:
             raise ValueError("an item is nested too deeply to hash: name the items with key=") from None
+        if self._may_change:
+            hasher.forget_mutable()
         self._largest = max(self._largest, hasher.cost - before)
         if self._is_stream and hasher.cost > max(REMEMBERED_COST_MAX, 4 * self._largest):
             self._hasher = _Hasher(self.classes)
@@ -123,6 +126,9 @@ class _Hasher:
         self._is_in_code = named_classes is None
         self._known: dict[int, tuple[Any, bytes]] = {}
         """Each is kept with its hash, so that its id is not reused."""
+        self._mutable: list[int] = []
+        """The ids in `_known` of values that can change. Members of a cycle are not among them, because their
+        stored hashes depend on which was met first."""
         self._stack: list[Any] = []
         """Objects that are being hashed, or that refer to one that is."""
         self._positions: dict[int, int] = {}
@@ -152,9 +158,15 @@ class _Hasher:
                 del self._positions[id(member)]
                 if self.cost - cost >= REMEMBERED_COST_MIN:
                     self._known[id(member)] = member, _hash([digest, b"%d" % number]) if number else digest
+            if len(self._stack) == position + 1 and id(thing) in self._known and not _is_constant(thing):
+                self._mutable.append(id(thing))
             del self._stack[position:]
         self._lowest = min(self._lowest, outer)
         return digest
+
+    def forget_mutable(self) -> None:
+        while self._mutable:
+            del self._known[self._mutable.pop()]
 
     def _all(self, *things: Any) -> list[bytes]:
         return list(map(self.digest, things))
@@ -304,7 +316,10 @@ class _Hasher:
         if ray is None:
             return None
         if isinstance(thing, ray.ObjectRef):
-            return [_Hasher(self._named_classes).digest(ray.get(thing))]
+            inner = _Hasher(self._named_classes)
+            digest = inner.digest(ray.get(thing))
+            self.cost += 0 if self._is_in_code else inner.cost  # so that items that share it fetch it once
+            return [digest]
         if (code := ray_private.undecorated(thing)) is not None:
             return self._all(code)
         if ray_private.is_actor_handle(thing):
@@ -331,6 +346,10 @@ class _Hasher:
         if thing.dtype.hasobject:
             return [*head, self.digest(thing.tolist())]
         return head + self._parts(memoryview(numpy.ascontiguousarray(thing).reshape(-1).view("u1")))
+
+
+def _is_constant(thing: object) -> bool:
+    return isinstance(thing, str | bytes | FunctionType | type) or ray_private.is_reference(thing)
 
 
 def _is_method(member: object) -> bool:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable, Sized
+from collections.abc import Callable, Collection, Iterable, Sized
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
 
 from etcray.maps import fingerprints, records
+from etcray.maps.arguments import Argument, Packer
 from etcray.maps.records import CHUNK_ITEMS
 
 KEY_BYTES_MAX: Final = 1_024
@@ -21,6 +22,8 @@ class Piece:
     is_last: bool
     keys: list[bytes] = field(default_factory=list)
     digests: bytes = b""
+    arguments: list[Argument] = field(default_factory=list)
+    """The items as they were when they were read. Empty if they cannot change."""
 
     @property
     def end(self) -> int:
@@ -28,6 +31,9 @@ class Piece:
 
     def id_at(self, offset: int) -> bytes:
         return self.keys[offset] if self.keys else records.index_id(self.start + offset)
+
+    def argument_at(self, offset: int) -> Argument | None:
+        return self.arguments[offset] if self.arguments else None
 
 
 class Inputs:
@@ -43,7 +49,11 @@ class Inputs:
         self._key = key
         self._is_stream = is_stream
         self._position = 0
-        self._hasher = fingerprints.Items(is_stream=is_stream)
+        is_plain = isinstance(items, Collection) and type(items).__module__ in ("builtins", "numpy")
+        self._may_change = is_stream or not is_plain
+        """Whether the user's code runs after an item is read: the source's, or a loop over the results."""
+        self._packer = Packer()
+        self._hasher = fingerprints.Items(is_stream=is_stream, may_change=self._may_change)
         self._key_hashes: set[int] = set()
 
     @property
@@ -54,19 +64,21 @@ class Inputs:
     def read(self, count: int = CHUNK_ITEMS) -> Piece:
         """About `count` items."""
         count += -count % CHUNK_ITEMS
-        items = list(islice(self._items, count if self._is_stream else None))
-        piece = Piece(self._position, items, not self._is_stream or len(items) < count)
+        piece, digests = Piece(self._position, [], is_last=False), bytearray()
+        for item in islice(self._items, count if self._is_stream else None):
+            piece.items.append(item)
+            if self._key is None:
+                digests += self._hasher.digest(item)
+            else:
+                piece.keys.append(self._checked(self._key(item)))
+            if self._may_change:
+                piece.arguments.append(self._packer.pack(item))
+        piece.digests, piece.is_last = bytes(digests), not self._is_stream or len(piece.items) < count
         self._position = piece.end
         if piece.is_last:
             self.total = piece.end
-        if self._key is None:
-            digests = bytearray()
-            for item in items:
-                digests += self._hasher.digest(item)
-            piece.digests = bytes(digests)
-        else:
-            piece.keys = [self._checked(self._key(item)) for item in items]
-            self.classes.update(filter(fingerprints.is_users_class, set(map(type, items))))
+        if self._key is not None:
+            self.classes.update(filter(fingerprints.is_users_class, set(map(type, piece.items))))
         return piece
 
     def peek_all(self, first: Piece) -> list[Any]:

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from etcray.errors import ClusterNotFoundError
-from etcray.maps import actor, output, sources
+from etcray.maps import actor, causes, output, sources
 from etcray.maps.errors import MapError
 from etcray.maps.options import is_worker_class
 
@@ -171,8 +171,10 @@ class Pool:
             raise MapError(f"a task of {self._label} failed: {error}") from error
         except errors.RayError as error:
             return Lost(f"{type(error).__name__}: {error}")
-        if isinstance(result, MapError):
-            raise result
+        if isinstance(result, actor.Stopped):
+            if result.cause is not None:
+                causes.attach(result.error, result.cause)
+            raise result.error
         return result
 
     def close(self) -> None:

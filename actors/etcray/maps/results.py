@@ -17,7 +17,7 @@ import msgspec
 from etcray.client import Client, CodecError, Range
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
-from etcray.client.objects import codecs, pickling
+from etcray.client.objects import codecs, json_values, pickling
 from etcray.client.values import prefix_end
 from etcray.maps import records
 from etcray.maps.errors import MapError
@@ -118,24 +118,34 @@ def _sync(system: Any, *paths: str) -> None:
             os.close(descriptor)
 
 
-def _plain(value: Any) -> Any:
-    """Convert the numbers and arrays of NumPy and similar libraries for JSON."""
-    if hasattr(value, "tolist"):
-        return value.tolist()
-    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+_to_json: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
-_to_json: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=_plain).encode
+def _serialized(value: Any, codec: codecs.Codec, classes: dict[str, bytes]) -> bytes:
+    if codec == "json":
+        return _to_json(json_values.exact(value)).encode()
+    return pickling.round_trip(value, classes)[0]
+
+
+def _refusal(value: Any, codec: codecs.Codec, error: Exception) -> str:
+    """Says why the result cannot be stored, and names another codec only if that would store it."""
+    text = f"cannot encode the result as {codec}: {error}"
+    try:
+        _serialized(value, "pickle", {})
+    except pickling.RayReferenceError:
+        return f"{text}; no codec stores a reference of Ray: return its value, from ray.get, or its name"
+    except Exception as other:
+        return f"{text}; convert it" + (f", since pickle fails too: {other}" if codec == "json" else "")
+    return f'{text}; convert it, or use codec="pickle", with on_change="keep" for the results so far'
 
 
 def encode(value: Any, codec: codecs.Codec, folder: str | None, classes: dict[str, bytes]) -> bytes:
-    """Adds the classes that a pickle needs to `classes`. Raises CodecError, and MapError for the folder."""
+    """Adds the classes that a pickle needs to `classes`. Raises CodecError for a value that would not read
+    back, and MapError for the folder."""
     try:
-        data = _to_json(value).encode() if codec == "json" else pickling.dumps(value, classes)
+        data = _serialized(value, codec, classes)
     except Exception as error:
-        advice = '; convert it, or use codec="pickle", with on_change="keep" for the results so far'
-        message = f"cannot encode the result as {codec}: {error}{advice if codec == 'json' else ''}"
-        raise CodecError(Code.INVALID_ARGUMENT, message) from None
+        raise CodecError(Code.INVALID_ARGUMENT, _refusal(value, codec, error)) from None
     if folder is not None and len(data) > INLINE_BYTES_MAX:
         return _FILE_MARK + msgspec.json.encode(_write(folder, data))
     if len(data) > steps.VALUE_BYTES_MAX:

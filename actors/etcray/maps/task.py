@@ -7,16 +7,16 @@ import signal
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, MutableSequence, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 from etcray.client import Client, CodecError, ExhaustedError, NotAnsweredError, UnavailableError
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
 from etcray.client.objects import codecs
-from etcray.maps import records, results
+from etcray.maps import arguments, causes, records, results
 from etcray.maps.errors import MapError
 from etcray.maps.records import Job, Timing
 
@@ -27,7 +27,7 @@ TASK_SECONDS_MAX: Final = 2.0
 TIMEOUT_GRACE_SECONDS: Final = 5.0
 """A call that does not react to its timeout for so long ends its worker."""
 
-Work = Sequence[tuple[bytes, Any]]
+Work = Sequence[tuple[bytes, arguments.Argument]]
 """Ids and items."""
 
 
@@ -43,6 +43,13 @@ class Settings:
     stops_at_failure: bool
 
 
+class Failed(NamedTuple):
+    text: str
+    may_retry: bool = False
+    cause: bytes | None = None
+    """The exception, from `causes.pack`; None if there was none."""
+
+
 @dataclass(slots=True)
 class Outcome:
     """Items that have no stored result and are not named here were not tried."""
@@ -50,11 +57,9 @@ class Outcome:
     items: int = 0
     seconds: float = 0.0
     """The total time of the `items` that were computed."""
-    failures: dict[bytes, tuple[str, bool]] = field(default_factory=dict)
-    """By id: the traceback, and whether the item may be retried."""
+    failures: dict[bytes, Failed] = field(default_factory=dict)
     suspects: set[bytes] = field(default_factory=set)
-    """The ids of batches that raised. The driver sends each item again alone, since the function may have
-    changed the worker's copy."""
+    """The ids of batches that raised. The driver sends each item again alone."""
     store_error: str = ""
 
 
@@ -69,16 +74,22 @@ def _expire(*_: object) -> NoReturn:
 @contextmanager
 def _time_limit(seconds: float) -> Iterator[None]:
     """Raise TimeoutError in the block after `seconds`. SIGALRM interrupts Python code and system calls; for
-    any other code, faulthandler's watchdog ends the process after a grace period."""
+    any other code, faulthandler's watchdog ends the process after a grace period. The clock decides, so a
+    block that catches the interruption times out too, whatever it then returns or raises."""
     before = signal.signal(signal.SIGALRM, _expire)
     faulthandler.dump_traceback_later(seconds + TIMEOUT_GRACE_SECONDS, exit=True, file=sys.__stderr__ or 2)
+    deadline = time.monotonic() + seconds
     try:
         try:
             signal.setitimer(signal.ITIMER_REAL, seconds)
             yield
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0)
-    except _Expired as error:
+        if time.monotonic() >= deadline:
+            raise _Expired
+    except (_Expired, Exception, BaseExceptionGroup) as error:
+        if not isinstance(error, _Expired) and time.monotonic() < deadline:
+            raise
         raise TimeoutError(f"the call took longer than {seconds:g} s").with_traceback(
             error.__traceback__
         ) from None
@@ -136,8 +147,9 @@ class Handler:
 
     def _compute(self, work: Work, outcome: Outcome) -> bool:
         """One call of the function. False if the job is about to stop."""
-        settings, items, started = self._settings, [item for _, item in work], time.monotonic()
+        settings, started = self._settings, time.monotonic()
         try:
+            items = [arguments.unpack(argument) for _, argument in work]
             if settings.timeout is None:
                 values = self._call(items)
             else:
@@ -145,9 +157,8 @@ class Handler:
                     values = self._call(items)
         except Exception as error:
             if len(work) == 1:
-                return self._fail(
-                    work[0][0], traceback.format_exc(), isinstance(error, settings.retried), outcome
-                )
+                may_retry = isinstance(error, settings.retried)
+                return self._fail(work[0][0], error, traceback.format_exc(), may_retry, outcome)
             outcome.suspects.update(item_id for item_id, _ in work)
             return True
         if settings.batch_size is not None:
@@ -157,7 +168,7 @@ class Handler:
             try:
                 data = results.encode(value, settings.codec, settings.folder, self._classes)
             except CodecError as error:
-                goes_on &= self._fail(item_id, str(error), False, outcome)
+                goes_on &= self._fail(item_id, error, str(error), False, outcome)
             else:
                 self._pending.append((item_id, data))
                 self._pending_bytes += len(data)
@@ -170,8 +181,10 @@ class Handler:
             timing.slowest, timing.slowest_seconds = work[0][0].decode(), seconds / len(work)
         return goes_on
 
-    def _fail(self, item_id: bytes, text: str, may_retry: bool, outcome: Outcome) -> bool:
-        outcome.failures[item_id] = text[-records.ERROR_CHARACTERS_MAX :], may_retry
+    def _fail(self, item_id: bytes, error: Exception, text: str, may_retry: bool, outcome: Outcome) -> bool:
+        outcome.failures[item_id] = Failed(
+            text[-records.ERROR_CHARACTERS_MAX :], may_retry, causes.pack(error)
+        )
         return may_retry or not self._settings.stops_at_failure
 
     def _commit(self) -> None:
@@ -187,11 +200,22 @@ class Handler:
 
 
 def _check_batch(values: Any, count: int) -> None:
-    """A wrong shape is a fault of the function, and of no item."""
-    is_table = hasattr(values, "columns") or isinstance(values, Mapping)
-    if is_table or isinstance(values, str | bytes | set) or not hasattr(values, "__len__"):
+    """A wrong shape is a fault of the function, and of no item. A type that may hold columns instead of
+    rows is refused at any length, since the length can fit by chance."""
+    kind = type(values)
+    is_list = isinstance(values, MutableSequence | range) and not isinstance(values, bytearray)
+    is_array = hasattr(kind, "__array__") and hasattr(kind, "__len__") and getattr(values, "ndim", 1) > 0
+    if not (is_list or is_array) or hasattr(values, "columns"):
+        advice = (
+            ": for (labels, scores), return list(zip(labels, scores))" if isinstance(values, tuple) else ""
+        )
         raise MapError(
-            f"with batch_size, the function must return a list or array, not {type(values).__name__}"
+            f"with batch_size, the function must return a list or array, not {kind.__name__}{advice}"
         )
     if len(values) != count:
         raise MapError(f"the function returned {len(values)} results for a batch of {count} items")
+    if is_array and hasattr(values, "iloc") and list(values.index) != list(range(count)):
+        raise MapError(
+            f"the function returned a {kind.__name__} whose index is not the items' positions: return a "
+            "list in the order of the items"
+        )

@@ -362,6 +362,21 @@ def is_actor_handle(thing: object) -> bool:
     return isinstance(thing, getattr(sys.modules.get("ray.actor"), "ActorHandle", ()))
 
 
+def is_reference(thing: object) -> bool:
+    """Whether it names an object or an actor of a Ray cluster, also through Ray Client."""
+    return (
+        isinstance(thing, getattr(sys.modules.get("ray"), "ObjectRef", ()))
+        or is_actor_handle(thing)
+        or type(thing).__module__.startswith("ray.util.client.")
+    )
+
+
+def message_pack() -> Any:
+    """What Ray serializes the outer lists and dictionaries of a value with. If it is missing, the result is
+    None, and items are pickled whole."""
+    return _find("ray._raylet:MessagePackSerializer")
+
+
 def undecorated(thing: Any) -> Any:
     """The function or class under `@ray.remote`; None for anything else. Raises MissingNameError."""
     for module, kind, path in (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import copy
+from ray import cloudpickle
 
 from etcray.client import Client
 from etcray.maps.calls import Programs
@@ -24,7 +24,7 @@ class InlinePool:
         return not self._tasks
 
     def submit(self, work, tag):
-        self._tasks.append((copy.deepcopy(work), tag))  # as Ray would
+        self._tasks.append((cloudpickle.loads(cloudpickle.dumps(work)), tag))  # as Ray would
 
     def collect(self, seconds):
         tasks, self._tasks = self._tasks, []

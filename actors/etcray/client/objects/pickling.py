@@ -38,10 +38,23 @@ def dumps(value: Any, definitions: dict[str, bytes] | None = None) -> bytes:
     """Pickle a value. If `definitions` is given, the definitions of classes that came through Ray are added
     to it instead of to the pickle."""
     file = io.BytesIO()
-    pickler = _pickler_class()(file, protocol=5)
-    pickler.definitions = definitions
-    pickler.dump(value)
+    _pickler_class()(file, definitions).dump(value)
     return file.getvalue()
+
+
+def round_trip(value: Any, definitions: dict[str, bytes]) -> tuple[bytes, Any]:
+    """Like `dumps`, and also returns the value that the pickle loads as. Raises whatever loading raises, and
+    RayReferenceError."""
+    file = io.BytesIO()
+    pickler = _pickler_class()(file, definitions)
+    pickler.dump(value)
+    data = file.getvalue()
+    # Loading a definition in the process that wrote it would replace the methods of the live class.
+    return data, _JobUnpickler(data, lambda *reference: pickler.classes[reference]).load()
+
+
+class RayReferenceError(pickle.PicklingError):
+    """A job's value refers to an object or actor of Ray, which a later reader would not find."""
 
 
 class Loader:
@@ -162,10 +175,20 @@ def _pickler_class() -> Any:
     import cloudpickle  # type: ignore[import-untyped]
 
     class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-        definitions: dict[str, bytes] | None
+        def __init__(self, file: io.BytesIO, definitions: dict[str, bytes] | None) -> None:
+            super().__init__(file, protocol=5)
+            self.definitions = definitions
+            self.classes: dict[tuple[Any, ...], type] = {}
+            """By the arguments of `load_class`."""
 
         def reducer_override(self, thing: Any) -> Any:
-            if not isinstance(thing, type) or not _is_dynamic(thing):
+            if self.definitions is not None and ray_private.is_reference(thing):
+                raise RayReferenceError(f"it has an {type(thing).__name__}, which ends with its owner in Ray")
+            if _is_tensor_view(thing):
+                own = thing.detach().clone().requires_grad_(thing.requires_grad)
+                vars(own).update(vars(thing))
+                return own.__reduce_ex__(5)
+            if not isinstance(thing, type) or not is_dynamic(thing):
                 return super().reducer_override(thing)
             ray_id, definition = ray_private.class_id(thing, create=self.definitions is None), b""
             if self.definitions is None or not ray_id:
@@ -173,12 +196,23 @@ def _pickler_class() -> Any:
             elif ray_id not in self.definitions:
                 self.definitions[ray_id] = zlib.compress(cloudpickle.dumps(thing))
             signature = _signature(thing) if self.definitions is None else b""
-            return load_class, ((thing.__module__, thing.__qualname__, signature, ray_id), definition)
+            reference = (thing.__module__, thing.__qualname__, signature, ray_id), definition
+            self.classes[reference] = thing
+            return load_class, reference
 
     return Pickler
 
 
-def _is_dynamic(kind: type) -> bool:
+def _is_tensor_view(thing: Any) -> bool:
+    """Whether it is a part of a larger torch tensor, all of which torch would pickle."""
+    torch: Any = sys.modules.get("torch")
+    if type(thing) is not getattr(torch, "Tensor", None) or thing.layout != torch.strided:
+        return False
+    return bool(thing.untyped_storage().nbytes() > thing.numel() * thing.element_size())
+
+
+def is_dynamic(kind: type) -> bool:
+    """Whether the class cannot be imported by its name."""
     module = kind.__module__
     return module == "__main__" or (
         module != "builtins" and _in_module(module, kind.__qualname__) is not kind

@@ -1,0 +1,128 @@
+"""Generated items, sources and results, and a description of a value that tells any two apart."""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import datetime
+import decimal
+import enum
+
+import numpy
+import pandas
+from hypothesis import strategies as st
+from hypothesis.extra import numpy as arrays
+
+Point = collections.namedtuple("Point", "x y")
+
+
+class Level(enum.IntEnum):
+    LOW = 1
+
+
+@dataclasses.dataclass
+class Box:
+    content: object
+
+
+DTYPES = st.sampled_from(
+    ["?", "u1", ">i4", "i8", "f2", "f4", "f8", "c8", "U2", "S2", "M8[ns]", "m8[ns]", "i2,i2"]
+)
+ARRAYS = arrays.arrays(DTYPES, arrays.array_shapes(min_dims=0, max_dims=2, min_side=0, max_side=3))
+NUMBERS = st.lists(st.integers(0, 9), min_size=1, max_size=3)
+SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=3)
+KEYS = st.sampled_from(["a", "1", 1, 2.5, None, "null", (1, 2), b"k", numpy.int8(3)])
+LEAVES = st.one_of(
+    SCALARS,
+    ARRAYS,
+    ARRAYS.map(numpy.transpose),
+    DTYPES.map(numpy.dtype).flatmap(arrays.from_dtype),
+    st.sampled_from(
+        [Level.LOW, decimal.Decimal("0.1"), datetime.date(2020, 1, 2), 1j, b"\xff", range(2), 2**70]
+    ),
+    st.one_of(
+        NUMBERS.map(make)
+        for make in (
+            *(set, bytearray, collections.Counter, collections.deque, pandas.Series, pandas.Index),
+            lambda numbers: numpy.ma.masked_less(numbers, 5),
+            lambda numbers: numpy.array([*numbers, Level.LOW], dtype=object),
+            lambda numbers: pandas.DataFrame({"n": numbers}),
+        )
+    ),
+)
+VALUES = st.recursive(
+    LEAVES,
+    lambda inner: st.one_of(
+        st.lists(inner, max_size=3),
+        st.lists(inner, max_size=3).map(tuple),
+        st.dictionaries(KEYS, inner, max_size=3),
+        inner.map(lambda one: [one, one]),
+        inner.map(Box),
+        st.builds(Point, inner, inner),
+    ),
+    max_leaves=5,
+)
+
+
+def described(value, seen=None):
+    """Text with the types and the content of a value, which of its lists are one object, and which of its
+    arrays can be written."""
+    seen = {} if seen is None else seen
+    name = type(value).__name__
+    if isinstance(value, list | dict):
+        if id(value) in seen:
+            return f"same as {seen[id(value)]}"
+        seen[id(value)] = len(seen)
+    if isinstance(value, dict):
+        return f"{name}{[(repr(key), described(one, seen)) for key, one in value.items()]}"
+    if isinstance(value, list | tuple | Box):
+        return f"{name}{[described(one, seen) for one in ([value.content] if name == 'Box' else value)]}"
+    if isinstance(value, numpy.ndarray):
+        return f"{name} {value.dtype} {value.shape} {value.tolist()} {value.flags.writeable}"
+    return f"{name} {sorted(value) if isinstance(value, set) else value!r}"
+
+
+def spoil(value):
+    """Change every list and dictionary in the value."""
+    if isinstance(value, Box):
+        spoil(value.content)
+    elif isinstance(value, list | tuple | dict):
+        for one in list(value.values() if isinstance(value, dict) else value):
+            spoil(one)
+        if isinstance(value, list):
+            value.append("spoilt")
+        elif isinstance(value, dict):
+            value[f"spoilt {len(value)}"] = 1
+
+
+def describe_and_spoil(item):
+    text = described(item)
+    spoil(item)
+    return text
+
+
+def describe_and_spoil_all(items):
+    return [describe_and_spoil(item) for item in items]
+
+
+def sharing(parts):
+    shared = ["system", parts[0]]
+    return [(shared, part) for part in parts]
+
+
+def refilling(parts):
+    buffer, array = [], numpy.zeros(1_000)
+    for number, part in enumerate(parts):
+        buffer[:], array[:] = [part], number
+        yield {"buffer": buffer, "array": array}
+
+
+def growing(parts):
+    history = []
+    for part in parts:
+        history.append(part)
+        yield history
+
+
+SOURCES = st.sampled_from([list, iter, sharing, refilling, growing, lambda parts: [parts] * 3])
+"""Each makes the items of a job from a list of values."""
