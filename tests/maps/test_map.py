@@ -232,6 +232,24 @@ def test_references_work_in_items_and_are_refused_in_results(own):
     assert type(failure.value.__cause__) is LocalError
 
 
+@pytest.mark.parametrize("second_has_actors", [False, True])
+def test_an_imap_whose_actors_hold_every_cpu_feeds_a_second_one(own, second_has_actors):
+    class Negate:
+        def __call__(self, number):
+            return -number
+
+    cpus = ray.cluster_resources()["CPU"]
+    options = {"key": int, "version": 1, "progress": False, "retries": 0}
+    # The first has two actors and keeps one; or it has one, and the two jobs take turns.
+    options["ray_options"] = {"num_cpus": cpus if second_has_actors or cpus % 2 else cpus // 2}
+    first = own.imap(Negate, range(150), name=f"first {second_has_actors}", **options)
+    items = (result for _, result in first)
+    second = own.imap(
+        Negate if second_has_actors else abs, items, name=f"second {second_has_actors}", **options
+    )
+    assert sorted(result for _, result in second) == list(range(150))
+
+
 def test_a_queue_is_drained_although_a_worker_dies(own):
     def work(message):
         if message.value == "kills once" and message.attempt == 1:

@@ -2,18 +2,23 @@
 
 A function runs in Ray tasks, which give up their CPU while they wait for nested tasks. A class, or a function
 that needs a GPU, runs in actors: Ray ends a GPU worker after each task, and the model with it.
+
+The actors of an `imap` keep their resources while nobody iterates over it, for example while a second job
+works on its results. So a pool that gets nothing done makes the paused pools of its process end actors.
 """
 
 from __future__ import annotations
 
 import math
 import secrets
+import threading
 import time
 import warnings
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Final
+from weakref import WeakSet
 
 from etcray.errors import ClusterNotFoundError
 from etcray.maps import actor, causes, output, sources
@@ -26,6 +31,15 @@ RESIZE_SECONDS: Final = 2.0
 WAIT_SECONDS: Final = 0.5
 START_FAILURES_MAX: Final = 5
 """Consecutive failed actor starts after which the run fails."""
+STALLED_SECONDS_FIRST: Final = 2.0
+STALLED_SECONDS_MAX: Final = 30.0
+"""After so long without a result, a pool takes resources from paused ones. The wait doubles each time. Until
+it is at its maximum, a pool takes only a resource of which the cluster has too little left."""
+PAUSED_SECONDS: Final = 1.0
+"""A pool counts as paused if its driver has not used it for so long."""
+
+_with_actors: Final[WeakSet[Pool]] = WeakSet()
+_registry_lock: Final = threading.Lock()
 
 
 @dataclass(frozen=True)
@@ -61,12 +75,28 @@ class Pool:
         needs_gpu = bool(options.get("num_gpus")) and "max_calls" not in options
         self._has_actors = is_worker_class(function) or needs_gpu
         self._running: dict[Any, tuple[Any, Any]] = {}
-        """For each task: its tag and its actor."""
+        """For each task: its tag, and its actor unless that is known to have finished it."""
         self._starting: dict[Any, Any] = {}
         self._idle: list[Any] = []
         self._start_failures = 0
         self._size, self._sized_at, self._shown_at = 1, -math.inf, 0.0
         self._has_warned = False
+        standard = {
+            "CPU": options.get("num_cpus", 1),
+            "GPU": options.get("num_gpus"),
+            "memory": options.get("memory"),
+        }
+        amounts = {**standard, **(options.get("resources") or {})}
+        self._needed = {name: amount for name, amount in amounts.items() if amount}
+        """The resources of one worker."""
+        self._lock = threading.RLock()
+        """Another thread's pool holds it while it ends actors of this one."""
+        self._used_at = time.monotonic()
+        self._has_promised = False
+        """`has_room` has found an idle actor, and `submit` is about to use it."""
+        self._limits: dict[Pool, int] = {}
+        """The most actors, for as long as each pool that has taken resources from this one is open."""
+        self._stalled_seconds, self._patience = 0.0, STALLED_SECONDS_FIRST
         with access.calls() as ray:
             parts, manifest = ray.put((function, make_handler)), ray.put(sources.manifest())
             self._program = actor.Program(secrets.token_hex(8), manifest, parts, access.forwards_output)
@@ -74,6 +104,17 @@ class Pool:
                 self._remote = ray.remote(**{"num_cpus": 1, **options, "max_restarts": 0})(actor.Worker)
             else:
                 self._remote = ray.remote(**{**options, "name": self._name, "max_retries": 0})(actor.execute)
+        if self._has_actors:
+            with _registry_lock:
+                _with_actors.add(self)
+
+    @contextmanager
+    def _in_use(self) -> Iterator[Any]:
+        with self._lock, self._access.calls() as ray:
+            try:
+                yield ray
+            finally:
+                self._used_at = time.monotonic()
 
     @property
     def running(self) -> int:
@@ -89,21 +130,12 @@ class Pool:
             fitting = self._fitting(nodes, cpus)
             self._size = self._most or (max(1, fitting) if self._has_actors else TASKS_PER_CPU * cpus)
             self._sized_at = time.monotonic()
-        return self._size
+        with self._lock:
+            return min([self._size, *self._limits.values()])
 
     def _fitting(self, nodes: list[dict[str, float]], cpus: int) -> int:
         """How many workers the nodes can hold. Warns if that is none."""
-        options = self._access.options
-        standard = {
-            "CPU": options.get("num_cpus", 1),
-            "GPU": options.get("num_gpus"),
-            "memory": options.get("memory"),
-        }
-        needed = {
-            name: amount
-            for name, amount in {**standard, **(options.get("resources") or {})}.items()
-            if amount
-        }
+        needed = self._needed
         if not needed:
             return cpus
         fitting = sum(int(min(node.get(name, 0) / needed[name] for name in needed) + 1e-9) for node in nodes)
@@ -120,16 +152,16 @@ class Pool:
         """Whether a task can be submitted now. Starts actors for the `backlog` tasks that wait."""
         if not self._has_actors:
             return self.running < self.size
-        wanted = min(self.size - self.running, backlog) - len(self._idle) - len(self._starting)
-        if wanted > 0:
-            with self._access.calls():
-                for _ in range(wanted):
-                    worker = self._remote.remote()
-                    self._starting[worker.ready.remote()] = worker
-        return bool(self._idle)
+        with self._in_use():
+            for _ in range(min(self.size - self.running, backlog) - len(self._idle) - len(self._starting)):
+                worker = self._remote.remote()
+                self._starting[worker.ready.remote()] = worker
+            self._has_promised = bool(self._idle)
+            return self._has_promised
 
     def submit(self, work: Any, tag: Any) -> None:
-        with self._access.calls():
+        with self._in_use():
+            self._has_promised = False
             worker = self._idle[-1] if self._has_actors else None
             entry = self._remote if worker is None else worker.execute.options(name=self._name)
             self._running[entry.remote(self._program, work)] = tag, worker
@@ -138,8 +170,8 @@ class Pool:
 
     def collect(self, seconds: float = WAIT_SECONDS) -> list[tuple[Any, Any]]:
         """Tags and results of the tasks that have ended, after waiting at most so long for the first."""
-        ended = []
-        with self._access.calls() as ray:
+        ended, started = [], time.monotonic()
+        with self._in_use() as ray:
             references = [*self._running, *self._starting]
             if not references:
                 time.sleep(seconds)
@@ -160,7 +192,51 @@ class Pool:
             if self._access.forwards_output and time.monotonic() - self._shown_at > output.SEND_SECONDS:
                 output.show(self._program.run_id, self._label)
                 self._shown_at = time.monotonic()
+            is_working = ended or (self._has_actors and (self._running or self._idle))
+        if is_working:
+            self._stalled_seconds, self._patience = 0.0, STALLED_SECONDS_FIRST
+        else:  # or its tasks are slow: Ray does not tell whether one has started
+            self._stalled_seconds += time.monotonic() - started
+            if self._stalled_seconds >= self._patience:
+                self._take_resources()
         return ended
+
+    def _take_resources(self) -> None:
+        wanted, is_patient = set(self._needed), self._patience < STALLED_SECONDS_MAX
+        self._stalled_seconds, self._patience = 0.0, min(2 * self._patience, STALLED_SECONDS_MAX)
+        others = self._others()
+        if others and is_patient:
+            with self._access.calls() as ray:
+                free = ray.available_resources()
+            wanted = {name for name in wanted if free.get(name, 0) < self._needed[name]}
+        for other in others:
+            if not wanted.isdisjoint(other._needed) and other._lock.acquire(blocking=False):
+                try:
+                    other._shrink_for(self)
+                finally:
+                    other._lock.release()
+
+    def _others(self) -> list[Pool]:
+        with _registry_lock:
+            return [pool for pool in _with_actors if pool is not self]
+
+    def _shrink_for(self, other: Pool) -> None:
+        """If this pool is paused, end half of its actors, or its last one. None is ended in a call."""
+        if self._has_promised or time.monotonic() - self._used_at < PAUSED_SECONDS:
+            return
+        with suppress(ClusterNotFoundError), self._access.calls() as ray:
+            for reference, (tag, worker) in list(self._running.items()):
+                if worker is not None and ray.wait([reference], timeout=0)[0]:
+                    self._running[reference] = tag, None
+                    with suppress(ray.exceptions.RayError):  # `collect` reports it
+                        ray.get(reference)
+                        self._idle.append(worker)
+            count = len(self._idle) + sum(worker is not None for _, worker in self._running.values())
+            while self._starting:  # they would take what is freed
+                ray.kill(self._starting.popitem()[1])
+            for _ in range(min(-(-count // 2), len(self._idle))):
+                ray.kill(self._idle.pop())
+            self._limits[other] = max(1, count // 2)
 
     def _result(self, ray: Any, reference: Any) -> Any:
         errors = ray.exceptions
@@ -178,9 +254,17 @@ class Pool:
         return result
 
     def close(self) -> None:
-        with suppress(ClusterNotFoundError), self._access.calls() as ray:
+        with _registry_lock:
+            _with_actors.discard(self)
+        for other in self._others():
+            with other._lock:
+                other._limits.pop(self, None)
+        with suppress(ClusterNotFoundError), self._in_use() as ray:
             for reference, (_, worker) in self._running.items():
-                ray.cancel(reference) if worker is None else ray.kill(worker)
+                if worker is not None:
+                    ray.kill(worker)
+                elif not self._has_actors:
+                    ray.cancel(reference)
             for worker in (*self._idle, *self._starting.values()):
                 ray.kill(worker)
             if self._access.forwards_output:
