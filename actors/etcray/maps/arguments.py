@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import io
 import pickle
+import sys
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
-
-import ray
-from ray import cloudpickle
 
 from etcray.client.objects import pickling
 from etcray.runtime import ray_private
@@ -21,6 +19,7 @@ SHARED_BYTES_MIN: Final = 64 * 1024
 """A buffer of this size that equals one of the previous item is kept and sent only once."""
 
 _MESSAGE_PACK: Final = ray_private.message_pack()
+_RayPickler: Final[Any] = ray_private.pickler_class()
 
 
 class Argument(NamedTuple):
@@ -38,7 +37,7 @@ def _attached(number: int) -> Any:
     raise pickle.UnpicklingError(f"object {number} of an item was loaded without its task")
 
 
-class _Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]
+class _Pickler(_RayPickler):  # type: ignore[misc]
     attached: list[Any]
 
     def reducer_override(self, thing: Any) -> Any:
@@ -99,4 +98,5 @@ def unpack(argument: Argument) -> Any:
     if argument.outline:
         objects = item
         item = _MESSAGE_PACK.loads(argument.outline, lambda number: objects[number])
+    ray = sys.modules["ray"]
     return ray.get(item) if isinstance(item, ray.ObjectRef) else item

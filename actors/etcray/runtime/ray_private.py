@@ -371,6 +371,11 @@ def is_reference(thing: object) -> bool:
     )
 
 
+def pickler_class() -> Any:
+    """Ray's pickler, which has the serializers that were registered with Ray. Raises MissingNameError."""
+    return _need("ray.cloudpickle:CloudPickler", "send the items of a job")
+
+
 def message_pack() -> Any:
     """What Ray serializes the outer lists and dictionaries of a value with. If it is missing, the result is
     None, and items are pickled whole."""
