@@ -44,6 +44,8 @@ MOVED = {
     "etcray.client.watching": "etcray.client.core.watching",
 }
 _FORMER = {new: old for old, new in MOVED.items()}
+# Not in _FORMER: e5b45ba8 has stored hashes with the new name.
+MOVED["etcray.launching.option_table"] = "etcray.config.option_table"
 
 
 def former_name(module: str) -> str:

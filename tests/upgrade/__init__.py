@@ -1,4 +1,4 @@
-"""Checks this version against the API, messages and data of released versions. Each release has four files.
+"""Checks this version against the API, messages and data of released versions. Each release has five files.
 
 `offered_by_COMMIT.txt` is its public API (`surface`): names, parameters, commands, options, HTTP routes,
 metrics with their types and labels, SQL tables and columns.
@@ -8,6 +8,8 @@ parameters (`modules`).
 
 `spoken_by_COMMIT.txt` has every field of every message between its processes (`messages`), nested ones
 included. Members of two versions serve together during an upgrade, so messages may only grow.
+
+`pickled_by_COMMIT.txt` has a pickle of each public class that can be pickled without a server (`pickles`).
 
 `stored_by_COMMIT.tar.xz` is the data directory of three members after SIGKILL (`stored`): journals, segments,
 defragmented tables, a compaction, leases and a history. That of 8399d82 has a DuckDB write-ahead log and

@@ -17,6 +17,7 @@ LISTS = {
     "offered": ("surface", "surface"),
     "importable": ("modules", "importable"),
     "spoken": ("messages", "spoken"),
+    "pickled": ("pickles", "pickled"),
 }
 """The module and the function of each. Imported on demand: an old release lacks what some of them use."""
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from etcray.client.errors import FutureRevisionError, HistoryChangedError, HistoryGapError
 from etcray.client.values import FROM_KEY_END, prefix_end
+from etcray.support.older_pickles import loads_older_pickles
 from etcray_storage.errors import Code
 from etcray_storage.limits import MIB
 from etcray_storage.lineage import Lineage
@@ -47,6 +48,7 @@ _PAGE: Final = """WITH page AS MATERIALIZED (
 """The state just after a gap is known, but not all changes that led to it: hence the + 1."""
 
 
+@loads_older_pickles()
 @dataclass(frozen=True, slots=True)
 class Change:
     """A key was written or deleted."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from etcray.support.older_pickles import loads_older_pickles
 from etcray_storage.proto import kv_pb2, rpc_pb2
 
 
@@ -115,6 +116,7 @@ class Member:
     is_learner: bool
 
 
+@loads_older_pickles()
 @dataclass(frozen=True, slots=True)
 class StatusResult:
     """The state of the member that answered."""

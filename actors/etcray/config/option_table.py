@@ -28,6 +28,7 @@ from etcray.protocol.spec import (
     HistorySpec,
 )
 from etcray.protocol.tuning import KNOBS
+from etcray.support.older_pickles import loads_older_pickles
 from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
 from etcray_storage import versions
 from etcray_storage.limits import HISTORY_UNREAD_BYTES_MAX, HISTORY_UNREAD_SECONDS_MAX, KIB, MIB
@@ -49,6 +50,7 @@ def _etcds(type: types.Type, help: str, default: object = "", **columns: Any) ->
     return option(type, help, default, etcd=True, stored=True, **columns)
 
 
+@loads_older_pickles()
 @dataclass(frozen=True, slots=True)
 class BackupOptions:
     """Scheduled backups."""
@@ -80,6 +82,7 @@ class BackupOptions:
     )
 
 
+@loads_older_pickles()
 @dataclass(frozen=True, slots=True)
 class ClientTlsOptions:
     """TLS with clients. An empty string keeps the stored value, too; OFF removes it."""
@@ -110,6 +113,7 @@ class ClientTlsOptions:
     client_key_file: str | None = _etcds(_FILE, "The private key of --client-cert-file.")
 
 
+@loads_older_pickles()
 @dataclass(frozen=True, slots=True)
 class ClientAuthOptions:
     """Tokens, password hashing and CORS. An empty string keeps the stored value, too."""
@@ -137,6 +141,11 @@ class ClientAuthOptions:
     )
 
 
+@loads_older_pickles(
+    *("must_exist", "cluster_id", "auto_restore"),
+    *("follow", "follow_cacert", "follow_cert", "follow_key", "follow_user", "follow_password_file"),
+    *("sql_memory_bytes", "sql_spill_bytes", "sql_threads", "sql_time_limit"),
+)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaunchOptions:
     """The options of one launch."""

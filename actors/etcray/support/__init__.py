@@ -8,6 +8,7 @@ process_usage  this process's CPU and memory
 cpus           how many CPUs this process may use
 documents      reads the YAML and JSON that users write
 job_paths      keeps data out of Ray's package cache
+older_pickles  lets a class with slots gain fields
 own_address    this machine's network address
 quantities     parses and prints sizes and durations
 release        the version of etcray that this process runs
