@@ -214,3 +214,17 @@ def test_the_cause_of_a_map_error_is_the_exception_of_the_function(jobs):
     with pytest.raises(MapError) as raised:
         jobs.map(fail, range(5), name="j", version=1)
     assert type(raised.value.__cause__) is FileNotFoundError
+
+
+def test_objects_take_the_numpy_values_that_map_takes(local):
+    value, plain = {"loss": numpy.float32(0.5), "ids": numpy.arange(2)}, {"loss": 0.5, "ids": [0, 1]}
+    local.dict("/d/")["a"] = value
+    state = local.state("s")
+    state.load()
+    state.save(value)
+    with local.queue("q") as queue:
+        queue.put(value)
+        assert local.dict("/d/")["a"] == state.peek() == queue.get().value == plain
+    for other in (numpy.datetime64(1, "ns"), pandas.Series([1]), numpy.float32("nan")):
+        with pytest.raises(CodecError, match='codec="pickle"'):
+            state.save(other)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final, Literal
 
 from etcray.client.core.steps import VALUE_BYTES_MAX
-from etcray.client.objects import pickling
+from etcray.client.objects import json_values, pickling
 from etcray.client.objects.errors import CodecError, ValueTooLargeError
 from etcray_storage.errors import Code
 
@@ -18,7 +18,9 @@ Codec = Literal["json", "pickle"]
 _PICKLE_MARK: Final = b"\x80"
 """The first byte of every pickle since protocol 2, and of no JSON text."""
 
-_to_json: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+_to_json: Final = json.JSONEncoder(
+    ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=json_values.from_array
+).encode
 
 
 def checked(codec: Codec) -> Codec:
