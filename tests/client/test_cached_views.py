@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import pickle
 import random
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -24,9 +25,9 @@ from etcray.client import (
 )
 from etcray.client.core import caching, watching
 from etcray.protocol.spec import ClientAuth
-from etcray_bench.etcd import EtcdCluster
+from etcray_bench.etcd import EtcdCluster, free_ports
 from tests.client.conftest import bare
-from tests.etcd_tools import distributions
+from tests.etcd_tools import distributions, require_etcd
 from tests.gateway.served_members import ServedByCalls
 from tests.gateway.serving import ServingGateway
 from tests.operations.migration.support import Proxy
@@ -229,6 +230,41 @@ def test_a_cached_dictionary_shows_its_own_writes_and_no_receipts(other, server,
         lease.revoke()
         assert list(config) == ["count"]
     assert loads == [b"config/"]
+
+
+def test_a_read_is_as_new_as_any_event_that_the_process_has_seen(client, other, monkeypatch):
+    """The copy's own watch is held back until a reader asks for a confirmation."""
+    monkeypatch.setattr(cache._Follower, "advance", cache._Follower._wait)
+    view = client.cached("p/", max_staleness=HOUR)
+    assert view.get("p/a") is None
+    with client.watch("p/", prefix=True) as watch:
+        for number in range(6):
+            other.delete("p/a") if number % 2 else other.put("p/a", str(number))
+            (event,) = watch.next_batch(30).events
+            assert view.get("p/a") == (None if event.is_delete else event.kv)
+
+
+def test_a_cached_dictionary_is_as_new_as_its_watch(other, server, monkeypatch):
+    monkeypatch.setattr(cache._Follower, "advance", cache._Follower._wait)
+    with Client(server) as kv, kv.dict("d/").watch() as changes:
+        config = kv.dict("d/").cached(max_staleness=HOUR)
+        assert not config
+        other.dict("d/")["model"] = 1
+        assert next(changes).value == config["model"] == 1
+
+
+def test_a_view_is_confirmed_behind_a_proxy_that_drops_progress_requests(gateway, tmp_path):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    command = [require_etcd(), "grpc-proxy", "start", "--endpoints", gateway.address, "--data-dir", tmp_path]
+    command += ["--listen-addr", address, "--advertise-client-url", address]
+    with ExitStack() as stack:
+        stack.callback(stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL)).kill)
+        other, kv = stack.enter_context(Foreign(gateway.address)), stack.enter_context(Client(address, 20))
+        view = kv.cached("behind/")
+        for number in range(3):
+            other.put("behind/a", str(number))
+            assert other.put("elsewhere", "").revision == view.sync()
+            assert view.get("behind/a").text == str(number)
 
 
 def test_a_write_without_an_answer_is_visible_if_it_was_applied(gateway):

@@ -5,8 +5,8 @@ may run a new loop. So it has a thread and a connection of its own, and ends whe
 
 The thread starts a watch, loads the prefix, and then applies events. Three times per `max_staleness`, and
 whenever a reader asks, it confirms that the copy has everything that was committed before some moment
-(`core.caching`). The staleness is the time since that moment. A write of this process to the prefix voids the
-confirmation, so the next read asks for a new one.
+(`core.caching`). The staleness is the time since that moment. A write to the prefix that this process makes,
+or gets from a watch before the copy has it, voids the confirmation, so the next read asks for a new one.
 
 After any failure the thread loads the prefix again. It never resumes a watch on a new connection: a restored
 etcd can have the same cluster ID and, by then, a higher revision, so nothing would show that its history
@@ -26,10 +26,11 @@ from contextlib import suppress
 from copy import copy as copy_of
 from typing import Final, Protocol, TypeVar
 
-from etcray.client.core import caching, calls, forks, gateways, own_writes
+from etcray.client.core import caching, calls, forks, gateways, known_writes
 from etcray.client.core.caching import CacheOptions, Mirror
 from etcray.client.core.identity import Identity
 from etcray.client.core.tls import TlsOptions
+from etcray.client.core.watching import WatchBatch
 from etcray.client.errors import AccessDeniedError, EtcrayError, StaleCacheError, UnavailableError
 from etcray.client.generated.caller import Caller
 from etcray.client.sync.watch import Watch
@@ -46,6 +47,8 @@ CONFIRMATIONS_PER_STALENESS: Final = 3
 REPEAT_SECONDS_FIRST: Final = 0.02
 REPEAT_SECONDS_MAX: Final = 1.0
 """The bounds of the pauses between progress requests, which a server may ignore, and between loads."""
+PROGRESS_SECONDS: Final = 0.1
+"""After so long without a progress notification, the mirror is compared with the store as well."""
 
 _UNUSABLE: Final = (None, -math.inf)
 
@@ -72,6 +75,10 @@ class _SingleStreamWatch(Watch):
         self._state.is_resumable = False
         super()._start(timeout)
 
+    def take(self) -> WatchBatch | None:
+        """Like `next_batch(0)`, but the copies of this process are not told: no user has seen the events."""
+        return self._take(0)
+
     def tell(self, changed: Callable[[], None]) -> None:
         with self._stream.lock:
             self._state.changed = changed
@@ -91,6 +98,8 @@ class _Follower:
         self._caller, self._watch, self._mirror, self._wake = caller, watch, mirror, wake
         self._endpoint = caller._rotation.current
         self._has_ordered_progress = False
+        self._is_progress_late = False
+        """Whether a request is still unanswered after `PROGRESS_SECONDS`, as behind etcd's gRPC proxy."""
         watch.tell(wake.set)
         with suppress(AccessDeniedError):  # some releases of etcd tell only root their status
             self._has_ordered_progress = caching.has_ordered_progress(self._call(calls.status()).version)
@@ -107,7 +116,7 @@ class _Follower:
         answer = self._call(mirror.probe())
         mirror.check_history(answer)
         ask_at, pause = time.monotonic(), REPEAT_SECONDS_FIRST
-        deadline = ask_at + self._caller.timeout
+        late_at, deadline = ask_at + PROGRESS_SECONDS, ask_at + self._caller.timeout
         while mirror.revision < answer.revision:
             now = time.monotonic()
             if now >= deadline:
@@ -120,14 +129,16 @@ class _Follower:
                 continue
             if self._has_ordered_progress:
                 self._caller._watches.request_progress()
-            else:
+            self._is_progress_late |= now >= late_at
+            if self._is_progress_late or not self._has_ordered_progress:
                 mirror.compared(self._call(mirror.comparison()))
             ask_at, pause = time.monotonic() + pause, min(2 * pause, REPEAT_SECONDS_MAX)
 
     def _apply_batch(self) -> bool:
-        batch = self._watch.next_batch(0)
+        batch = self._watch.take()
         if batch is not None:
             self._mirror.apply(batch)
+            self._is_progress_late &= bool(batch.events)
         return batch is not None
 
     def _wait(self, until: float) -> None:
@@ -162,6 +173,8 @@ class _Copy:
         """Guards changes of the attributes below."""
         self._usable: tuple[Mirror | None, float] = _UNUSABLE
         """The mirror, and the time before which it has every write. Replaced as a whole, for `current`."""
+        self._followed: Mirror | None = None
+        """The mirror while its watch lasts, confirmed or not."""
         self._confirmed_at = self._written_at = -math.inf
         self._max_bytes = options.max_bytes
         self._staleness_least = self._staleness_most = options.max_staleness
@@ -205,9 +218,10 @@ class _Copy:
         self._wake.set()
         return outcome
 
-    def note_write(self) -> None:
+    def note_write(self, revision: int | None) -> None:
         with self._lock:
-            self._written_at, self._usable = time.monotonic(), _UNUSABLE
+            if revision is None or self._followed is None or self._followed.revision < revision:
+                self._written_at, self._usable = time.monotonic(), _UNUSABLE
 
     def stop(self, error: EtcrayError | None = None) -> None:
         """Drop the data, and let the thread end. Without an `error`, waiting readers start a new copy."""
@@ -273,6 +287,7 @@ class _Copy:
     def _confirm(self, mirror: Mirror, began_at: float) -> float:
         """Publish the mirror. Returns the time of the next confirmation."""
         with self._lock:
+            self._followed = None if self.is_stopped else mirror
             self._confirmed_at, self._staleness_kept = began_at, self._staleness_least
             self.failure = "the store has not answered in time"
             if began_at > self._written_at and not self.is_stopped:
@@ -286,7 +301,7 @@ class _Copy:
 
     def _fail(self, error: EtcrayError) -> None:
         with self._lock:
-            self.failure = error.message
+            self.failure, self._followed = error.message, None
             for outcome in (self._in_progress, self._requested):
                 if outcome is not None:
                     outcome.set_result(error)
@@ -339,7 +354,7 @@ class _Copies:
             self._publish()
 
     def _publish(self) -> None:
-        own_writes.listeners = tuple((copy.prefix, copy.note_write) for copy in self._running.values())
+        known_writes.listeners = tuple((copy.prefix, copy.note_write) for copy in self._running.values())
 
     def _reset_state(self) -> None:
         for copy in self._running.values():

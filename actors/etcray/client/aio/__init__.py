@@ -4,6 +4,7 @@
     lease, lock            leases and sessions; locks and elections
     change_feed            `changes()`
     cached_view            `cached()`
+    loops                  state for each event loop that uses a client
     object_base            runs the protocols of `core.steps`
     containers, queue, synchronization   the handles of distributed objects
     channels, watch, keep_alive          connections, the watch stream, and lease renewal

@@ -13,7 +13,7 @@ from etcray.client.aio.channels import AsyncChannels
 from etcray.client.aio.keep_alive import AsyncLeaseRenewer
 from etcray.client.aio.login import AsyncLogin
 from etcray.client.aio.watch import AsyncWatchStream
-from etcray.client.core import calls, forks, gateways, own_writes
+from etcray.client.core import calls, forks, gateways, known_writes
 from etcray.client.core.http2 import Metadata
 from etcray.client.core.identity import Identity, identity_of
 from etcray.client.core.retry import Attempts, EndpointRotation, parse_endpoints
@@ -85,7 +85,7 @@ class AsyncCaller:
                 writes=call.writes,
             )
         finally:
-            own_writes.note(call)
+            known_writes.note(call)
         return call.read_answer(answer)
 
     async def _as_user(self, ask: Callable[[Metadata], Awaitable[Result]]) -> Result:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from typing import Self, cast
 
+from etcray.client.aio.loops import PerLoop
 from etcray.client.core.http2 import Call, Http2, Metadata, no_listener
 from etcray.client.core.sockets import (
     STREAM_CONNECT_SECONDS_MAX,
@@ -240,16 +241,47 @@ async def _connect(endpoint: str, tls: Tls) -> Connection | CallError:
     return CallError(Code.UNAVAILABLE, f"cannot connect to {endpoint}: {reason}", reach_after(reason))
 
 
+class _LoopConnections:
+    """The connections of one client in one event loop."""
+
+    def __init__(self) -> None:
+        self.newest: dict[str, asyncio.Task[Connection | CallError]] = {}
+        """By endpoint. Concurrent callers wait for the same connection attempt."""
+        self.login_lock = asyncio.Lock()
+
+    async def close(self) -> None:
+        made, self.newest = [*self.newest.values()], {}
+        for task in made:
+            task.cancel()
+        if made:
+            await asyncio.wait(made)
+        for task in made:
+            found = None if task.cancelled() else task.result()
+            if isinstance(found, Connection):
+                found.close()
+        await asyncio.sleep(0)  # lets the loop close the sockets
+
+
 class AsyncChannels:
-    """The connections of one client. They belong to the event loop that first uses them."""
+    """The connections of one client. Each event loop has its own."""
 
     has_user = False
     """Whether calls carry an auth token."""
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
-        self._newest: dict[str, asyncio.Task[Connection | CallError]] = {}
-        """By endpoint. Concurrent callers wait for the same connection attempt."""
+        self._loops = PerLoop(self._enter_loop, _LoopConnections.close)
+        self.on_new_loop: Callable[[], None] | None = None
+        """Called in each event loop before its first connection."""
+
+    def _enter_loop(self) -> _LoopConnections:
+        if self.on_new_loop is not None:
+            self.on_new_loop()
+        return _LoopConnections()
+
+    @property
+    def _login_lock(self) -> asyncio.Lock:
+        return self._loops.current().login_lock
 
     async def call(
         self, endpoint: str, path: str, request: bytes, seconds: float, metadata: Metadata = ()
@@ -280,21 +312,13 @@ class AsyncChannels:
         return False
 
     async def close(self) -> None:
-        made, self._newest = [*self._newest.values()], {}
-        for task in made:
-            task.cancel()
-        if made:
-            await asyncio.wait(made)
-        for task in made:
-            found = None if task.cancelled() else task.result()
-            if isinstance(found, Connection):
-                found.close()
-        await asyncio.sleep(0)  # lets the loop close the sockets
+        await self._loops.close()
 
     async def _connection(self, endpoint: str, until: float) -> Connection:
-        newest = self._newest.get(endpoint)
+        by_endpoint = self._loops.current().newest
+        newest = by_endpoint.get(endpoint)
         if newest is None or (newest.done() and not _is_usable(newest.result())):
-            newest = self._newest[endpoint] = asyncio.create_task(
+            newest = by_endpoint[endpoint] = asyncio.create_task(
                 _connect(endpoint, self._tls), name="etcray-connect"
             )
         try:

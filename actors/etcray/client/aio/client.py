@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 class AsyncClient(AsyncCaller):
     """A client for asyncio. It connects on first use; `close` it, or use it in `async with`.
-    The tasks that share it must run on the event loop in which it was first used.
+    The tasks that share it may run in different event loops, each with connections of its own.
 
     `endpoints` is a list or a comma-separated string; when one fails, the next is used. `timeout` bounds each
     call in seconds, including retries.

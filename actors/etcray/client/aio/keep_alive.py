@@ -5,9 +5,11 @@ from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 from typing import Literal
 
 from etcray.client.aio.channels import AsyncChannels, Stream
+from etcray.client.aio.loops import call_in
 from etcray.client.core import calls
 from etcray.client.core.forks import ProcessBound
 from etcray.client.core.leases import KeepAliveSchedule, OwnedLease
@@ -17,45 +19,86 @@ from etcray_storage.limits import KEEP_ALIVE_LEASES_MAX
 
 
 class AsyncLeaseRenewer:
+    """Renews each lease in the event loop that added it. If that loop is closed, the next new one does."""
+
+    def __init__(self, channels: AsyncChannels, endpoints: EndpointRotation) -> None:
+        self._channels = channels
+        self._endpoints = endpoints
+        self._renewers: dict[asyncio.AbstractEventLoop, _LoopRenewer] = {}
+        channels.on_new_loop = self._take_over
+
+    def add(self, lease: OwnedLease) -> None:
+        loop = asyncio.get_running_loop()
+        self.remove(lease)
+        if loop not in self._renewers:
+            self._renewers[loop] = _LoopRenewer(self._channels, self._endpoints)
+        self._renewers[loop].add(lease)
+
+    def remove(self, lease: OwnedLease) -> None:
+        for loop, renewer in self._renewers.copy().items():
+            if loop.is_closed():
+                renewer.schedule.remove(lease)
+            else:
+                call_in(loop, partial(renewer.remove, lease))
+
+    async def close(self) -> None:
+        """Stop renewing. The leases then expire."""
+        renewers, self._renewers = self._renewers, {}
+        own = renewers.get(asyncio.get_running_loop())
+        task = own and own.task
+        for loop, renewer in renewers.items():
+            if loop.is_closed():
+                renewer.schedule.clear()
+            else:
+                call_in(loop, renewer.stop)
+        if task is not None:
+            await asyncio.wait([task])
+
+    def _take_over(self) -> None:
+        for loop in list(self._renewers):
+            if loop.is_closed() and (renewer := self._renewers.pop(loop, None)) is not None:
+                for lease in renewer.schedule.leases():
+                    if not lease.is_released:
+                        self.add(lease)
+
+
+class _LoopRenewer:
     """Renews leases in a task that runs while there are any."""
 
     def __init__(self, channels: AsyncChannels, endpoints: EndpointRotation) -> None:
         self._channels = channels
         self._endpoints = endpoints
-        self._schedule = KeepAliveSchedule()
+        self.schedule = KeepAliveSchedule()
         self._changed = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
+        self.task: asyncio.Task[None] | None = None
 
     def add(self, lease: OwnedLease) -> None:
-        self._schedule.add(lease, time.monotonic())
+        self.schedule.add(lease, time.monotonic())
         self._changed.set()
-        if self._task is None:
-            self._task = asyncio.create_task(self._run(), name="etcray-keep-alive")
+        if self.task is None:
+            self.task = asyncio.create_task(self._run(), name="etcray-keep-alive")
 
     def remove(self, lease: OwnedLease) -> None:
-        self._schedule.remove(lease)
+        self.schedule.remove(lease)
         self._changed.set()
 
-    async def close(self) -> None:
-        """Stop renewing. The leases then expire."""
-        self._schedule.clear()
-        task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.wait([task])
+    def stop(self) -> None:
+        self.schedule.clear()
+        if self.task is not None:
+            self.task.cancel()
 
     async def _run(self) -> None:
         while True:
             now = time.monotonic()
-            for lease in self._schedule.take_expired(now):
+            for lease in self.schedule.take_expired(now):
                 lease.set_lost()
-            due = self._schedule.due(now, KEEP_ALIVE_LEASES_MAX)
-            wait = self._schedule.seconds_to_next(now)
+            due = self.schedule.due(now, KEEP_ALIVE_LEASES_MAX)
+            wait = self.schedule.seconds_to_next(now)
             if wait is None:
-                self._task = None
+                self.task = None
                 return
             if due:
-                await self._renew(due, self._schedule.attempt_seconds())
+                await self._renew(due, self.schedule.attempt_seconds())
                 continue
             self._changed.clear()
             try:
@@ -81,8 +124,9 @@ class AsyncLeaseRenewer:
             self._endpoints.after_failure(error.code, endpoint)
             if stream is not None:
                 stream.failed(error)
-        for lease in self._schedule.answered(lease_ids, ttls, sent_at, time.monotonic()):
-            lease.set_lost()
+        for lease in self.schedule.answered(lease_ids, ttls, sent_at, time.monotonic()):
+            if not lease.is_released:  # another loop may have revoked it, and not yet have told this one
+                lease.set_lost()
 
 
 class Loss(asyncio.Event):
@@ -109,15 +153,20 @@ class Owner:
         self._task = task
         self._lease = lease
         self._requests_before = task.cancelling()
-        self._has_cancelled = False
+        self._has_cancelled = self._is_released = False
         lease.tell_when_lost(self._cancel)
 
     def _cancel(self) -> None:
-        self._has_cancelled = True
-        self._task.cancel()
+        call_in(self._task.get_loop(), self._cancel_in_loop)
+
+    def _cancel_in_loop(self) -> None:
+        if not self._is_released:
+            self._has_cancelled = True
+            self._task.cancel()
 
     def release(self) -> None:
         """Call this at the end of the block. A loss then no longer cancels the task."""
+        self._is_released = True
         self._lease.do_not_tell(self._cancel)
         if self._has_cancelled:
             self._task.uncancel()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import time
 
@@ -22,7 +21,6 @@ class AsyncLogin(AsyncChannels):
     def __init__(self, tls: Tls, identity: Identity) -> None:
         super().__init__(tls)
         self._identity = identity
-        self._lock = asyncio.Lock()
 
     async def call(
         self, endpoint: str, path: str, request: bytes, seconds: float, metadata: Metadata = ()
@@ -54,7 +52,7 @@ class AsyncLogin(AsyncChannels):
         identity = self._identity
         while (token := identity.metadata()) is None:
             logins = identity.logins
-            async with self._lock:
+            async with self._login_lock:
                 if identity.logins == logins and identity.metadata() is None:
                     await self._log_in(endpoint, seconds)
             identity.check()

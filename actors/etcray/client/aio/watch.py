@@ -9,7 +9,8 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Self, Unpack
 
 from etcray.client.aio.channels import AsyncChannels, Stream
-from etcray.client.core import watching
+from etcray.client.aio.loops import PerLoop, call_in
+from etcray.client.core import known_writes, watching
 from etcray.client.core.forks import PARENT, ProcessBound
 from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.watching import ClientWatches, WatchBatch, WatchEvent, WatchOptions, WatchState
@@ -19,7 +20,21 @@ from etcray_storage.errors import Code
 
 
 class AsyncWatchStream:
-    """A client's watch stream. It is opened for the first watch, and dropped after the last."""
+    """A client's watch streams, one for each event loop."""
+
+    def __init__(self, channels: AsyncChannels, endpoints: EndpointRotation) -> None:
+        self.loops = PerLoop(lambda: _LoopStream(channels, endpoints), _LoopStream.close)
+
+    def request_progress(self) -> None:
+        for loop, stream in self.loops.items():
+            call_in(loop, stream.request_progress)
+
+    async def close(self) -> None:
+        await self.loops.close()
+
+
+class _LoopStream:
+    """It is opened for the first watch, and dropped after the last."""
 
     def __init__(self, channels: AsyncChannels, endpoints: EndpointRotation) -> None:
         self.hub = ClientWatches(random.Random(), has_user=channels.has_user)
@@ -88,7 +103,7 @@ class AsyncWatch(ProcessBound):
 
     Entering `async with` waits until the server has accepted the watch. Iterate over it, or take whole
     batches with `next_batch`. It ends after `cancel` or at the end of the block. It raises CompactedError if
-    the next events were compacted.
+    the next events were compacted. Only the event loop that has started it can read it.
     """
 
     def __init__(
@@ -100,19 +115,23 @@ class AsyncWatch(ProcessBound):
         **options: Unpack[WatchOptions],
     ) -> None:
         super().__init__()
-        self._stream = stream
+        self._streams = stream
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """None until it is started."""
         self._timeout = timeout
         self._state = WatchState(key, range_end, options)
         self._changed = asyncio.Event()
         self._state.changed = self._changed.set
-        self._is_added = False
         self._events: Iterator[WatchEvent] = iter(())
 
     async def started(self) -> Self:
         """Returns when the server has accepted the watch: from then on nothing is missed."""
         state = self._state
-        if not self._is_added:
-            self._is_added = True
+        self._check_owner()
+        if self._loop is None:
+            if state.error is not None:
+                raise state.error
+            self._loop, self._stream = asyncio.get_running_loop(), self._streams.loops.current()
             self._stream.add(state)
         try:
             async with asyncio.timeout(self._timeout):
@@ -136,7 +155,7 @@ class AsyncWatch(ProcessBound):
         Raises WatchCancelledError after `cancel`, CompactedError or another error that ended the watch, and
         InvalidRequestError in a forked child.
         """
-        self._check_process()
+        self._check_owner()
         if not self._state.was_created and self._state.error is None:
             await self.started()
         try:
@@ -145,6 +164,7 @@ class AsyncWatch(ProcessBound):
                     batch = self._state.take()
                     if batch is not None:
                         self._stream.send(self._stream.hub.was_taken_from(self._state))
+                        known_writes.note_events(batch)
                         return batch
                     self._changed.clear()
                     await self._changed.wait()
@@ -153,20 +173,30 @@ class AsyncWatch(ProcessBound):
 
     def cancel(self) -> None:
         """Stop the watch, and wake any task that waits for an event."""
-        if not self.is_inherited:
-            self._stream.send(self._stream.hub.cancel(self._state))
-            self._events = iter(())
-            self._stream.drop_if_idle()
+        if self.is_inherited:
+            return
+        if self._loop is None:
+            self._state.end(WatchCancelledError(Code.CANCELED, "the watch was cancelled"))
+        else:
+            call_in(self._loop, self._cancel)
 
-    def _check_process(self) -> None:
+    def _cancel(self) -> None:
+        self._stream.send(self._stream.hub.cancel(self._state))
+        self._events = iter(())
+        self._stream.drop_if_idle()
+
+    def _check_owner(self) -> None:
         if self.is_inherited:
             raise InvalidRequestError(Code.FAILED_PRECONDITION, f"the watch belongs to {PARENT}")
+        if self._loop is not None and self._loop is not asyncio.get_running_loop():
+            message = "the watch belongs to another event loop: start a new one, with a `start_revision`"
+            raise InvalidRequestError(Code.FAILED_PRECONDITION, message)
 
     def __aiter__(self) -> AsyncIterator[WatchEvent]:
         return self
 
     async def __anext__(self) -> WatchEvent:
-        self._check_process()
+        self._check_owner()
         while True:
             for event in self._events:
                 return event

@@ -5,7 +5,7 @@
     http2             gRPC on one connection; sockets: addresses; tls: certificates
     identity          the client's user and token
     watching          watches that resume, all on one stream
-    caching           a cached prefix at one revision; own_writes: tells it of this process's writes
+    caching           a cached prefix at one revision; known_writes: tells it what this process knows
     leases            when leases are renewed, and when they are lost
     standby           renews queue leases from a second process, standby_program, while the GIL is held
     steps             protocols as generators, and transactions that apply exactly once

@@ -9,7 +9,7 @@ reached that revision, in one of three ways:
 2. A progress notification arrives. Old releases of etcd may send it ahead of events that it covers, so it is
    requested only from the others (`has_ordered_progress`).
 3. The store has as many keys in the range as the mirror, and none of them is newer (`Mirror.comparison`).
-   The server visits every key for that, so only those old releases are asked.
+   The server visits every key for that, so it is asked only if it sends no usable notification.
 """
 
 from __future__ import annotations

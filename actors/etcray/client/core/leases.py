@@ -129,6 +129,9 @@ class KeepAliveSchedule:
     def __len__(self) -> int:
         return len(self._kept)
 
+    def leases(self) -> list[OwnedLease]:
+        return [kept.lease for kept in self._kept.values()]
+
     def add(self, lease: OwnedLease, now: float) -> None:
         interval = lease.ttl / RENEWALS_PER_TTL
         next_renewal = min(now + interval, lease.deadline - interval)

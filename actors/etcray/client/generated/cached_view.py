@@ -15,8 +15,8 @@ class CachedView(Handle):
     """Reads the keys of a prefix from this process's memory; see `Client.cached`.
 
     A read returns the state at one revision, which never goes back unless the store is restored. It has all
-    writes of this process, and all others that are older than `max_staleness`. Reads raise StaleCacheError,
-    CacheTooLargeError, AccessDeniedError, and ValueError for a key outside the prefix.
+    writes that this process has made or watched, and all others that are older than `max_staleness`. Reads
+    raise StaleCacheError, CacheTooLargeError, AccessDeniedError, and ValueError for a key outside the prefix.
     """
 
     def __init__(self, client: Caller, prefix: Data, options: CacheOptions) -> None:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Self, TypeVar
 
-from etcray.client.core import calls, forks, gateways, own_writes
+from etcray.client.core import calls, forks, gateways, known_writes
 from etcray.client.core.http2 import Metadata
 from etcray.client.core.identity import Identity, identity_of
 from etcray.client.core.retry import Attempts, EndpointRotation, parse_endpoints
@@ -85,7 +85,7 @@ class Caller:
                 writes=call.writes,
             )
         finally:
-            own_writes.note(call)
+            known_writes.note(call)
         return call.read_answer(answer)
 
     def _as_user(self, ask: Callable[[Metadata], Result]) -> Result:

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import math
-import threading
 import time
 
 from etcray.client.core.http2 import Metadata
@@ -23,7 +22,6 @@ class Login(Channels):
     def __init__(self, tls: Tls, identity: Identity) -> None:
         super().__init__(tls)
         self._identity = identity
-        self._lock = threading.Lock()
 
     def call(
         self, endpoint: str, path: str, request: bytes, seconds: float, metadata: Metadata = ()
@@ -53,7 +51,7 @@ class Login(Channels):
         identity = self._identity
         while (token := identity.metadata()) is None:
             logins = identity.logins
-            with self._lock:
+            with self._login_lock:
                 if identity.logins == logins and identity.metadata() is None:
                     self._log_in(endpoint, seconds)
             identity.check()

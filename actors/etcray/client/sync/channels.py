@@ -374,6 +374,7 @@ class Channels:
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
+        self._login_lock = threading.Lock()
         self._channels: dict[str, Channel] = {}
 
     def call(

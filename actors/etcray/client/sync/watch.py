@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator
 from typing import Self, Unpack
 
-from etcray.client.core import watching
+from etcray.client.core import known_writes, watching
 from etcray.client.core.forks import PARENT, ProcessBound
 from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.watching import ClientWatches, WatchBatch, WatchEvent, WatchOptions, WatchState
@@ -154,6 +154,12 @@ class Watch(ProcessBound):
         Raises WatchCancelledError after `cancel`, CompactedError or another error that ended the watch, and
         InvalidRequestError in a forked child.
         """
+        batch = self._take(timeout)
+        if batch is not None:
+            known_writes.note_events(batch)
+        return batch
+
+    def _take(self, timeout: float | None) -> WatchBatch | None:
         self._check_process()
         deadline = None if timeout is None else time.monotonic() + timeout
         with self._stream.lock:

@@ -1,0 +1,67 @@
+"""State that belongs to one event loop, for a client that several loops use, in turn or at the same time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import suppress
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+
+
+class PerLoop(Generic[T]):
+    """One value for each loop, made on first use. `end(value)` runs in that loop, when it shuts down as
+    `asyncio.run` does, or after `close`."""
+
+    def __init__(self, make: Callable[[], T], end: Callable[[T], Awaitable[None]]) -> None:
+        self._make, self._end = make, end
+        self._entries: dict[asyncio.AbstractEventLoop, tuple[T, AsyncGenerator[None, None]]] = {}
+
+    def current(self) -> T:
+        loop = asyncio.get_running_loop()
+        if (entry := self._entries.get(loop)) is not None:
+            return entry[0]
+        for other in list(self._entries):
+            if other.is_closed():
+                self._entries.pop(other, None)
+        value = self._make()
+        ending = _ending(value, self._end)
+        with suppress(StopIteration):
+            ending.asend(None).send(None)
+        self._entries[loop] = value, ending
+        return value
+
+    def items(self) -> list[tuple[asyncio.AbstractEventLoop, T]]:
+        return [(loop, value) for loop, (value, _) in self._entries.copy().items()]
+
+    async def close(self) -> None:
+        """Waits only for the value of the running loop. Another loop closes its generator once that is
+        dropped."""
+        entries, self._entries = self._entries, {}
+        if (entry := entries.get(asyncio.get_running_loop())) is not None:
+            await entry[1].aclose()
+
+
+async def _ending(value: T, end: Callable[[T], Awaitable[None]]) -> AsyncGenerator[None, None]:
+    """A loop has no callback for its shutdown, but it closes the generators that were started in it."""
+    try:
+        yield
+    finally:
+        await end(value)
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def call_in(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
+    """Call it now if this is the loop's thread, or else soon in that thread; never if the loop is closed."""
+    if loop is running_loop():
+        function()
+    else:
+        with suppress(RuntimeError):
+            loop.call_soon_threadsafe(function)
