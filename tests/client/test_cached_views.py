@@ -379,7 +379,7 @@ def test_copies_end_when_they_are_idle_or_too_many(gateway, monkeypatch, loads):
     assert loads == [b"a", b"b", b"c", b"b"]
     monkeypatch.setattr(cache, "IDLE_SECONDS", 0)
     wait_for(lambda: not copy_threads(), "idle copies to end")
-    assert not cache.own_writes.listeners
+    assert not cache.known_writes.listeners
 
 
 @pytest.mark.slow

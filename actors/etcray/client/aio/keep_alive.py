@@ -45,7 +45,7 @@ class AsyncLeaseRenewer:
         """Stop renewing. The leases then expire."""
         renewers, self._renewers = self._renewers, {}
         own = renewers.get(asyncio.get_running_loop())
-        task = own and own.task
+        task = None if own is None else own.task
         for loop, renewer in renewers.items():
             if loop.is_closed():
                 renewer.schedule.clear()
