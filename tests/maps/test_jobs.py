@@ -185,6 +185,18 @@ def test_the_items_of_a_failed_batch_are_tried_again_as_they_were(jobs):
     assert [getattr(one, "index", one) for one in found] == [1, 0.5, 2, 0.25]
 
 
+def test_the_command_deletes_one_job_with_its_files(jobs, local, tmp_path):
+    def remove(name):
+        return CliRunner().invoke(app, ["map", "rm", name, "--endpoints", local.endpoints[0]])
+
+    jobs.map(bytes, [50_000], name="j", codec="pickle", storage=tmp_path)
+    jobs.map(abs, [-1], name="j/2")
+    assert remove("j").stdout == "deleted the job 'j'\n"
+    assert not [*tmp_path.iterdir(), *local.get_prefix("/etcray/maps/j/")]
+    assert list(jobs.map_results("j/2")) == [(0, 1)]
+    assert remove("j").exit_code != 0 != remove("").exit_code
+
+
 async def awaits(item):
     return item
 

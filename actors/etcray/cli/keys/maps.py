@@ -1,18 +1,21 @@
-"""map ls: the jobs that Python programs run with `Cluster.map`."""
+"""map ls and rm: the jobs that Python programs run with `Cluster.map`."""
 
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Final
+from typing import Annotated, Final
+
+import typer
 
 from etcray.cli.client_options import At
 from etcray.cli.keys.queue import client_of
 from etcray.cli.option_classes import Commands
+from etcray.errors import CommandFailedError, OptionsError
 
 ERROR_CHARACTERS_MAX: Final = 100
 
 app = Commands()
-map_app = Commands(help="Inspect the jobs of Cluster.map.", no_args_is_help=True)
+map_app = Commands(help="Inspect and delete the jobs of Cluster.map.", no_args_is_help=True)
 app.add_typer(map_app, name="map")
 
 
@@ -41,3 +44,25 @@ def list_maps(*, at: At) -> None:
     ]
     head = ["JOB", "STATE", "DONE", "ERRORS", "LAST RUN", "PER ITEM", "ERROR"]
     at.answer({"maps": [asdict(job) for job in jobs]}, columns([head, *rows]))
+
+
+@map_app.command(name="rm")
+def remove_map(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the job.", show_default=False)],
+    *,
+    at: At,
+) -> None:
+    """Delete a job with its results and files. A run that is under way fails. If half of the quota is used,
+    the store is compacted."""
+    from etcray.maps import MapError, records, space
+
+    if not name:
+        raise OptionsError("the name of a job cannot be empty")
+    with client_of(at) as client:
+        if not client.get_prefix(records.prefix_of(name), count_only=True).count:
+            raise CommandFailedError(f"there is no job {name!r}: `etcray map ls` lists them")
+        try:
+            space.delete(client, name, compact=None)
+        except MapError as error:
+            raise CommandFailedError(str(error)) from error
+    at.answer({"deleted": name}, [f"deleted the job {name!r}"])
