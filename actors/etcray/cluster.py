@@ -13,11 +13,12 @@ from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
 
 import msgspec
 
 from etcray.config.client_tls import files_for_own_clients
+from etcray.config.launch_keywords import LaunchKeywords
 from etcray.config.option_table import LaunchOptions, options_from, taking_all_options
 from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, naming_parameters
 from etcray.health.supervised import with_conditions
@@ -148,7 +149,7 @@ class Cluster(Membership, Programs):
         address: str | None = None,
         *,
         timeout: float | None = None,
-        **options: Any,
+        **options: Unpack[LaunchKeywords],
     ) -> Cluster:
         """Start a cluster, or restart the one in `data_dir`, and wait until it serves (see `wait_ready`).
 

@@ -61,7 +61,8 @@ def _members(kind):
     for ancestor in _lineage(kind):
         for node, after in pairwise([*_definition(ancestor).body, None]):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                members.setdefault(node.name, node)
+                if "overload" not in map(ast.unparse, node.decorator_list):
+                    members.setdefault(node.name, node)
             elif isinstance(node, ast.AnnAssign) and "ClassVar" not in ast.unparse(node.annotation):
                 members.setdefault(node.target.id, node)
                 notes.setdefault(node.target.id, after.value.value if isinstance(after, ast.Expr) else "")
@@ -94,7 +95,8 @@ def _keyword_options(classes):
     found = {}
     for ancestor in (one for kind in classes if inspect.isclass(kind) for one in _lineage(kind)):
         for name in re.findall(r"Unpack\[(\w+)\]", ast.unparse(_definition(ancestor))):
-            found[name] = getattr(sys.modules[ancestor.__module__], name)
+            if name != "LaunchKeywords":  # the options of `etcray up` have their own page
+                found[name] = getattr(sys.modules[ancestor.__module__], name)
     return found
 
 

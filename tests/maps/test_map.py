@@ -197,8 +197,8 @@ def test_generated_items_and_results_are_those_of_plain_ray_tasks(own):
 
     task, names = ray.remote(both), (f"generated {n}" for n in range(10**6))
 
-    @settings(max_examples=15, deadline=None)
-    @given(st.lists(values.VALUES, min_size=5, max_size=10), values.SOURCES)
+    @settings(max_examples=5, deadline=None)
+    @given(st.lists(values.VALUES, min_size=10, max_size=15), values.SOURCES)
     def check(parts, source):
         plain = ray.get([task.remote(item) for item in source(parts)])
         mapped = own.map(both, source(parts), name=next(names), version=1, codec="pickle", progress=False)

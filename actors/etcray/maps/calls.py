@@ -5,17 +5,53 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
 from os import PathLike
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Generic,
+    Literal,
+    Required,
+    TypeAlias,
+    TypedDict,
+    TypeVar,
+    Unpack,
+    overload,
+)
 
 if TYPE_CHECKING:
     from etcray.client import Client, Queue, QueueStats
+    from etcray.maps.errors import MapError
     from etcray.maps.options import Options
     from etcray.maps.pool import RayAccess
 
 Item = TypeVar("Item")
+Result = TypeVar("Result")
+Function: TypeAlias = Callable[[Item], Result] | Callable[[], Callable[[Item], Result]]
+"""A function, or a class whose instances are one."""
+BatchFunction: TypeAlias = Function[list[Item], Iterable[Result]]
 
 MAP_TIMEOUT_SECONDS: Final = 10.0
 """The timeout of the client that `map` creates. Its retries last six times as long."""
+
+
+class MapKeywords(TypedDict, Generic[Item], total=False):
+    """The options of `map` that do not change the types of its function and its results."""
+
+    name: Required[str]
+    key: Callable[[Item], str | int] | None
+    version: str | int | None
+    codec: Literal["json", "pickle"]
+    storage: str | PathLike[str] | None
+    on_change: Literal["error", "restart", "keep"]
+    retries: int
+    retry_exceptions: bool | Sequence[type[BaseException]]
+    retry_delay: float
+    timeout: float | None
+    max_tasks: int | None
+    ray_options: Mapping[str, Any] | None
+    progress: bool
+    client: Client | None
 
 
 class Programs:
@@ -27,6 +63,50 @@ class Programs:
 
     def _store(self, client: Client | None) -> AbstractContextManager[Client]:
         return nullcontext(client) if client else self.client(MAP_TIMEOUT_SECONDS)
+
+    @overload
+    def map(
+        self,
+        function: Function[Item, Result],
+        items: Iterable[Item],
+        *,
+        batch_size: None = None,
+        on_error: Literal["raise"] = "raise",
+        **options: Unpack[MapKeywords[Item]],
+    ) -> list[Result]: ...
+
+    @overload
+    def map(
+        self,
+        function: Function[Item, Result],
+        items: Iterable[Item],
+        *,
+        batch_size: None = None,
+        on_error: Literal["raise", "collect"],
+        **options: Unpack[MapKeywords[Item]],
+    ) -> list[Result | MapError]: ...
+
+    @overload
+    def map(
+        self,
+        function: BatchFunction[Item, Result],
+        items: Iterable[Item],
+        *,
+        batch_size: int,
+        on_error: Literal["raise"] = "raise",
+        **options: Unpack[MapKeywords[Item]],
+    ) -> list[Result]: ...
+
+    @overload
+    def map(
+        self,
+        function: BatchFunction[Item, Result],
+        items: Iterable[Item],
+        *,
+        batch_size: int,
+        on_error: Literal["raise", "collect"],
+        **options: Unpack[MapKeywords[Item]],
+    ) -> list[Result | MapError]: ...
 
     def map(
         self,
@@ -93,6 +173,50 @@ class Programs:
                 results += [None] * (index + 1 - len(results))
                 results[index] = result
         return results
+
+    @overload
+    def imap(
+        self,
+        function: Function[Item, Result],
+        items: Iterable[Item],
+        *,
+        batch_size: None = None,
+        on_error: Literal["raise"] = "raise",
+        **options: Unpack[MapKeywords[Item]],
+    ) -> Generator[tuple[Item, Result], None, None]: ...
+
+    @overload
+    def imap(
+        self,
+        function: Function[Item, Result],
+        items: Iterable[Item],
+        *,
+        batch_size: None = None,
+        on_error: Literal["raise", "collect"],
+        **options: Unpack[MapKeywords[Item]],
+    ) -> Generator[tuple[Item, Result | MapError], None, None]: ...
+
+    @overload
+    def imap(
+        self,
+        function: BatchFunction[Item, Result],
+        items: Iterable[Item],
+        *,
+        batch_size: int,
+        on_error: Literal["raise"] = "raise",
+        **options: Unpack[MapKeywords[Item]],
+    ) -> Generator[tuple[Item, Result], None, None]: ...
+
+    @overload
+    def imap(
+        self,
+        function: BatchFunction[Item, Result],
+        items: Iterable[Item],
+        *,
+        batch_size: int,
+        on_error: Literal["raise", "collect"],
+        **options: Unpack[MapKeywords[Item]],
+    ) -> Generator[tuple[Item, Result | MapError], None, None]: ...
 
     def imap(
         self,
