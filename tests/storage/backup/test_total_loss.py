@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import shutil
@@ -13,6 +14,7 @@ import subprocess
 import sys
 import threading
 import time
+import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -60,6 +62,13 @@ def started(command: list[str], log: Path, until: str) -> Iterator[subprocess.Po
         destroy(process)
 
 
+def backed_up_revision(endpoint: str) -> int:
+    """As the status reports it."""
+    with urllib.request.urlopen(f"http://{endpoint}/cluster/status", timeout=60) as answer:
+        supervised = json.load(answer)["supervised"] or {}
+    return (supervised.get("history") or {}).get("backup_revision", 0)
+
+
 class Load:
     """Writers that record the revision and time of each acknowledged put, until the first error."""
 
@@ -101,7 +110,7 @@ def test_rounds_of_total_loss(location: AnyLocation, tmp_path: Path) -> None:
     command = [str(PROGRAMS / "etcray"), "up", "--name=lost", f"--data-dir={data}", f"--listen={endpoint}"]
     command += ["--nodes=1"]
     command += [f"--backup-dir={location.url}", "--backup-continuous", "--auto-restore"]
-    load, kept, highest, draw = None, set(), 0, random.Random(1)
+    load, kept, highest, reported, draw = None, set(), 0, 0, random.Random(1)
     for number in range(ROUNDS + 2):
         with started(command, log, "is ready") as process:
             assert f"auto-restore: {'restored' if number else 'created'}" in log.read_text()
@@ -113,6 +122,7 @@ def test_rounds_of_total_loss(location: AnyLocation, tmp_path: Path) -> None:
                 with client.lock(f"lock{number}") as lock:
                     assert lock.fencing_token > highest
             if load is not None:
+                assert {key for key, one in load.acknowledged.items() if one[0] <= reported} <= present
                 lost = load.seconds_lost(present)
                 print(f"round {number}: {len(load.acknowledged)} writes, {lost:.1f} s lost", flush=True)
                 assert lost <= LOST_SECONDS_MAX if number <= ROUNDS else load.acknowledged.keys() <= present
@@ -120,7 +130,11 @@ def test_rounds_of_total_loss(location: AnyLocation, tmp_path: Path) -> None:
                 return
             kept, load = present, Load(endpoint, f"/load/{number}/")
             if number < ROUNDS:
+                # A cluster is ready before its history, which makes the backups, has started.
+                first = min(load.acknowledged.copy().values())[0]
+                wait_for(lambda first=first: backed_up_revision(endpoint) >= first, "a backup", 120)
                 time.sleep(draw.uniform(12, 16))  # longer than may be lost, and at any phase of a backup
+                reported = backed_up_revision(endpoint)
                 destroy(process)
             else:
                 process.send_signal(signal.SIGINT)
