@@ -22,8 +22,8 @@ import pytest
 
 VARIABLE: Final = "ETCRAY_TEST_COSTS"
 
-RING1_CPU_SECONDS_MAX: Final = 600
-"""Ring 1 should take about 350. The margin is for slow machines: waiting for a busy core is not counted."""
+RING1_CPU_SECONDS_MAX: Final = 700
+"""Ring 1 should take about 350. Beside other work it takes up to 550, because caches are shared."""
 
 LARGEST_FILES: Final = 12
 

@@ -68,6 +68,7 @@ def test_messages_are_written_as_protobufs_own_mapping_writes_them(message: Mess
     assert json.loads(written) == expected
 
 
+@pytest.mark.slow
 @given(messages, st.booleans())
 def test_what_protobufs_own_mapping_writes_is_read_back(message: Message, proto_names: bool) -> None:
     text = json_format.MessageToJson(message, preserving_proto_field_name=proto_names)

@@ -153,6 +153,7 @@ def test_every_kind_of_range_is_the_same_in_pieces(cluster):
     assert cluster.largest_reply < 2 * PIECE_BYTES
 
 
+@pytest.mark.slow
 def test_transactions_and_deletes_come_in_pieces(cluster):
     listing = rpc.RequestOp(request_range=rpc.RangeRequest(**ALL))
     keys = rpc.RequestOp(request_range=rpc.RangeRequest(**ALL, keys_only=True))
@@ -270,6 +271,7 @@ def test_a_range_continues_at_another_member_and_a_transaction_fails_clearly(clu
         wait_for(lambda: held.count == 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["member", "gateway"])
 def test_concurrent_lists_queue_within_the_budget(cluster, monkeypatch, place):
     request = rpc.RangeRequest(**ALL)

@@ -78,6 +78,7 @@ def test_cluster_at_the_first_version_writes_only_the_old_format(tmp_path) -> No
     assert formats_in_mark(log.directory) == {SEGMENT_FORMAT_BLOB}
 
 
+@pytest.mark.slow
 def test_payloads_are_fetched_only_if_read_and_are_bounded(served, monkeypatch: pytest.MonkeyPatch) -> None:
     served.cluster.put(SESSION, 4, b"large", bytes(100_000))
     monkeypatch.setattr(member_logs, "LOG_QUERY_BYTES_MAX", 50_000)

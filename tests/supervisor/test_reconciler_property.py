@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -42,6 +43,7 @@ def losing_the_successor(position: int) -> list[tuple[str, int]]:
     return [("step", 0), ("step", 0), ("start", 0), ("step", 0), ("step", 0), ("break", position)]
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @example(3, [("break", 0), *losing_the_successor(2)], None)
 @example(3, [("break", 0), *losing_the_successor(2), *[("step", 0)] * 5, ("break", 2)], None)
@@ -70,6 +72,7 @@ def test_no_step_costs_a_majority_and_faults_that_end_are_healed(
     assert sorted(model.actors.values()) == sorted(model.members)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.data())
 def test_any_goal_ends_and_changes_nothing_more(data: st.DataObject) -> None:

@@ -119,6 +119,7 @@ def test_after_it(): pass
 """
 
 
+@pytest.mark.slow
 def test_the_plugin_fails_only_the_test_that_did_not_declare_it(tmp_path):
     (tmp_path / "test_some.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-p", "tests.failures", "--rootdir", tmp_path, tmp_path]
