@@ -27,6 +27,8 @@ from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.maps import values
 from tests.maps.values import SOURCES, VALUES, described
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def jobs(local, monkeypatch):
@@ -44,7 +46,6 @@ def through_ray(value):
     return packer.loads(outline, objects.__getitem__)
 
 
-@pytest.mark.slow
 def test_each_call_gets_what_ray_would_give_it_when_its_item_is_read(jobs):
     @settings(max_examples=25, deadline=None)
     @given(st.lists(VALUES, min_size=1, max_size=4), SOURCES, st.sampled_from([None, 3]), st.booleans())
@@ -109,7 +110,6 @@ def read_back(value, codec):
     return codecs.decode(results.encode(value, codec, None, {}), codec, b"key")
 
 
-@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(VALUES)
 def test_a_result_reads_back_or_is_refused_with_the_codec_that_works(value):

@@ -43,6 +43,8 @@ from tests.storage.backup.locations import AnyLocation, RemoteLocation, on_objec
 from tests.storage.backup.proxy import Request, everything, nothing
 from tests.storage.backup.test_backups import CLUSTER, back_up, pairs_at, restored, write_backup
 
+pytestmark = pytest.mark.slow
+
 REQUESTS_MAX: Final = {"s3": 8, "gcs": 6, "azure": 14}
 """For a continuous backup of one small write, on average."""
 

@@ -26,6 +26,8 @@ from etcray_storage.object_store import ObjectStore, ObjectStoreError
 from tests.storage.backup.locations import RemoteLocation, on_object_stores, only_on
 from tests.storage.backup.proxy import Request
 
+pytestmark = pytest.mark.slow
+
 MARK: Final = "Z"
 """Every run of letters and digits in a generated secret has this letter, and nothing public has it."""
 
