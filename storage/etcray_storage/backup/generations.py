@@ -117,16 +117,19 @@ class Generations:
         revision = max((backup.revision for one in self.all for backup in one.backups), default=0)
         return max(self.next_number - 1, (revision + step // 2) // step + 1) * step
 
-    def has_superseded(self, cluster_id: str) -> bool:
+    def has_superseded(self, cluster_id: str, generation: int | None = None) -> bool:
+        """`generation` is the one in which that cluster has made backups, if known. It may be gone."""
         current = self.current
         if cluster_id in current.cluster_ids or not self.earlier:
             return False
+        if generation is not None and current.number > generation:
+            return True
         known = {one.cluster_id for backup in current.backups[-1:] for one in backup.ancestors}
         return cluster_id in known or any(cluster_id in one.cluster_ids for one in self.earlier)
 
-    def check_not_superseded(self, cluster_id: str) -> None:
+    def check_not_superseded(self, cluster_id: str, generation: int | None = None) -> None:
         """Raises SupersededError."""
-        if self.has_superseded(cluster_id):
+        if self.has_superseded(cluster_id, generation):
             raise SupersededError(
                 f"this cluster ({cluster_id}) was superseded by cluster {min(self.current.cluster_ids)}, "
                 f"which has taken over the backups in {self.root}"

@@ -72,7 +72,7 @@ class Location:
         elif not self.root.exists():
             raise LostError(self._lost("does not exist any more"))
         generations = Generations(self.root)
-        generations.check_not_superseded(self._cluster_id)
+        generations.check_not_superseded(self._cluster_id, receipt.generation if receipt else None)
         self.lasting_warning = receipt.warning if receipt else ""
         if receipt is None or self._recognizes(generations, receipt):
             return generations
@@ -203,12 +203,14 @@ class Location:
         ancestors and descendants. Those backups stay."""
         self.root.create()
         generations, receipt = Generations(self.root), self._receipt
-        lineage = content.snapshot.lineage
+        lineage, own = content.snapshot.lineage, receipt.generation if receipt else None
         for newest in generations.current.backups[-1:]:
-            if not lineage.shared_with(newest.lineage) and not generations.has_superseded(self._cluster_id):
+            if not lineage.shared_with(newest.lineage) and not generations.has_superseded(
+                self._cluster_id, own
+            ):
                 generations.check_owner(self._cluster_id)
         self.lasting_warning = ""
-        written = self._note(begin_generation(generations, content, receipt.generation if receipt else 0))
+        written = self._note(begin_generation(generations, content, own or 0))
         self.retain(self.read_back(), content, keep)
         return written
 

@@ -19,6 +19,11 @@ def test_one_seed() -> None:
 
 
 @pytest.mark.slow
+def test_a_cluster_whose_generation_is_gone_still_learns_that_it_is_superseded() -> None:
+    assert any("was superseded by" in event for event in run_seed(1840).events)
+
+
+@pytest.mark.slow
 def test_a_sample_of_the_seeds() -> None:
     for seed in range(sample_choice() % 50, SEEDS, 50):
         run_seed(seed)
