@@ -19,6 +19,9 @@ as a member, because the cluster file was changed before step 1.
 
 from __future__ import annotations
 
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -111,13 +114,27 @@ def survey(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember
             path, cluster_id, member_id, identity.cluster_name, name, must_exist=True
         )
         try:
-            return _look(directory, founders)._replace(epoch=cluster_ids.index(cluster_id))
+            with _keeping_times(path / "log"):
+                return _look(directory, founders)._replace(epoch=cluster_ids.index(cluster_id))
         finally:
             directory.close()
     except DataDirectoryInUseError:
         raise
     except OperatingError as error:
         return Survivor(path, name, member_id, str(error))
+
+
+@contextmanager
+def _keeping_times(log: Path) -> Iterator[None]:
+    """Opening a log touches its files, and their time is what users are told of a cluster's last write."""
+    last_ns = max((file.stat().st_mtime_ns for file in log.glob("*")), default=0)
+    try:
+        yield
+    finally:
+        for file in log.glob("*"):
+            with suppress(OSError):
+                if file.stat().st_mtime_ns > last_ns:
+                    os.utime(file, ns=(last_ns, last_ns))
 
 
 def stored_revision(path: Path) -> int:

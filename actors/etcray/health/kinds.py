@@ -136,7 +136,7 @@ SUPERVISOR_STALLED: Final = Kind(
     (HEALING, BACKUPS),
 )
 BACKUP_FAILING: Final = Kind(
-    "BackupFailing", WARNING, "the last backup failed", "Remove the cause; etcray retries", (BACKUPS,)
+    "BackupFailing", WARNING, "the last backup failed", "Backups resume once the cause is removed", (BACKUPS,)
 )
 BACKUP_OVERDUE: Final = Kind(
     "BackupOverdue",

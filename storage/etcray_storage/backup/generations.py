@@ -130,9 +130,12 @@ class Generations:
     def check_not_superseded(self, cluster_id: str, generation: int | None = None) -> None:
         """Raises SupersededError."""
         if self.has_superseded(cluster_id, generation):
+            ancestors = [one for backup in self.current.backups[-1:] for one in backup.ancestors]
+            shared = [one.revision for one in ancestors if one.cluster_id == cluster_id]
+            lacks = f", and lacks this one's writes after revision {shared[0]:,}" if shared else ""
             raise SupersededError(
                 f"this cluster ({cluster_id}) was superseded by cluster {min(self.current.cluster_ids)}, "
-                f"which has taken over the backups in {self.root}"
+                f"which has taken over the backups in {self.root}{lacks}"
             )
 
     def check_owner(self, cluster_id: str) -> None:

@@ -58,6 +58,8 @@ class Location:
         self.lasting_warning = ""
         self.warnings: list[str] = []
         """The damage and the losses that were found. The caller empties the list."""
+        self.retention_warnings: list[str] = []
+        """Why the last `retain` kept more than it was told to."""
 
     @property
     def _receipt(self) -> Receipt | None:
@@ -196,7 +198,7 @@ class Location:
         self.check_not_ahead(generations, content)
         written = self.add(generations, content, new_checker=new_checker)
         self.retain(self.read_back(), content, keep)
-        return written
+        return written._replace(warnings=[*self.warnings, *written.warnings, *self.retention_warnings])
 
     def take_over(self, content: Content, keep: int | None = None) -> Written:
         """Make this cluster the one that the location continues, whatever it holds of this cluster and of its
@@ -209,10 +211,16 @@ class Location:
                 self._cluster_id, own
             ):
                 generations.check_owner(self._cluster_id)
+            if self._comparer.is_ahead(generations.current.directory, newest, content.snapshot):
+                self.warnings.append(
+                    f"cluster {newest.cluster_id} had reached revision {newest.revision:,}, with changes "
+                    f"that this one lacks. They stay in {generations.current.directory}. If it still runs, "
+                    "it now refuses writes: stop it"
+                )
         self.lasting_warning = ""
         written = self._note(begin_generation(generations, content, own or 0))
         self.retain(self.read_back(), content, keep)
-        return written
+        return written._replace(warnings=[*self.warnings, *self.retention_warnings])
 
     def begin(self, generations: Generations, content: Content) -> int:
         """Write and confirm the first backup of a cluster that continues this listing. Returns the number of
@@ -223,15 +231,14 @@ class Location:
     def _note(self, written: Written) -> Written:
         self._added, self.is_confirmed = written.backup, False
         self._comparer.trust(written.backup)
-        self.warnings += written.warnings
         return written
 
     def retain(self, generations: Generations, content: Content, keep: int | None) -> None:
         """Call it only with a listing in which `confirm` has found a backup."""
         try:
-            self.warnings += apply_retention(generations, keep, content.snapshot, self._comparer)
+            self.retention_warnings = apply_retention(generations, keep, content.snapshot, self._comparer)
         except DataDirectoryError as error:
-            self.warnings.append(f"old backups were not removed: {error}")
+            self.retention_warnings = [f"old backups were not removed: {error}"]
 
     def read_back(self) -> Generations:
         """Confirm the backup that was just added. Returns the listing."""

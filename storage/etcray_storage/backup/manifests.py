@@ -225,10 +225,10 @@ def incomplete_backups(directory: Directory, backups: list[Backup]) -> str:
     damaged = [(one, why) for one in backups if (why := checker.why_damaged(one))]
     if not damaged:
         return ""
-    (newest, why), others = damaged[-1], f" and {len(damaged) - 1} before it" * (len(damaged) > 1)
+    (newest, why), others = damaged[-1], f" Earlier backups that lack files: {len(damaged) - 1}."
     return (
-        f"backup {newest.number}{others} cannot be restored: {why}. Put the file back, or delete the "
-        "manifests that `etcray backup --check` names"
+        f"backup {newest.number} cannot be restored: {why}.{others * (len(damaged) > 1)} Put the files "
+        "back, or delete the manifests that `etcray backup --check` reports"
     )
 
 

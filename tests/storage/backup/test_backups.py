@@ -32,12 +32,11 @@ def write_backup(place: Directory | Path, content: Content, keep: int | None = N
     root = as_directory(place)
     location = Location(root, str(root), content.cluster.id)
     generations = location.survey()
-    if options:
-        written = location.add(generations, content, **options)
-        location.retain(location.read_back(), content, keep)
-    else:
-        written = location.back_up(generations, content, keep)
-    return written._replace(warnings=location.warnings)
+    if not options:
+        return location.back_up(generations, content, keep)
+    written = location.add(generations, content, **options)
+    location.retain(location.read_back(), content, keep)
+    return written._replace(warnings=[*written.warnings, *location.retention_warnings])
 
 
 def back_up(

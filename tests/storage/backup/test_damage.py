@@ -133,7 +133,11 @@ def test_a_cluster_that_was_rolled_back_adds_a_backup_only_by_taking_over(model,
         ):
             back_up(store, directory, other.time_ms, keep=1)
         content = Content(CLUSTER, store.snapshot(), other.time_ms)
-        Location(Directory(directory), str(directory), CLUSTER.id).take_over(content, keep=1)
+        written = Location(Directory(directory), str(directory), CLUSTER.id).take_over(content, keep=1)
+    assert "had reached revision 30, with changes that this one lacks" in written.warnings[0]
+    lines = CliRunner().invoke(app, ["backup", "--check", str(directory)]).stdout.splitlines()
+    assert lines[0].endswith("intact (backup-00000001.json, superseded by a later generation)")
+    assert lines[1].endswith("intact (generation-00000001-cafe/backup-00000001.json)")
     assert restored(directory, Point(), tmp_path / "tables").pairs[20] == pairs_at(other, 20)
     assert [(one.revision, why) for one, why in check_backups(Directory(directory))] == [(30, "")]
 

@@ -239,7 +239,9 @@ def test_an_idle_cluster_repairs_its_backup_and_warns_while_one_is_damaged(tmp_p
             assert find(directory, Point(), str).revision == 2
             assert "backup 1 cannot be restored: 00000001-1-2" in service.status().backup.warning
             (directory / "backup-00000001.json").unlink()
-            wait_for(lambda: "Put the file back" not in service.status().backup.warning or None, "its end")
+            wait_for(lambda: "Put the files" not in service.status().backup.warning or None, "its end")
+            assert not service.backup(plan.directory).warnings
+            wait_for(lambda: not service.status().backup.warning or None, "the end of all warnings")
 
 
 @pytest.mark.slow

@@ -62,6 +62,11 @@ def test_old_disks_are_refused_with_both_positions_and_both_commands(recorded, i
         OptionsError, match=r"revision 2, but .* revision 4 .*etcray delete .*etcray up .*ANOTHER"
     ):
         start(recorded, *images)
+    top = recorded[0]
+    copied, read = (
+        [file.stat().st_mtime_ns for file in top.glob(f"{name}/**/log/*")] for name in ("old", "members")
+    )
+    assert max(read) <= max(copied), "`etcray delete` would show the refused start as the last write"
 
 
 @pytest.mark.parametrize("has_flushed", [True, False])

@@ -49,8 +49,6 @@ def backup(
         backups.make(directory, at, keep, take_over=take_over)
     elif keep is not None or take_over:
         raise OptionsError(f"{'--take-over' if take_over else '--keep'} cannot be used with --check")
-    elif directory is None:
-        raise OptionsError("--check needs DIR")
     else:
         backups.check(directory, at)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from etcray.cli.options import Answering, Running
+from etcray.cli.options import Running
 from etcray.errors import CommandFailedError
 from etcray.support.job_paths import is_object_url, location_to_read
 from etcray.support.quantities import show_size, show_time
@@ -33,12 +33,17 @@ def make(directory: str | None, at: Running, keep: int | None = None, *, take_ov
         say(f"Warning: {warning}", sys.stderr)
 
 
-def check(directory: str, at: Answering) -> None:
+def check(directory: str | None, at: Running) -> None:
     """Reads every byte. Raises CommandFailedError if there is damage, or no backup."""
     from etcray_storage.backup.directories import open_directory
     from etcray_storage.backup.generations import Generations
-    from etcray_storage.backup.manifests import check_backups, damaged_manifest
+    from etcray_storage.backup.manifests import check_backups, damaged_manifest, name_of
 
+    if directory is None:
+        from etcray.operations.backing_up import scheduled_location
+
+        with at.connected() as cluster:
+            directory = scheduled_location(cluster.name)
     damage: list[str] = []
     found = []
     with tempfile.TemporaryDirectory(prefix="etcray-check-") as staging:
@@ -47,30 +52,34 @@ def check(directory: str, at: Answering) -> None:
         for generation in generations.all:
             within = f" in generation {generation.number}" if generation.number else ""
             damage += [damaged_manifest(number) + within for number in generation.damaged]
-            found += check_backups(generation.directory)
-    current = generations.current.backups
+            below = f"{generation.directory.path.name}/" if generation.number else ""
+            found += [
+                (backup, why, below + name_of(backup.number), generation is not generations.current)
+                for backup, why in check_backups(generation.directory)
+            ]
     told = [
         {
             "number": backup.number,
             "cluster": backup.cluster,
             "cluster_id": backup.cluster_id,
-            "is_superseded": backup not in current,
+            "manifest": manifest,
+            "is_superseded": is_superseded,
             "first_revision": backup.first_revision,
             "revision": backup.revision,
             "time_ms": backup.time_ms,
             "size_bytes": backup.bytes,
             "damage": why,
         }
-        for backup, why in found
+        for backup, why, manifest, is_superseded in found
     ]
     lines = [
         f"backup {backup.number} of cluster {backup.cluster}: revisions {backup.first_revision} to "
         f"{backup.revision}, until {show_time(backup.time_ms)}, {show_size(backup.bytes)}: "
-        f"{why or 'intact'}" + ("" if backup in current else f" ({backup.cluster_id} is superseded)")
-        for backup, why in found
+        f"{why or 'intact'} ({manifest}{', superseded by a later generation' * is_superseded})"
+        for backup, why, manifest, is_superseded in found
     ]
     at.answer({"backups": told, "damage": damage}, lines)
-    damage += [f"backup {backup.number}: {why}" for backup, why in found if why]
+    damage += [f"backup {backup.number} ({manifest}): {why}" for backup, why, manifest, _ in found if why]
     if damage:
         raise CommandFailedError(f"{path} is damaged: {'; '.join(damage)}")
     if not found:

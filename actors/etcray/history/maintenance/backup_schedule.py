@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import cached_property
 from typing import Final, Protocol
 
@@ -20,6 +20,7 @@ from etcray_storage.backup.generations import Generations, SupersededError
 from etcray_storage.backup.location import Location, LostError, NotFoundError
 from etcray_storage.backup.manifests import Backup, Checker, SizeChecker, incomplete_backups
 from etcray_storage.backup.writing import Content
+from etcray_storage.errors import DataDirectoryError
 
 RETRY_SECONDS: Final = 30.0
 """The pause after a scheduled backup that failed."""
@@ -118,6 +119,12 @@ class Schedule:
         else:
             self.status = BackupStatus(self.status.revision, self.status.time_ms, problem)
 
+    def forget_warnings(self) -> None:
+        """A requested backup has found nothing wrong. The next step lists the location again."""
+        self._is_idle = False
+        with suppress(DataDirectoryError):
+            self._location.warnings, self._location.retention_warnings = [], []
+
     def _is_still_idle(self) -> bool:
         """This step needs no listing if so, and reports nothing new."""
         if not self._is_idle or self._found is None:
@@ -167,11 +174,12 @@ class Schedule:
         is_counted = is_repair or self._is_due(generations)
         if is_counted and not is_repair:
             location.warnings.clear()
-        location.add(
+        # Downloading everything again for each backup would cost too much.
+        compares_sizes = is_remote or plan.is_continuous
+        written = location.add(
             generations,
             content,
-            # Downloading everything again for each backup would cost too much.
-            new_checker=SizeChecker if is_remote or plan.is_continuous else Checker,
+            new_checker=SizeChecker if compares_sizes else Checker,
             is_continuous=not is_counted,
             may_inline=self._source.may_inline,
             may_succeed=True,
@@ -180,6 +188,8 @@ class Schedule:
             generations = location.read_back()
             self._found = generations.current.backups[-1]
             location.retain(generations, content, plan.keep)
+            if not (compares_sizes and _incomplete(generations)):  # or `_show` reports it while it lasts
+                location.warnings += written.warnings
             self._show(generations, content)
         if is_counted:
             self._due_at = time.monotonic() + plan.every_seconds
@@ -189,8 +199,9 @@ class Schedule:
         """Report the backup that was found. Without `is_recovered`, the last attempt's problem stays."""
         location, before, found = self._location, self.status, self._found
         location.warnings[:] = list(dict.fromkeys(location.warnings))[-WARNINGS_MAX:]
-        incomplete = incomplete_backups(generations.current.directory, generations.current.backups)
-        warning = "; ".join(filter(None, [location.lasting_warning, incomplete, *location.warnings]))
+        earlier = *location.warnings, *location.retention_warnings
+        incomplete = _incomplete(generations)
+        warning = "; ".join(filter(None, [location.lasting_warning, incomplete, *earlier]))
         problem = "" if is_recovered else before.problem
         if found is None or not self._is_usable(found):
             self.status = BackupStatus(problem=problem, warning=warning)
@@ -201,6 +212,10 @@ class Schedule:
         self.status = BackupStatus(found.revision, time_ms, problem, warning)
         self.results += (problem, warning) != (before.problem, before.warning)
         self._source.set_superseded(False)
+
+
+def _incomplete(generations: Generations) -> str:
+    return incomplete_backups(generations.current.directory, generations.current.backups)
 
 
 def advised(error: SupersededError | LostError) -> str:

@@ -212,8 +212,8 @@ class Backups:
         try:
             location = self._location(name, staging)
             if takes_over:
-                return _reply(name, location, self._take_over(location, keep, is_planned or plan is None))
-            return _reply(name, location, self._add(location, keep, is_planned))
+                return _reply(name, self._take_over(location, keep, is_planned or plan is None))
+            return _reply(name, self._add(location, keep, is_planned))
         except _FAILURES as error:
             if is_planned and isinstance(error, SupersededError | LostError):
                 self._woken.set()
@@ -234,7 +234,11 @@ class Backups:
                 return location.back_up(generations, content, keep, checker_of)
 
         with self._making if is_planned else self._making_elsewhere:
-            return _retrying(add)
+            written = _retrying(add)
+            if is_planned and self._schedule is not None and not written.warnings:
+                self._schedule.forget_warnings()
+                self._woken.set()
+        return written
 
     def _take_over(self, location: Location, keep: int | None, ends_alarm: bool) -> Written:
         def take_over() -> Written:
@@ -336,7 +340,7 @@ def _verified(root: Directory) -> Checker | None:
     return None
 
 
-def _reply(name: str, location: Location, written: Written) -> BackupReply:
+def _reply(name: str, written: Written) -> BackupReply:
     backup = written.backup
     return BackupReply(
         host=os.uname().nodename,
@@ -347,5 +351,5 @@ def _reply(name: str, location: Location, written: Written) -> BackupReply:
         size_bytes=backup.bytes,
         written_bytes=written.bytes,
         gaps=[(gap.first, gap.last) for gap in backup.gaps],
-        warnings=location.warnings,
+        warnings=written.warnings,
     )

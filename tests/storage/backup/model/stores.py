@@ -19,6 +19,14 @@ from etcray_storage.backup.directories import Directory
 from etcray_storage.errors import DataDirectoryError
 
 
+class _Upload(io.BytesIO):
+    def __init__(self, upload: Callable[[bytes], None]) -> None:
+        self._upload = upload
+
+    def __exit__(self, *_: object) -> None:
+        self._upload(self.getvalue())
+
+
 class Bucket:
     """Arrow's file system on S3 or GCS, as far as etcray uses it."""
 
@@ -58,12 +66,13 @@ class Bucket:
             raise FileNotFoundError(path)
         return pa.BufferReader(self._objects[path][0])
 
-    @contextmanager
     def open_output_stream(self, path: str, compression: None):
-        yield (stream := io.BytesIO())
-        self._on_request()
-        self._objects[path] = stream.getvalue(), next(self._versions)
-        self._on_request()  # the response may be lost
+        def upload(content: bytes) -> None:
+            self._on_request()
+            self._objects[path] = content, next(self._versions)
+            self._on_request()  # the response may be lost
+
+        return _Upload(upload)
 
     def delete_file(self, path: str) -> None:
         self._on_request()
