@@ -22,8 +22,8 @@ import pytest
 
 VARIABLE: Final = "ETCRAY_TEST_COSTS"
 
-RING1_CPU_SECONDS_MAX: Final = 700
-"""Ring 1 should take about 350. Beside other work it takes up to 550, because caches are shared."""
+RING1_CPU_SECONDS_MAX: Final = 800
+"""Ring 1 takes about 540. The rest is for a machine that is slower, or shares its cores."""
 
 LARGEST_FILES: Final = 12
 

@@ -12,6 +12,7 @@ from collections.abc import Callable
 import pytest
 
 from etcray.raft.ready import Role
+from etcray_storage.machine.clock import HELD_MS_MAX
 from etcray_storage.proto.rpc_pb2 import CORRUPT
 from tests.simulation.checker import ObservedMachine, ObservedRaft
 from tests.simulation.hosts import Host
@@ -27,7 +28,7 @@ def diverge(simulation: Simulation, host: Host) -> int:
     """Change what the member holds in memory; the index from which on its state is another one."""
     machine = machine_of(host)
     simulation.checker.diverged.add(host.id)
-    machine._clock.time_ms += 600_000
+    machine._clock.time_ms += HELD_MS_MAX - 1_000  # a clock that is further ahead is set back
     return int(machine.applied_index) + 1
 
 

@@ -223,6 +223,7 @@ def test_continuously(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert find(directory, Point(), str).revision == 3
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_repairs_its_backup_and_warns_while_one_is_damaged(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(backup_schedule, "LISTING_SECONDS", 0.05)
     directory = tmp_path / "b"

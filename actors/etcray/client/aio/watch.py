@@ -127,7 +127,7 @@ class AsyncWatch(ProcessBound):
     async def started(self) -> Self:
         """Returns when the server has accepted the watch: from then on nothing is missed."""
         state = self._state
-        self._check_owner()
+        self._check_loop()
         if self._loop is None:
             if state.error is not None:
                 raise state.error
@@ -155,7 +155,7 @@ class AsyncWatch(ProcessBound):
         Raises WatchCancelledError after `cancel`, CompactedError or another error that ended the watch, and
         InvalidRequestError in a forked child.
         """
-        self._check_owner()
+        self._check_loop()
         if not self._state.was_created and self._state.error is None:
             await self.started()
         try:
@@ -185,7 +185,7 @@ class AsyncWatch(ProcessBound):
         self._events = iter(())
         self._stream.drop_if_idle()
 
-    def _check_owner(self) -> None:
+    def _check_loop(self) -> None:
         if self.is_inherited:
             raise InvalidRequestError(Code.FAILED_PRECONDITION, f"the watch belongs to {PARENT}")
         if self._loop is not None and self._loop is not asyncio.get_running_loop():
@@ -196,7 +196,7 @@ class AsyncWatch(ProcessBound):
         return self
 
     async def __anext__(self) -> WatchEvent:
-        self._check_owner()
+        self._check_loop()
         while True:
             for event in self._events:
                 return event
