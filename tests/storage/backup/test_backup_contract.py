@@ -46,6 +46,7 @@ from tests.storage.backup.test_backups import CLUSTER, back_up, pairs_at, restor
 pytestmark = pytest.mark.slow
 
 REQUESTS_MAX: Final = {"s3": 8, "gcs": 6, "azure": 14}
+REQUESTS_WITH_PART_MAX: Final = {"s3": 17, "gcs": 16, "azure": 37}
 """For a continuous backup of one small write, on average."""
 
 
@@ -274,10 +275,12 @@ def test_an_interrupted_upload_loses_nothing(location: RemoteLocation, store, mo
 
 
 @on_object_stores
-@pytest.mark.parametrize("generation", [0, 1])
+@pytest.mark.parametrize(("generation", "may_inline"), [(0, True), (1, True), (1, False)])
 def test_the_requests_of_a_continuous_backup(
-    cluster: Cluster, location: RemoteLocation, tmp_path: Path, generation: int
+    cluster: Cluster, location: RemoteLocation, tmp_path: Path, generation: int, may_inline: bool
 ) -> None:
+    """Without `may_inline` each backup has a part, as below cluster version 8 or with many writes."""
+    cluster.may_inline = may_inline
     requests, backups = location.proxy.requests, 40
     if generation:
         with cluster.content() as content:
@@ -289,7 +292,7 @@ def test_the_requests_of_a_continuous_backup(
         assert cluster.step().revision == cluster.revision - 1
     average = len(requests) / backups
     print(location.kind, f"{average:.1f} requests a backup:", dict(Counter(one.method for one in requests)))
-    assert average <= REQUESTS_MAX[location.kind]
+    assert average <= (REQUESTS_MAX if may_inline else REQUESTS_WITH_PART_MAX)[location.kind]
     assert len([name for name in location.names() if "backup-" in name]) < 15
     cluster.check_current(tmp_path / "tables")
     requests.clear()

@@ -11,6 +11,7 @@ A gateway's batch is one log entry, so consensus costs the same for one request 
 5. The ack reaches the leader's `Driver.step` the same way. With a quorum, the core commits the entry.
 6. `applier.Applier` applies it to the state machine and wakes the call of step 1, which replies.
 
-`reconfiguration` checks membership changes, and `cluster_version` holds back commands that some member does
-not know. `internal_commands` proposes the leader's own commands, and `leader_log` records leader changes.
+`reconfiguration` checks membership changes, `cluster_version` knows which version all members support, and
+`refusals` keeps newer commands, and a superseded cluster's writes, out of the log. `internal_commands`
+proposes the leader's own commands, and `leader_log` records leader changes.
 """
