@@ -71,11 +71,10 @@ def opened(cluster: LocalCluster, member: MemberId) -> OpenMember:
 
 
 def plant_divergence(cluster: LocalCluster, member: MemberId) -> None:
-    """Let one member's machine have a clock of its own: a state that the log does not explain."""
+    """Let one member's machine have a compaction of its own: a state that the log does not explain."""
     applier = opened(cluster, member).applier
     with applier.state:
-        clock = applier.machine._clock
-        clock.advance(clock.time_ms + 600_000)
+        applier.machine._store.compact_revision = 1
 
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
