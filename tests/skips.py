@@ -22,8 +22,10 @@ EXPECTED: Final = (
     "this release cannot bump revisions",
     # CI runs as root, which most tests of hosts and disks need.
     "root may write everywhere",
+    # One test uses it if a developer has it; it is too large for CI to install.
+    "could not import 'torch'",
 )
-"""How the reasons of the skips begin that no installation would avoid."""
+"""How the reasons of the skips begin that CI does not avoid."""
 
 
 def _fail_if_unexpected(report: pytest.TestReport | pytest.CollectReport) -> None:
