@@ -267,16 +267,16 @@ def test_a_queue_is_drained_although_a_worker_dies(own):
         queue.delete()
 
 
-def test_the_manuals_page_runs_as_printed(own):
+def test_the_manuals_pages_run_as_printed(own):
     names = {"__name__": "__main__"}
-    for block in examples("ray-programs.md", "python"):
+    for block in (*examples("map.md", "python"), *examples("ray-programs.md", "python")):
         exec(block.replace('connect("jobs")', f"connect({own.name!r})"), names)
     with names["cluster"], names["kv"] as kv, kv.queue("mail", max_attempts=1) as queue:
         queue.put_many(range(9))
         queue.put(9, delay=60)
         held = queue.get_many(3)
         held[0].nack("bounced")
-        timings, query = examples("ray-programs.md", "sql")
+        (timings,), (query,) = examples("map.md", "sql"), examples("ray-programs.md", "sql")
         jobs = {job: (done, errors) for job, done, errors, *_ in kv.sql(timings).fetchall()}
         assert jobs["inverses"] == (2, 1)
         rows = [(state, items, error) for _, state, items, _, error in kv.sql(query).fetchall()]
