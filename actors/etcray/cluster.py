@@ -351,9 +351,12 @@ class Cluster(Membership, Programs):
                 asked = self._asked or self._supervisor.status.remote()
                 answered, _ = ray.wait([asked], timeout=seconds)
                 self._asked = None if answered else asked
-                return with_conditions(decode_status(ray.get(asked))) if answered else None
+                status = decode_status(ray.get(asked)) if answered else None
             except ray.exceptions.RayError as error:
                 raise self._ended(error) from error
+        if status is not None and not status.supervisor.version:
+            raise finding.older_release_error(self.name)
+        return status and with_conditions(status)
 
     def client_urls(self, status: ClusterStatus) -> Mapping[MemberId, tuple[str, ...]]:
         """The client URLs of each member in that status, as in `etcdctl member list`."""
@@ -408,6 +411,7 @@ class Cluster(Membership, Programs):
 
     def configure_with(self, options: LaunchOptions, *, timeout: float = CONFIGURE_SECONDS) -> list[str]:
         """As `configure`, with the options as one object."""
+        self.status()  # raises for a release that lacks the call
         with ray_connection.calls(self._session):
             if options.backups.directory not in (None, "", OFF):
                 ray_client.check_absolute(options.backups.directory or "")
@@ -421,6 +425,7 @@ class Cluster(Membership, Programs):
                 "warning: this cluster keeps the etcray that its launch shipped; to upgrade, launch it again"
             )
         with ray_connection.calls(self._session):
+            finding.refuse_older_release(self.name)
             restart(self, timeout, tell)
 
     # --- end ----------------------------------------------------------------------------------

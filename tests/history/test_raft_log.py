@@ -122,16 +122,14 @@ def test_columns_are_described_without_a_member(served) -> None:
     assert " ".join(row[0] for row in described) == "index term time kind origin commands size payload"
 
 
-def test_older_and_unreachable_members_are_named(served, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreachable_member_is_named(served, monkeypatch: pytest.MonkeyPatch) -> None:
     sql = f"SELECT count(*) FROM raft_log('{served.name}')"
     calls = served.member._server._service.calls
-    monkeypatch.delitem(calls, Kind.LOG_ENTRIES)
-    assert f"{served.name} runs an older version" in ask_sql(served.service, sql).error_message
 
     def is_down(_request: bytes) -> bytes:
         raise MemberUnreachableError("it is down")
 
-    calls[Kind.LOG_ENTRIES] = is_down
+    monkeypatch.setitem(calls, Kind.LOG_ENTRIES, is_down)
     reply = ask_sql(served.service, sql)
     assert (reply.error_code, f"the log of {served.name}" in reply.error_message) == ("unavailable", True)
 

@@ -189,10 +189,9 @@ def test_a_copy_leaves_a_node_that_has_no_member(played):
     assert places(played.wait(6)) == [(A, "n1"), (C, "n3")]
 
 
-@pytest.mark.parametrize(("nodes", "answer"), [(("n1",) * 3, {}), (("n1", "n2", "n3"), {"copy": None})])
-def test_one_machine_and_an_older_version_keep_one_copy(tmp_path, monkeypatch, nodes, answer):
-    played = Played(tmp_path, monkeypatch, nodes)
-    played.run(A, **answer)
+def test_one_machine_keeps_one_copy(tmp_path, monkeypatch):
+    played = Played(tmp_path, monkeypatch, ("n1",) * 3)
+    played.run(A)
     assert places(played.wait(100)) == [(A, "n1")]
     assert played.store.spec.version == 0
 

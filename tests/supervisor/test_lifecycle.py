@@ -59,7 +59,7 @@ class SlowActor:
         self.status_bytes = status
         self.open = Method(self._open)
         self.status = Method(lambda: done(self.status_bytes))
-        self.set_streams = Method(lambda addresses: done(None))
+        self.set_streams = self.configure = self.fence = Method(lambda _: done(None))
         self.__dict__["__ray_call__"] = Method(lambda *_: done((os.getpid(), "here", "1.0")))
 
     def _open(self) -> Future[bytes]:

@@ -49,4 +49,3 @@ def test_an_actor_reports_the_version_that_it_started_with_and_not_the_installed
     monkeypatch.setattr(ray, "get_runtime_context", lambda: SimpleNamespace(get_node_id=lambda: "node"))
     locate = ray_runtime.locator()
     assert locate(SimpleNamespace(version="0.2.3"))[2] == "0.2.3"
-    assert locate(object())[2] == "0.1.0", "an actor from before versions were reported"

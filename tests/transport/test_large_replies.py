@@ -6,6 +6,7 @@ import asyncio
 import os
 from concurrent.futures import Future
 from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -14,7 +15,7 @@ from ray.exceptions import GetTimeoutError, RayError
 
 from etcray.gateway import history_channel
 from etcray.gateway.api.sql import HistoryUnreachableError
-from etcray.gateway.history_channel import LinkedHistory, OlderHistoryLink
+from etcray.gateway.history_channel import LinkedHistory
 from etcray.history import actor as history_actor
 from etcray.history.replication.peers import PeerUnreachableError
 from etcray.member.actor import MemberActor
@@ -23,7 +24,7 @@ from etcray.transport import large_replies
 from etcray.transport import ray as ray_transport
 from etcray.transport.large_replies import KEPT_SECONDS, Assembly, LargeReplies
 from etcray.transport.link import MemberUnreachableError
-from etcray.transport.ray import ABANDONED_CALLS_MAX, RayAddress, joined
+from etcray.transport.ray import ABANDONED_CALLS_MAX, RayAddress
 
 RAY_LIMIT = 100 * 1024
 PIECE = RAY_LIMIT - large_replies.MARGIN_BYTES
@@ -51,10 +52,7 @@ class Handle:
             if self.is_paused:
                 return reference
             try:
-                if name == "__ray_call__":
-                    reply = arguments[0](self.actor, *arguments[1:])
-                else:
-                    reply = getattr(self.actor, name)(*arguments)
+                reply = getattr(self.actor, name)(*arguments)
             except LookupError as error:
                 reference.set_exception(RayError(str(error)))
                 return reference
@@ -84,23 +82,6 @@ def echoing_member():
     return actor
 
 
-def echoing_history():
-    replies = LargeReplies()
-    return SimpleNamespace(query=bytes, large_replies=replies, rest=replies.rest)
-
-
-def older_history(handle):
-    async def connect():
-        return OlderHistoryLink(handle, RayError)
-
-    return LinkedHistory(connect)
-
-
-async def query_older(handle, request):
-    with closing(older_history(handle)) as history:
-        return await history.query(request)
-
-
 async def call_async(address, kind, request):
     return await address.call_async(kind, request)
 
@@ -117,26 +98,9 @@ def test_a_reply_of_a_member_arrives_whole_in_small_pieces(kind, size):
     assert not handle.actor._large_replies._kept
 
 
-@pytest.mark.parametrize("size", SIZES)
-def test_a_query_to_the_history_of_an_earlier_release_travels_in_small_pieces(size):
-    handle, data = Handle(echoing_history()), os.urandom(size)
-    assert asyncio.run(query_older(handle, data)) == data
-    assert handle.largest < RAY_LIMIT
-
-
 def test_a_raised_inline_limit_saves_the_further_calls(monkeypatch):
     monkeypatch.setenv("RAY_max_direct_call_object_size", str(4 << 20))
     assert LargeReplies().offer(bytes(3 << 20)) == bytes(3 << 20)
-
-
-def test_older_callers_and_older_actors_exchange_whole_replies():
-    data = os.urandom(3 * PIECE)
-    assert echoing_member().call(bytes([Kind.READ]) + data[:100], data[100:]) == data
-    assert echoing_member().call(bytes([Kind.READ])) == b""
-    older_member = SimpleNamespace(call=lambda *pieces: joined(pieces)[1])
-    assert RayAddress(Handle(older_member), "node").begin(Kind.READ, data).answer(1.0) == data
-    older_history = Handle(SimpleNamespace(query=bytes))
-    assert asyncio.run(query_older(older_history, data)) == data
 
 
 def test_a_wait_that_ends_between_two_pieces_is_resumed():
@@ -205,15 +169,18 @@ def test_a_gateway_goes_on_sending_to_the_history_while_a_query_runs(monkeypatch
     handle = Handle(None)
     handle.is_paused = True
 
+    async def connect():
+        return SimpleNamespace(call=partial(call_async, RayAddress(handle, "node")), close=lambda: None)
+
     async def run():
-        with closing(older_history(handle)) as history:
+        with closing(LinkedHistory(connect)) as history:
             with pytest.raises(HistoryUnreachableError):
                 await history.query(b"q")
             while history._silent_probes < 20:
                 await asyncio.sleep(0.001)
 
     asyncio.run(asyncio.wait_for(run(), 60))
-    assert handle.called == ["__ray_call__", "status", "status", "status"]
+    assert handle.called == ["call", "probe", "probe", "probe"]
 
 
 def test_a_copy_of_the_history_asks_a_silent_one_for_its_address_a_few_times(monkeypatch):

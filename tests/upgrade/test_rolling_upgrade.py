@@ -1,4 +1,5 @@
-"""A cluster of a released commit is upgraded by `etcray restart` while clients write."""
+"""A cluster of the previous release is upgraded by `etcray restart` while clients write. Older ones are
+stopped for the upgrade."""
 
 from __future__ import annotations
 
@@ -11,19 +12,19 @@ import tarfile
 import threading
 from pathlib import Path
 
+import psutil
 import pytest
 
 import etcray
 import etcray_storage
 from etcray import Client
-from etcray_bench import failures
 from etcray_storage import versions
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
 ROOT = Path(__file__).parents[2]
-RELEASE = "7824fbb"
+RELEASE = "e5b45ba8"
 PACKAGES = ("actors/etcray", "storage/etcray_storage")
 
 
@@ -103,16 +104,13 @@ def test_a_released_cluster_is_upgraded_under_load(tmp_path):
     )
     try:
         before = machine.status()
-        assert "transport" not in before, "that is not the released version"
+        assert before["supported_version"] == 7, "that is not the released version"
         load = Load(before["endpoints"])
         load.start()
         try:
             wait_for(lambda: load.rounds > 10 or load.error, "writes before the upgrade")
             wait_for(lambda: machine.status()["history"]["phase"] == "serving", "the history")
             machine.install_this_version()
-            for newer in (("config", "set", "quota-backend-bytes=4G"), ("history", "prune", "--all")):
-                with pytest.raises(AssertionError, match="older version"):
-                    machine.etcray(*newer)
             machine.etcray("restart")
             done = load.rounds
             wait_for(lambda: load.rounds > done + 10 or load.error, "writes after the upgrade")
@@ -121,9 +119,9 @@ def test_a_released_cluster_is_upgraded_under_load(tmp_path):
             load.join()
         assert load.error is None
         after = machine.status()
-        assert (after["transport"], after["alarms"]) == ("direct", [])
+        assert (after["transport"], after["alarms"]) == ("ray", [])
         assert {actor["restarts"] for actor in (*after["members"], after["history"])} == {1}
-        assert (after["cluster_version"], after["supported_version"]) == (1, versions.NEWEST)
+        assert (after["cluster_version"], after["supported_version"]) == (7, versions.NEWEST)
         with Client(after["endpoints"], timeout=60) as kv:
             counter = kv.get("counter")
             assert (counter.text, counter.version) == (str(load.rounds), load.rounds)
@@ -134,31 +132,26 @@ def test_a_released_cluster_is_upgraded_under_load(tmp_path):
         machine.etcray("down")
 
 
-@pytest.mark.long("a second release")
+@pytest.mark.long("one cluster for each release")
 @pytest.mark.timeout(600)
-def test_sql_works_during_an_upgrade_and_after_a_rollback(tmp_path):
-    """At first only the gateway is upgraded, and the history of that release has no address."""
+@pytest.mark.parametrize("release", ["8399d82", "7824fbb", "2d906fa4"])
+def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release):
     machine = Installation(tmp_path)
-    released = check_out(tmp_path / "released", "2d906fa4")
-    machine.install(*released)
-    machine.etcray(
-        "up", "--detach", "--nodes=1", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0"
-    )
+    machine.install(*check_out(tmp_path / "released", release))
+    up = ("up", "--detach", "--nodes=1", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0")
+    machine.etcray(*up)
     try:
-        wait_for(lambda: machine.status()["history"]["phase"] == "serving", "the history")
         before = machine.status()
         with Client(before["endpoints"], timeout=60) as kv:
             kv.put("key", "value")
-            machine.install_this_version()
-            failures.kill(before["gateways"][0]["process_id"])
-            assert kv.sql("SELECT value_text FROM history").fetchall() == [("value",)]
-            assert machine.status()["history"]["restarts"] == 0
-            machine.etcray("restart")
-            assert kv.sql("SELECT value_text FROM history").fetchall() == [("value",)]
-            assert machine.status()["history"]["restarts"] == 1
-            machine.install(*released)
-            machine.etcray("restart")
-            assert kv.sql("SELECT value_text FROM history").fetchall() == [("value",)]
-            assert machine.status()["history"]["restarts"] == 1, "as the restarted supervisor counts"
+        machine.install_this_version()
+        for command in (("restart",), ("status",), ("config", "set", "quota-backend-bytes=4G")):
+            with pytest.raises(AssertionError, match=r"too old .*etcray down .*etcray up"):
+                machine.etcray(*command)
+        assert all(psutil.pid_exists(one["process_id"]) for one in (*before["members"], *before["gateways"]))
+        machine.etcray("down")
+        machine.etcray(*up)
+        with Client(machine.status()["endpoints"], timeout=60) as kv:
+            assert kv.get("key").text == "value"
     finally:
         machine.etcray("down")

@@ -84,22 +84,3 @@ def test_without_effect_lists_unused_choices_and_checks_the_transport() -> None:
 @pytest.mark.parametrize("old", MOVED)
 def test_a_moved_module_is_the_same_module_by_its_old_name(old: str) -> None:
     assert import_module(old) is import_module(MOVED[old])
-
-
-PICKLED_METHODS = {
-    "supervisor.actor:Supervisor": "status reach foresee spec configure stop _run _hear _make_report _look",
-    "member.actor:MemberActor": "open set_streams fence exchange call probe configure member_died propose "
-    "transfer_leadership status stop",
-    "gateway.actor:GatewayActor": "open set_client_urls member_urls set_streams set_history member_died "
-    "_calm_collector status stop _end_with",
-    "history.actor:HistoryActor": "open set_streams configure set_peers exchange sync discard member_died "
-    "query note_requests cancel backup erase prune status stop",
-}
-"""What Ray's pickles of the actors of 7824fbb and 2d906fa4 name; see `runtime.actor_classes`."""
-
-
-@pytest.mark.parametrize("actor", PICKLED_METHODS)
-def test_actor_classes_keep_the_methods_that_released_pickles_name(actor: str) -> None:
-    module, name = actor.split(":")
-    actor_class = getattr(import_module(f"etcray.{module}"), name)
-    assert [one for one in PICKLED_METHODS[actor].split() if not hasattr(actor_class, one)] == []

@@ -19,7 +19,7 @@ import msgspec
 from ray.exceptions import RayError
 
 from etcray.errors import OptionsError
-from etcray.gateway.history_channel import HistoryLink, OlderHistoryLink
+from etcray.gateway.history_channel import HistoryLink
 from etcray.gateway.history_copies import HistoryCopies
 from etcray.gateway.leader_contact import keep_contact
 from etcray.gateway.operations.feed import SupervisorUnreachableError
@@ -41,7 +41,6 @@ from etcray.support.event_log import EventLog, beside, note_logged_errors, own_o
 from etcray.support.processes import raise_open_files_limit
 from etcray.support.release import VERSION
 from etcray.support.tls_files import TlsFileError
-from etcray.transport.history_calls import ask_address
 from etcray.transport.link import Address, Links, MemberUnreachableError
 from etcray.transport.selection import transport_of
 from etcray_storage.errors import ListenError
@@ -215,18 +214,16 @@ class GatewayActor:
             self._server.sql.channel = self._history.channel
 
     def set_history_copies(self, handles: dict[str, Any]) -> None:
-        """Set the handles of the usable copies, by name and best first. Idempotent. The supervisor calls
-        this through `call_if_present`, which Ray does not run on the event loop."""
+        """Set the handles of the usable copies, by name and best first. Idempotent. The supervisor of
+        e5b45ba8 calls this off the event loop."""
         assert self._watch is not None, "the gateway is not open"
         self._watch.get_loop().call_soon_threadsafe(self._history.set_usable, handles)
 
     async def _link_to_history(self, handle: Any) -> HistoryLink:
         try:
-            found = await ask_address(handle, ray_runtime.own_node())
+            found = await handle.address.remote(ray_runtime.own_node())
         except RayError as error:
             raise MemberUnreachableError(ray_runtime.problem_of(error)) from error
-        if found is None:
-            return OlderHistoryLink(handle, RayError)
         link: HistoryLink = found.transport(self._cluster).async_link(found.id, found.address)
         return link
 

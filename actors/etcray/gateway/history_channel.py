@@ -13,7 +13,7 @@ import msgspec
 from etcray.gateway.api.sql import HistoryUnreachableError
 from etcray.protocol.methods import Kind
 from etcray.transport.history_calls import decode_result_start
-from etcray.transport.large_replies import Assembly, call_in_pieces
+from etcray.transport.large_replies import Assembly
 from etcray.transport.link import MemberUnreachableError
 
 PROBE_SECONDS: Final = 2.0
@@ -156,36 +156,3 @@ class LinkedHistory:
                 probe = asyncio.ensure_future(send())
                 self._probes.add(probe)
                 probe.add_done_callback(self._probes.discard)
-
-
-class OlderHistoryLink:
-    """A `HistoryLink` to a release that has one actor method for each call, and no address. A rolling
-    upgrade restarts the gateways before the history."""
-
-    problem: Final = ""
-
-    def __init__(self, handle: Any, ray_error: type[Exception]) -> None:
-        """`ray_error`: raised by a failed call. Only the actor's module imports Ray."""
-        self._handle = handle
-        self._ray_error = ray_error
-
-    async def call(self, kind: Kind, request: bytes) -> bytes:
-        try:
-            if kind == Kind.QUERY:
-                return msgspec.msgpack.encode(await self._in_pieces("query", request))
-            if kind == Kind.NOTE_REQUESTS:
-                return await self._in_pieces("note_requests", request)
-            if kind == Kind.CANCEL_QUERY:
-                return msgspec.msgpack.encode(await self._handle.cancel.remote(request.decode()))
-            return bytes(await self._handle.status.remote())
-        except self._ray_error as error:
-            raise MemberUnreachableError(str(error)) from error
-
-    def close(self) -> None:
-        """A handle holds no connection of its own."""
-
-    async def _in_pieces(self, method: str, request: bytes) -> bytes:
-        assembly, call = Assembly(), call_in_pieces(self._handle, method, request)
-        while (whole := assembly.add(await call)) is None:
-            call = assembly.fetch(self._handle)
-        return whole

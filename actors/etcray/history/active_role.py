@@ -155,8 +155,6 @@ class ActiveRole:
             return NOBODY
         reply = decode_history_rows_reply(data)
         verdict = reply.verdict
-        if verdict is Verdict.UNKNOWN and reply.leader == member:  # of an earlier release
-            verdict = Verdict.GRANTED if self._is_chosen else Verdict.TAKEN
         if verdict is Verdict.GRANTED or (verdict is Verdict.RENEWED and self._holds_lease):
             self._held_until, self._is_taken = sent_at + LEASE_SECONDS, False
         elif verdict is Verdict.TAKEN:

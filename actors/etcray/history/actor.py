@@ -19,10 +19,10 @@ from etcray.protocol.methods import Kind
 from etcray.protocol.spec import ClusterSpec, decode_spec
 from etcray.runtime.ray_runtime import own_address, own_node, problem_of
 from etcray.support.release import VERSION
-from etcray.transport.history_calls import HistoryAddress, ask_address
+from etcray.transport.history_calls import HistoryAddress
 from etcray.transport.large_replies import Beginning, LargeReplies
 from etcray.transport.link import Address, Link, Links, MemberUnreachableError
-from etcray.transport.ray import RayAddress, joined, takes_pieces
+from etcray.transport.ray import RayAddress, joined
 from etcray.transport.selection import transport_of
 from etcray_storage.types import MemberId
 
@@ -40,7 +40,7 @@ class _Peer:
     def __init__(self, cluster: ClusterSpec, handle: Any) -> None:
         self._cluster = cluster
         self.handle: Final = handle
-        self._address = ask_address(handle, own_node())
+        self._address = handle.address.remote(own_node())
         self._timeouts = 0
         self._link: Link | None = None
         self._lock = threading.Lock()
@@ -55,14 +55,12 @@ class _Peer:
 
     def _connect(self, seconds: float) -> Link:
         try:
-            found: HistoryAddress | None = ray.get(self._address, timeout=seconds)
+            found: HistoryAddress = ray.get(self._address, timeout=seconds)
         except RayError as error:
             self._timeouts = self._timeouts + 1 if isinstance(error, TimeoutError) else 0
             if self._timeouts < ADDRESS_CALLS_MAX:
-                self._address = ask_address(self.handle, own_node())
+                self._address = self.handle.address.remote(own_node())
             raise MemberUnreachableError(problem_of(error)) from error
-        if found is None:
-            raise MemberUnreachableError("it runs an older version of etcray: run `etcray restart`")
         with self._lock:
             self._link = self._link or found.transport(self._cluster).link(found.id, found.address)
             return self._link
@@ -77,8 +75,7 @@ class HistoryActor:
 
     version: Final = VERSION
     backs_up_to_urls: Final = True
-    """Callers check for this attribute with `has_method`, because earlier releases treat a backup URL as a
-    relative path."""
+    """The commands of e5b45ba8 check for this attribute."""
 
     def __init__(self, spec: bytes) -> None:
         from etcray_storage.engine import configure_arrow
@@ -94,8 +91,7 @@ class HistoryActor:
         self._peers: dict[str, _Peer] = {}
         self._links = Links(transport_of(cluster).link)
         """The links to the members."""
-        self.large_replies = LargeReplies()
-        """Public, because gateways of earlier releases use it through `call_in_pieces`."""
+        self._large_replies = LargeReplies()
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
         self._description = f"etcray {cluster.name}: {Path(cluster.history.directory).name}"
 
@@ -134,20 +130,19 @@ class HistoryActor:
 
     def call(self, *pieces: bytes) -> bytes | Beginning:
         """Answer a call of the transport `ray`."""
-        return self.large_replies.offer(self._listener.ray_calls.answer(*joined(pieces)))
+        return self._large_replies.offer(self._listener.ray_calls.answer(*joined(pieces)))
 
     def probe(self, *pieces: bytes) -> bytes | Beginning:
         """Answer a status call of the transport `ray`."""
         return self.call(*pieces)
 
     def exchange(self, *pieces: bytes) -> bytes | Beginning:
-        """Answer a ping of the transport `ray`. A copy of an earlier release sends its requests here, and
-        treats the empty reply as "not open"."""
-        return self.call(*pieces) if takes_pieces(pieces) else b""
+        """Answer a ping of the transport `ray`."""
+        return self.call(*pieces)
 
     def rest(self, number: int, offset: int) -> bytes:
         """Return a further piece of a large reply."""
-        return self.large_replies.rest(number, offset)
+        return self._large_replies.rest(number, offset)
 
     def sync(self) -> bytes:
         """Repeat the erasures and prunings of the other copies. Returns an encoded `api.SyncReply`."""
@@ -160,18 +155,6 @@ class HistoryActor:
     def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""
         self._service.member_died(MemberId(member))
-
-    def query(self, request: bytes) -> bytes:
-        """Run a query for a gateway of an earlier release. Only those call this and the next two methods."""
-        return api.encode(self._service.query(api.decode_query_request(request)))
-
-    def note_requests(self, note: bytes) -> None:
-        """Store an encoded `api.RequestsNote`. Raises OperatingError if that fails."""
-        self._service.note_requests(api.decode_requests_note(note))
-
-    def cancel(self, query_id: str) -> bool:
-        """Stop a query. False if it is not known."""
-        return self._service.cancel(query_id)
 
     def backup(self, directory: str, keep: int | None = None) -> bytes:
         """Back up into a directory of this machine. Returns an encoded `api.BackupReply`."""
@@ -192,7 +175,7 @@ class HistoryActor:
     def status(self) -> bytes:
         """An encoded `api.HistoryStatus`. The supervisor polls this."""
         self._service.hear_supervisor()
-        self.large_replies.expire()
+        self._large_replies.expire()
         return self._listener.calls.status()
 
     def stop(self) -> None:

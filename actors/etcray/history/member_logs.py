@@ -42,9 +42,6 @@ as it is, since users want to inspect a stuck member.
 """
 RETRY_SECONDS: Final = 0.02
 
-_UNKNOWN_CALL: Final = ("knows no call", "closed the connection")
-"""How a member of an older version responds, on the transports ray and direct."""
-
 
 class LogFetchError(Exception):
     def __init__(self, code: str, message: str) -> None:
@@ -143,23 +140,14 @@ class LogFetch:
                 self._revision = 0
 
     def _call(self, name: str, request: bytes) -> bytes:
-        problem = ""
-        for _ in range(2):  # a member that just died also closes the connection, but only once
-            remaining = self._deadline - time.monotonic()
-            if self._is_cancelled():
-                raise LogFetchError(CANCELLED, "the query was cancelled")
-            if remaining <= 0:
-                raise LogFetchError(TIMEOUT, f"the query timed out while reading the log of {name}")
-            try:
-                return self._links.call(
-                    self._members[name], Kind.LOG_ENTRIES, request, min(remaining, CALL_SECONDS)
-                )
-            except MemberUnreachableError as error:
-                problem = str(error)
-            if not any(text in problem for text in _UNKNOWN_CALL):
-                raise LogFetchError(UNAVAILABLE, f"cannot read the log of {name}: {problem}")
-        raise LogFetchError(
-            UNAVAILABLE,
-            f"{name} runs an older version of etcray, which does not support raft_log: upgrade it with "
-            f"`etcray restart` ({problem})",
-        )
+        remaining = self._deadline - time.monotonic()
+        if self._is_cancelled():
+            raise LogFetchError(CANCELLED, "the query was cancelled")
+        if remaining <= 0:
+            raise LogFetchError(TIMEOUT, f"the query timed out while reading the log of {name}")
+        try:
+            return self._links.call(
+                self._members[name], Kind.LOG_ENTRIES, request, min(remaining, CALL_SECONDS)
+            )
+        except MemberUnreachableError as error:
+            raise LogFetchError(UNAVAILABLE, f"cannot read the log of {name}: {error}") from error

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from etcray.errors import ClusterError, ClusterNotFoundError
+from etcray.errors import ClusterError, ClusterNotFoundError, ClusterRunningError
 from etcray.protocol.spec import gateway_actor_name, supervisor_actor_name
 from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
 from etcray.runtime import ray_connection, ray_runtime, run_file
@@ -50,6 +50,23 @@ def names() -> list[str]:
     return [name for name in found if "/" not in name]  # not a member that is called supervisor
 
 
+def older_release_error(name: str) -> ClusterRunningError:
+    return ClusterRunningError(
+        f"cluster {name!r} runs a release of etcray that is too old for a rolling upgrade; nothing was "
+        f"changed. Upgrade it with `etcray down --name {name}`, then `etcray up` with its usual options"
+    )
+
+
+def refuse_older_release(name: str) -> None:
+    """Raises ClusterRunningError if an actor of this cluster in the connected Ray is older than the previous
+    release. Those have no `version`, and a call of a method that they lack would kill them."""
+    names = set(ray_runtime.actor_names(f"{name}/")) - {supervisor_actor_name(name)}
+    handles = [handle for handle in map(ray_runtime.find_actor, names) if handle is not None]
+    asked = [ray_runtime.has_attribute(handle, "version") for handle in handles]
+    if not all(ray_runtime.wait_for(asked, ray_runtime.STATUS_SECONDS)):
+        raise older_release_error(name)
+
+
 def advice(name: str, in_ray: Sequence[str] = ()) -> str:
     """Advice for a cluster that was not found. `in_ray` names the clusters in the Ray that was searched."""
     record = run_file.read(name)
@@ -72,9 +89,8 @@ def client_urls(status: ClusterStatus) -> dict[MemberId, tuple[str, ...]]:
         actor = ray_runtime.find_actor(gateway_actor_name(status.name, key))
         if gateway.phase != "serving" or actor is None:
             continue
-        if any(ray_runtime.wait_for([ray_runtime.has_method(actor, "member_urls")], GATEWAY_SECONDS)):
-            for told in ray_runtime.wait_for([actor.member_urls.remote(members=started)], GATEWAY_SECONDS):
-                return urls | {member: tuple(own) for member, own in told.items()}
+        for told in ray_runtime.wait_for([actor.member_urls.remote(members=started)], GATEWAY_SECONDS):
+            return urls | {member: tuple(own) for member, own in told.items()}
     return urls
 
 

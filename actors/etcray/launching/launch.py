@@ -55,6 +55,7 @@ from etcray.launching import (
     survivors,
 )
 from etcray.launching.awaiting_nodes import awaited_nodes
+from etcray.launching.finding import refuse_older_release
 from etcray.launching.platforms import check_platform
 from etcray.protocol.spec import (
     ClusterSpec,
@@ -194,6 +195,7 @@ def launch(
         with survivors.named_in_errors(stored, () if before is None else before.endpoints):
             session = _open_session(options, tell)
         undo.callback(ray_connection.leave, session)
+        refuse_older_release(options.name)
         if stored is not None and (supervisor := _abandoned(stored, before, record, session)) is not None:
             tell(f"warning: taking over {stored.name!r}, which still runs; it keeps its options")
             record = msgspec.structs.replace(record, ray_address=session.address)

@@ -23,7 +23,7 @@ from etcray.support.processes import avoid_oom_killer, raise_open_files_limit
 from etcray.support.release import VERSION
 from etcray.transport.large_replies import Beginning, LargeReplies
 from etcray.transport.link import Address
-from etcray.transport.ray import joined, takes_pieces
+from etcray.transport.ray import joined
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
@@ -101,8 +101,7 @@ class MemberActor:
         return self._answer(pieces)
 
     def _answer(self, pieces: tuple[bytes, ...]) -> bytes | Beginning:
-        reply = self._member.answer(*joined(pieces))
-        return self._large_replies.offer(reply) if takes_pieces(pieces) else reply
+        return self._large_replies.offer(self._member.answer(*joined(pieces)))
 
     def rest(self, number: int, offset: int) -> bytes:
         """A further piece of a large reply."""

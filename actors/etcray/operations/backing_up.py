@@ -13,7 +13,6 @@ from etcray.launching.auto_restore import location_of
 from etcray.protocol.history import BackupReply, decode_backup_reply
 from etcray.protocol.spec import (
     HISTORY_NAME,
-    ClusterSpec,
     decode_spec,
     history_actor_name,
     supervisor_actor_name,
@@ -70,23 +69,6 @@ def scheduled_location(cluster: str) -> str:
     return location
 
 
-def check_plan(before: ClusterSpec, after: ClusterSpec) -> None:
-    """Raises CommandFailedError if the running history is too old for a new backup schedule."""
-    old, new = (spec.history and spec.history.backups for spec in (before, after))
-    if new and new != old and (new.is_continuous or is_object_url(new.directory)):
-        _check_version(_active_copy(after.name))
-
-
-def _check_version(history: Any) -> None:
-    if (
-        history is not None
-        and ray_runtime.answer_of(ray_runtime.has_method(history, "backs_up_to_urls")) is False
-    ):
-        raise CommandFailedError(
-            "URLs and continuous backups need a newer version of the history: `etcray restart` upgrades it"
-        )
-
-
 def back_up(cluster: str, directory: str, keep: int | None = None, *, take_over: bool = False) -> BackupReply:
     """Needs a connection to Ray. Waits until the backup is complete. Raises CommandFailedError."""
     if keep is not None and keep < 1:
@@ -98,14 +80,9 @@ def back_up(cluster: str, directory: str, keep: int | None = None, *, take_over:
             "`etcdctl snapshot save` works without the history"
         )
     path = directory if is_object_url(directory) else str(Path(directory).expanduser().absolute())
-    if is_object_url(directory):
-        _check_version(history)
-    # `erase` came in the same version as `keep`.
-    if keep is not None and ray_runtime.answer_of(ray_runtime.has_method(history, "erase")) is False:
-        raise CommandFailedError("--keep needs a newer version of the history: `etcray restart` upgrades it")
     if not take_over:
-        call = history.backup.remote(path) if keep is None else history.backup.remote(path, keep)
-    elif ray_runtime.answer_of(ray_runtime.has_method(history, "take_over_backups")) is False:
+        call = history.backup.remote(path, keep)
+    elif ray_runtime.answer_of(ray_runtime.has_attribute(history, "take_over_backups")) is False:
         raise CommandFailedError("--take-over needs a newer version of the history: run `etcray restart`")
     else:
         call = history.take_over_backups.remote(path, keep)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
+from etcray.launching.finding import refuse_older_release
 from etcray.launching.launch import find_supervisor
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec
 from etcray.runtime import identity, inventory, ray_connection, ray_runtime, run_file, state_file
@@ -71,8 +72,7 @@ def delete(
             return None
         kept = inventory.delete(directory, doomed, nodes)
         if running is not None and supervisor is not None:
-            told = supervisor.__ray_call__.remote(ray_runtime.call_if_present("scan_again"))
-            ray_runtime.wait_for([told], ray_runtime.STATUS_SECONDS)
+            ray_runtime.wait_for([supervisor.scan_again.remote()], ray_runtime.STATUS_SECONDS)
         if is_last and not unanswered:
             inventory.delete_remains(directory, nodes)
             if (record := run_file.read(directory.name)) is not None and record.data_directory == str(
@@ -88,6 +88,7 @@ def _running_in(directory: Path, supervisor: Any) -> ClusterSpec | None:
     answers = ray_runtime.wait_for([supervisor.spec.remote()], ray_runtime.STATUS_SECONDS)
     if not answers:
         raise NotReadyError("the supervisor did not answer: see `etcray status`, and try again")
+    refuse_older_release(directory.name)
     spec = decode_spec(answers[0])
     return spec if Path(cluster_directory(spec)) == directory else None
 

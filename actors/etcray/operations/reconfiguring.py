@@ -11,7 +11,6 @@ from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, value_of
 from etcray.config.options import check_cluster_version, merged
 from etcray.config.settings import changes
 from etcray.errors import CommandFailedError, NotReadyError, OptionsError
-from etcray.operations.backing_up import check_plan
 from etcray.protocol.erasing import EraseReply, EraseRequest, StoredErasure
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec, encode_spec
 from etcray.runtime import ray_runtime
@@ -41,11 +40,8 @@ def reconfigured(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
 def reconfigure(supervisor: Any, options: LaunchOptions, seconds: float) -> list[str]:
     """Needs a connection to Ray. Returns a line for each changed setting, once all actors that serve have it.
     Raises OptionsError, or another ClusterError."""
-    if not _answer(ray_runtime.has_method(supervisor, "configure"), seconds):
-        raise CommandFailedError("the cluster runs an older version of etcray: `etcray restart` upgrades it")
     before = decode_spec(_answer(supervisor.spec.remote(), seconds))
     after = reconfigured(before, options)
-    check_plan(before, after)
     call = supervisor.configure.remote(encode_spec(before), encode_spec(after), seconds)
     if problem := _answer(call, seconds + ray_runtime.STATUS_SECONDS):
         raise CommandFailedError(problem)

@@ -31,16 +31,3 @@ def _forwarder(actor_class: type[Any], name: str, method: Any) -> Any:
     # The options of `ray.method`. `functools.wraps` would add a reference to the method.
     forwarder.__dict__.update({key: value for key, value in vars(method).items() if key.startswith("__ray_")})
     return forwarder
-
-
-class ReleasedSupervisor:
-    """The private names in the pickles of 7824fbb's and 2d906fa4's supervisors, which were not `portable`.
-    The supervisor inherits those that it no longer defines, and never calls them."""
-
-    def _removed(self) -> None:
-        raise NotImplementedError
-
-    _run: Any = _removed
-    _hear: Any = _removed
-    _make_report: Any = _removed
-    _look: Any = _removed

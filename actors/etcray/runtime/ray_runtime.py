@@ -17,7 +17,6 @@ from etcray.runtime import actor_settings, ray_private
 from etcray.runtime.actor_classes import portable
 from etcray.runtime.client_handles import with_positional_arguments
 from etcray.support.processes import wait_until_gone
-from etcray.support.release import UNNUMBERED
 
 STATUS_SECONDS: Final = 30.0
 """A killed supervisor restarts well within this time."""
@@ -189,36 +188,21 @@ def locator() -> Callable[[object], tuple[int, str, str]]:
     """A function for `__ray_call__` that gives an actor's process, its Ray node and its version of etcray.
     Ray sends it by value, so it also runs in an actor of another version."""
 
-    def locate(actor: object) -> tuple[int, str, str]:
+    def locate(actor: Any) -> tuple[int, str, str]:
         import ray
 
-        return (
-            os.getpid(),
-            str(ray.get_runtime_context().get_node_id()),
-            getattr(actor, "version", UNNUMBERED),
-        )
+        return os.getpid(), str(ray.get_runtime_context().get_node_id()), actor.version
 
     return locate
 
 
-def has_method(handle: Any, name: str) -> Any:
-    """Ask an actor, which may be of an older version, whether it has a method. Returns a reference to a bool.
+def has_attribute(handle: Any, name: str) -> Any:
+    """Ask an actor, which may be of another release, whether it has an attribute. Returns a reference to a
+    bool.
 
     `hasattr` on the handle does not tell: Ray builds a handle from the class in this process. And a call of a
     method that the actor lacks kills the actor."""
-    return handle.__ray_call__.remote(lambda actor: hasattr(actor, name))
-
-
-def call_if_present(name: str) -> Callable[..., bool]:
-    """A function for `__ray_call__` that calls this method if the actor has it, and returns whether it did.
-    See `has_method`."""
-
-    def call(actor: object, *arguments: object) -> bool:
-        if is_present := hasattr(actor, name):
-            getattr(actor, name)(*arguments)
-        return is_present
-
-    return call
+    return handle.__ray_call__.remote(fn=lambda actor: hasattr(actor, name))
 
 
 def find_actor(name: str) -> Any:

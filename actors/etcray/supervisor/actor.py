@@ -12,7 +12,6 @@ from etcray.health.supervised import with_delays
 from etcray.protocol.goals import Forecast, decode_goal, encode_forecast
 from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import encode_status
-from etcray.runtime.actor_classes import ReleasedSupervisor
 from etcray.supervisor.control_loop import ControlLoop
 from etcray.supervisor.membership.controller import PendingGoal
 from etcray.supervisor.membership.forecast import foresee
@@ -28,7 +27,7 @@ from etcray.support.tick_clock import wall_ms
 EXIT_DEFECT: Final = 70
 
 
-class Supervisor(ReleasedSupervisor):
+class Supervisor:
     """Calls run on other threads than the control loop, and use only its thread-safe parts."""
 
     def __init__(

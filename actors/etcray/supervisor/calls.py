@@ -1,7 +1,7 @@
 """The actor methods that the supervisor calls, with the types of their results.
 
-During a rolling upgrade the actors are of an earlier release, and calling a method that an actor lacks kills
-it. So the names here never change, and newer methods go through `call_if_present`.
+During a rolling upgrade the actors are of the previous release, and calling a method that an actor lacks
+kills it. So the names here never change.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from etcray.protocol.member import ProposeReply, TransferReply, decode_propose_reply, decode_transfer_reply
 from etcray.protocol.spec import ClusterSpec, decode_spec
-from etcray.runtime.ray_runtime import Failure, call_if_present, locator
+from etcray.runtime.ray_runtime import Failure, locator
 from etcray.supervisor.book import read_copy, write_copy
 
 T = TypeVar("T")
@@ -50,11 +50,6 @@ def _ignore(_reply: object) -> None:
     return None
 
 
-def _setter(name: str, function: Callable[..., Any] | None = None) -> Method[bool]:
-    """A method that replaces some state of the actor. The result is False if the actor lacks the method."""
-    return Method(name, lambda reply: reply is not False, function)
-
-
 OPEN: Final[Method[Any]] = Method("open", lambda reply: reply)
 STATUS: Final[Method[bytes]] = Method("status", bytes)
 """The replies of these two depend on the kind of actor, so its record decodes them."""
@@ -68,11 +63,11 @@ READ_SPEC: Final[Method[ClusterSpec | None]] = Method(
     "read_spec", lambda reply: decode_spec(reply) if reply else None, read_copy
 )
 
-SET_STREAMS: Final = _setter("set_streams")
-SET_CLIENT_URLS: Final = _setter("set_client_urls")
-SET_HISTORY: Final = _setter("set_history")
-STORE_SPEC: Final = _setter("store_spec", write_copy)
-FENCE: Final = _setter("fence", call_if_present("fence"))
-CONFIGURE: Final = _setter("configure", call_if_present("configure"))
-SET_HISTORY_COPIES: Final = _setter("set_history_copies", call_if_present("set_history_copies"))
-SET_PEERS: Final = _setter("set_peers", call_if_present("set_peers"))
+SET_STREAMS: Final = Method("set_streams", _ignore)
+SET_CLIENT_URLS: Final = Method("set_client_urls", _ignore)
+SET_HISTORY: Final = Method("set_history", _ignore)
+STORE_SPEC: Final = Method("store_spec", _ignore, write_copy)
+FENCE: Final = Method("fence", _ignore)
+CONFIGURE: Final = Method("configure", _ignore)
+SET_HISTORY_COPIES: Final = Method("set_history_copies", _ignore)
+SET_PEERS: Final = Method("set_peers", _ignore)

@@ -31,7 +31,7 @@ RETRY_SECONDS: Final = 0.25
 class _Update(NamedTuple):
     """One piece of state that an actor should have."""
 
-    method: Method[bool]
+    method: Method[None]
     version: object
     """Compared for equality."""
     arguments: Callable[[], tuple[Any, ...]]
@@ -42,8 +42,7 @@ class _Delivery:
     """The progress of one method in one generation of an actor."""
 
     acknowledged: object = None
-    is_blocked: bool = False
-    """A call is in flight, or the actor is of a release that lacks the method."""
+    is_in_flight: bool = False
     retry_at: float = 0.0
     sent_at: float | None = None
 
@@ -55,7 +54,7 @@ class Pusher:
         self._lifecycle = lifecycle
         self._spec_store = spec_store
         self._histories = histories
-        self._deliveries: dict[tuple[str, int], dict[Method[bool], _Delivery]] = {}
+        self._deliveries: dict[tuple[str, int], dict[Method[None], _Delivery]] = {}
         """By actor name and generation."""
         self._pace = Pace()
         self._urls: tuple[str, ...] = ()
@@ -73,7 +72,7 @@ class Pusher:
                 is_current = (
                     delivery.acknowledged is update.version or delivery.acknowledged == update.version
                 )
-                if is_current or delivery.is_blocked or delivery.retry_at > now:
+                if is_current or delivery.is_in_flight or delivery.retry_at > now:
                     continue
                 if update.method is calls.SET_CLIENT_URLS and delivery.sent_at is not None:
                     paced.append((delivery.sent_at, record, update, delivery))
@@ -83,7 +82,7 @@ class Pusher:
             self._send(record, update, delivery)
 
     def _send(self, record: ActorRecord, update: _Update, delivery: _Delivery) -> None:
-        delivery.is_blocked, delivery.sent_at = True, self._lifecycle.clock()
+        delivery.is_in_flight, delivery.sent_at = True, self._lifecycle.clock()
         then = partial(self._on_result, delivery, update.version)
         self._lifecycle.call(record, update.method, *update.arguments(), then=then)
 
@@ -96,13 +95,13 @@ class Pusher:
             if calls.CONFIGURE in deliveries and deliveries[calls.CONFIGURE].acknowledged != wanted
         ]
 
-    def _on_result(self, delivery: _Delivery, version: object, result: bool | CallError) -> None:
+    def _on_result(self, delivery: _Delivery, version: object, result: CallError | None) -> None:
         if isinstance(result, CallError):
             # The call may have been executed, so the actor's version is unknown.
-            delivery.acknowledged, delivery.is_blocked = None, False
+            delivery.acknowledged, delivery.is_in_flight = None, False
             delivery.retry_at = self._lifecycle.clock() + RETRY_SECONDS
-        elif result:
-            delivery.acknowledged, delivery.is_blocked = version, False
+        else:
+            delivery.acknowledged, delivery.is_in_flight = version, False
 
     def _gateway_updates(self) -> Iterator[_Update]:
         """They are the same for all gateways."""

@@ -294,11 +294,6 @@ class HistoryRecord(ActorRecord):
         self.directory = f"{spec.directory.rpartition('/')[0]}/{copy.name}"
         self.status: HistoryStatus | None = None
 
-    @property
-    def knows_copies(self) -> bool:
-        """False for a process of a release without history replication."""
-        return self.status is not None and self.status.copy is not None
-
     def options(self, cluster: ClusterSpec) -> dict[str, Any]:
         return {"max_concurrency": HISTORY_CONCURRENCY}
 

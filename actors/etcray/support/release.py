@@ -5,9 +5,6 @@ from __future__ import annotations
 from importlib import metadata
 from typing import Final
 
-UNNUMBERED: Final = "0.1.0"
-"""The version assumed for releases whose actors do not report one."""
-
 
 def _installed() -> str:
     try:

@@ -1,12 +1,12 @@
 """Calls to a copy of the history, which use the same transports as calls to members.
 
 The supervisor gives gateways and other copies only the actor handle of a copy. A caller asks that actor for
-its `HistoryAddress` (`ask_address`), and makes all further calls over a link to that address.
+its `HistoryAddress` (`address`), and makes all further calls over a link to that address.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -40,12 +40,3 @@ class HistoryAddress(NamedTuple):
         if isinstance(self.address, StreamAddress):
             return DirectTransport(cluster)
         return CallTransport(cluster.timing.election_seconds)
-
-
-def ask_address(handle: Any, caller_node: str) -> Any:
-    """Return a reference to the actor's `HistoryAddress`, or to None if its release has none."""
-
-    def ask(actor: Any) -> Any:  # local, so that Ray sends it by value
-        return actor.address(caller_node) if hasattr(actor, "address") else None
-
-    return handle.__ray_call__.remote(ask)

@@ -2,7 +2,7 @@
 
 Ray would put such a reply into its object store. If another job has filled that, the call blocks, and with it
 other calls of both processes. So the actor keeps the reply and returns a `Beginning`, and the caller fetches
-the other pieces from the actor's method `rest`. Only a caller that has said it can do so gets a `Beginning`.
+the other pieces from the actor's method `rest`.
 """
 
 from __future__ import annotations
@@ -104,17 +104,6 @@ class Assembly:
     def fetch(self, handle: Any) -> Any:
         """A reference to the next piece."""
         return handle.rest.remote(*self.next_piece)
-
-
-def call_in_pieces(handle: Any, method: str, request: bytes) -> Any:
-    """Call a one-argument method of an actor of any version. Returns a Ray object reference, whose value is
-    to be passed to `Assembly.add`."""
-
-    def call(actor: Any, *pieces: bytes) -> Any:  # local, so that Ray sends it by value
-        reply = getattr(actor, method)(b"".join(pieces))
-        return actor.large_replies.offer(reply) if reply and hasattr(actor, "large_replies") else reply or b""
-
-    return handle.__ray_call__.remote(call, *pieces_of(request))
 
 
 def pieces_of(request: bytes, start: int = 0) -> list[bytes]:

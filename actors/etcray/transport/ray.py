@@ -31,9 +31,7 @@ PROBES_MAX in flight. Only sending reveals a silently dropped connection, whose 
 end."""
 
 _TAKES_PIECES: Final = b""
-"""Passed as the last argument, it says that the caller understands a `Beginning`. An older member appends it
-to the request, which changes nothing.
-"""
+"""The last argument of a call. Without it, an actor of e5b45ba8 returns a large reply whole."""
 
 
 class RayAddress:
@@ -125,11 +123,6 @@ class RayAddress:
 def joined(pieces: tuple[bytes, ...]) -> tuple[int, bytes]:
     """Return the kind and the request from the arguments of a call."""
     return pieces[0][0], b"".join((memoryview(pieces[0])[1:], *pieces[1:]))
-
-
-def takes_pieces(pieces: tuple[bytes, ...]) -> bool:
-    """Whether the caller that passed these arguments can fetch a large reply in pieces."""
-    return pieces[-1] == _TAKES_PIECES
 
 
 class _RayCall:

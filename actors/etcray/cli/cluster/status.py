@@ -4,7 +4,7 @@
 2. the supervisor's status, through a gateway;
 3. what that gateway finds out from the members and the history;
 4. what gateways tell anybody (conditions without their details), if the user cannot log in, or the gateway
-   runs an earlier release.
+   runs the previous release.
 
 Each gives a list of conditions, from which alone the exit code follows.
 `--endpoints` skips the first. Without it, `survivors` finds the gateways.
@@ -157,8 +157,7 @@ def _fetch_view(left: Survivors, login: Login) -> GatewayView | str:
         except EtcrayError as error:
             if error.message == USER_EMPTY.message:
                 return "authentication is enabled: log in with --user"
-            is_old = error.message == "404 page not found"
-            problem = "the gateway runs an earlier release" if is_old else error.message
+            problem = error.message
             if "user" in given and not probe.has_quorum:
                 return f"a login by password needs a quorum ({problem})"
             if "authentication failed" in problem:

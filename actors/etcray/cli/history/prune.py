@@ -50,8 +50,6 @@ def ask_history(cluster: Cluster, method: str, argument: object) -> bytes | None
     history = report and ray_runtime.find_actor(history_actor_name(cluster.name, report.name))
     if report is None or report.phase != "serving" or history is None:
         return None
-    if ray_runtime.answer_of(ray_runtime.has_method(history, method)) is False:
-        raise CommandFailedError("the history runs an older version: `etcray restart` upgrades it")
     answer: bytes | None = ray_runtime.answer_of(getattr(history, method).remote(argument))
     if answer is None:
         raise CommandFailedError("the history stopped before it had finished. Try again in a moment")

@@ -117,7 +117,7 @@ class HistoryController:
         others = {one.name: one for one in self._copies() if one is not record}
         running = [others[one.name] for one in ranked(self._seen) if one.is_running and one.name in others]
         return Peers(
-            running=tuple((one.name, one.state.generation) for one in running if one.knows_copies),
+            running=tuple((one.name, one.state.generation) for one in running),
             is_active=record.name == self._active,
             is_one_starting=any(not one.is_serving and not one.state.problem for one in others.values()),
         )
@@ -225,8 +225,6 @@ class HistoryController:
             if not self._lifecycle.records[self._discarding].is_serving:
                 self._discarding = ""  # it died first; its next process is judged anew
             return
-        if not all(copies[copy.name].knows_copies for copy in self._seen if copy.has_process):
-            return  # until `etcray restart` has upgraded it
         lost = [copy.name for copy in self._seen if copy.is_lost]
         if len(lost) > LOST_COPIES_MAX:
             self._remove(lost[0])
