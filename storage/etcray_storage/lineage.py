@@ -22,6 +22,10 @@ NO_TIME_MS: Final = 1 << 62
 IMPORT_MARKER: Final = b"\0etcray-migrate"
 """This key exists while `etcray migrate` copies. The source never had the states in which it exists."""
 
+DROPPED_VALUE: Final = b"<dropped by etcray --follow-drop-values>"
+"""What a copy stores, and gives to etcd clients, in place of a value that it dropped on arrival. SQL shows
+NULL, as for a redacted value."""
+
 BEHIND_SOURCE: Final = "this copy may lack recent changes of its source: see `etcray status`"
 """The warning of a query under `--follow`. An export looks for it."""
 

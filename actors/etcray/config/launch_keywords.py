@@ -52,6 +52,7 @@ class LaunchKeywords(TypedDict, total=False):
     follow_key: object
     follow_user: object
     follow_password_file: object
+    follow_drop_values: object
     sql_memory_bytes: object
     sql_spill_bytes: object
     sql_threads: object

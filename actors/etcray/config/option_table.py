@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from difflib import get_close_matches
@@ -480,6 +480,16 @@ class LaunchOptions:
     placed_gateways: tuple[GatewaySpec, ...] = ()
     """Gateways to use instead of those derived from `listen`. Experiments place several per machine."""
 
+    # --- later fields, which pickles need at the end ---
+    follow_drop_values: Sequence[str] = option(
+        types.DROPPED_PREFIXES,
+        "Drop the values under this prefix as they arrive from that etcd, and keep their changes; may be "
+        "repeated. Only for a new copy.",
+        unset=(),
+        setting="source.drop_values",
+        listed_after="follow-password-file",
+    )
+
     @property
     def has_past(self) -> bool:
         """Whether a new cluster is restored from a snapshot or a backup."""
@@ -505,7 +515,15 @@ def _rows(group: Any, path: tuple[str, ...] = ()) -> Iterator[Option]:
             )
 
 
-OPTIONS: Final[Mapping[str, Option]] = {row.name: row for row in _rows(LaunchOptions)}
+def _in_order(rows: Iterable[Option]) -> list[Option]:
+    listed: list[Option] = []
+    for row in rows:
+        names = [one.name for one in listed]
+        listed.insert(names.index(row.listed_after) + 1 if row.listed_after else len(listed), row)
+    return listed
+
+
+OPTIONS: Final[Mapping[str, Option]] = {row.name: row for row in _in_order(_rows(LaunchOptions))}
 """All options, by flag name without the leading dashes."""
 RESTORING: Final = tuple(OPTIONS)[tuple(OPTIONS).index("from-snapshot") :]
 """The names of the restore options, which come last in the table."""

@@ -143,6 +143,16 @@ def _redacted(stored: tuple[str, ...], given: Sequence[str]) -> tuple[str, ...]:
     return tuple(sorted(prefixes))
 
 
+def _dropped(given: Sequence[str]) -> tuple[str, ...]:
+    prefixes = {word for words in given for word in words.split(",")}
+    for word in prefixes:
+        if not word or word != word.encode(errors="replace").decode():
+            raise OptionsError(f"{word!r} is not a prefix in UTF-8, such as /registry/secrets/")
+    if len(prefixes) > REDACTED_PREFIXES_MAX:
+        raise OptionsError(f"at most {REDACTED_PREFIXES_MAX} prefixes, not {len(prefixes)}")
+    return tuple(sorted(prefixes))
+
+
 def _with_absolute_paths(setting: str) -> str:
     """Makes the key paths in `--auth-token` absolute: every machine with a gateway reads the same path."""
     parts = []
@@ -192,6 +202,9 @@ QUOTA: Final = Type(
 PORTS: Final = Type("FIRST-LAST", _ports, lambda ports: f"{ports[0]}-{ports[1]}", reset=OFF)
 NUMBERS: Final = Type("NAME=VALUE", parse_numbers, python=(Mapping,), is_repeated=True)
 PREFIXES: Final = Type("PREFIX", tuple, ",".join, is_repeated=True, merge=_redacted)
+DROPPED_PREFIXES: Final = Type(
+    "PREFIX", _dropped, ",".join, is_repeated=True, merge=lambda stored, given: given or stored
+)
 PREFIX_SIZES: Final = Type(
     "PREFIX=SIZE",
     tuple,
@@ -231,6 +244,8 @@ class Option:
     within: tuple[float, float] | None = None
     """The lowest and the highest value."""
     hidden: bool = False
+    listed_after: str = ""
+    """The option that it follows in the help, if not that of the field before it."""
 
     @property
     def keyword(self) -> str:

@@ -67,6 +67,8 @@ def check_options(options: LaunchOptions) -> None:
         )
     if options.follow and options.from_snapshot is not None:
         raise OptionsError("--follow copies the keys itself: leave --from-snapshot out")
+    if options.follow and options.bump_revision:
+        raise OptionsError("a copy has the revisions of its source: leave --bump-revision out")
     restore_source(options)
     restore_options(options).check(has_source=options.has_past, is_automatic=options.auto_restore)
     history_options.check(options, has_history=options.history is not False)
@@ -208,6 +210,13 @@ def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
         raise OptionsError(
             f"the cluster {stored.name!r} in {lasting(options.data_dir)} has data of its own, which --follow "
             "would overwrite. Choose another --data-dir or --name"
+        )
+    if with_settings(stored, options).source.drop_values != stored.source.drop_values:
+        dropped = ", ".join(stored.source.drop_values) or "no values"
+        raise OptionsError(
+            f"--follow-drop-values cannot be changed: the cluster {stored.name!r} in "
+            f"{lasting(options.data_dir)} drops {dropped}, and has stored all others. Choose another "
+            "--data-dir or --name for a new copy"
         )
     if options.nodes is not None and options.nodes != stored.nodes:
         raise OptionsError(

@@ -104,7 +104,8 @@ class SourceThread:
         self._stopping = threading.Event()
         self._on_failure = on_failure
         copy = MemberCopy(reads, role, self._stopping.is_set)
-        self._follower = Follower(source.endpoints, partial(connect, source), copy, self._report)
+        dropped = tuple(prefix.encode() for prefix in source.drop_values)
+        self._follower = Follower(source.endpoints, partial(connect, source), copy, self._report, dropped)
         threading.Thread(target=self._run, name="source", daemon=True).start()
 
     def status(self) -> SourceStatus:

@@ -96,7 +96,9 @@ class Follower:
         connect: Callable[[], Client],
         copy: Copy,
         report: Callable[[SourceStatus], None],
+        dropped: tuple[bytes, ...] = (),
     ) -> None:
+        self._dropped = dropped
         self._report = report
         self._endpoints = endpoints
         self._connect = connect
@@ -156,7 +158,7 @@ class Follower:
             self._enter("diverged", f"{self._state.divergence}. {_START_ANEW}")
             return
         with self._connect() as client:
-            source = Store(client, "source", "the source", outage_seconds=0)
+            source = Store(client, "source", "the source", outage_seconds=0, dropped=self._dropped)
             try:
                 with source.events(0) as events:
                     self._identify(events)

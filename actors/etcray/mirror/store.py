@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
@@ -24,6 +25,7 @@ from etcray.errors import CommandFailedError
 from etcray.support.quantities import show_key
 from etcray_storage.errors import COMPACTED, Code
 from etcray_storage.limits import MIB
+from etcray_storage.lineage import DROPPED_VALUE
 from etcray_storage.proto.kv_pb2 import Event
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 
@@ -59,10 +61,15 @@ def next_page_limit(limit: int, page: Sequence[KeyValue]) -> int:
     return max(1, min(4 * limit, PAGE_KEYS_MAX, PAGE_BYTES // largest))
 
 
+def without_value(key: bytes, value: bytes, dropped: tuple[bytes, ...]) -> bytes:
+    return DROPPED_VALUE if key.startswith(dropped) else value
+
+
 class Events:
     """One watch. A thread reads ahead up to `WATCH_BYTES`, and then flow control stops the server."""
 
-    def __init__(self, stream: Stream, option: str) -> None:
+    def __init__(self, stream: Stream, option: str, dropped: tuple[bytes, ...]) -> None:
+        self._dropped = dropped
         self._stream = stream
         self._option = option
         self._changed = threading.Condition()
@@ -97,6 +104,8 @@ class Events:
             self._changed.notify_all()
         for response in map(WatchResponse.FromString, messages):
             self.cluster_id = self.cluster_id or response.header.cluster_id
+            for event in response.events:
+                event.kv.value = without_value(event.kv.key, event.kv.value, self._dropped)
             events += response.events
             if response.compact_revision:
                 self._refusal = CompactedError(
@@ -143,7 +152,9 @@ class Store:
         option: str,
         tell: Callable[[str], None] = lambda _: None,
         outage_seconds: float | None = None,
+        dropped: tuple[bytes, ...] = (),
     ) -> None:
+        self._dropped = dropped
         self._outage_seconds = OUTAGE_SECONDS_MAX if outage_seconds is None else outage_seconds
         self.client = client
         self._name = name
@@ -207,7 +218,7 @@ class Store:
             stream = self.client._channels.stream(endpoint, watching.METHOD, watching.METADATA)
         except CallError as error:
             raise CommandFailedError(f"{self._option}: {error.message}") from error
-        events = Events(stream, self._option)
+        events = Events(stream, self._option, self._dropped)
         try:
             events.start(start_revision, self.client.timeout)
             yield events
@@ -231,7 +242,8 @@ class Store:
             end = section.kvs[-1].key + b"\0"
             while start < end:
                 page = self.call(partial(read, start, end, limit=limit))
-                yield from page
+                for pair in page:
+                    yield replace(pair, value=DROPPED_VALUE) if pair.key.startswith(self._dropped) else pair
                 start = page.kvs[-1].key + b"\0" if page.more else end
                 limit = next_page_limit(limit, page.kvs)
             if not section.more:

@@ -219,6 +219,10 @@ class SourceSpec(msgspec.Struct, frozen=True, kw_only=True):
     key: str = ""
     user: str = ""
     password_file: str = ""
+    drop_values: tuple[str, ...] = ()
+    """Values under these prefixes are dropped on arrival."""
+    catch_up: str = "auto"
+    """How a long backlog is taken: see `etcray.mirror`."""
 
 
 class HistoryCopy(msgspec.Struct, frozen=True, kw_only=True):

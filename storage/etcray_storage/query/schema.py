@@ -26,10 +26,10 @@ from __future__ import annotations
 from collections.abc import Sequence, Set
 from typing import Final, NamedTuple
 
-from etcray_storage.history.parts import COLUMNS, KEY_TEXT, quoted_list
+from etcray_storage.history.parts import KEY_TEXT, quoted_list
 from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, Gap
 from etcray_storage.kubernetes import MAGIC, identity_json, object_json
-from etcray_storage.lineage import UnknownTime
+from etcray_storage.lineage import DROPPED_VALUE, UnknownTime
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
 from etcray_storage.query import json_paths
 from etcray_storage.query.kubernetes_view import OBJECTS, kubernetes_history
@@ -234,11 +234,11 @@ def _requests(files: Sequence[str]) -> str:
 
 
 def _rows(parts: Sequence[str]) -> str:
-    tail = f"SELECT {COLUMNS}, {KEY_TEXT}, {_NOT_DECODED} FROM store.tail"
+    tail = f"SELECT {_STORED_COLUMNS}, {KEY_TEXT}, {_NOT_DECODED} FROM store.tail"
     if not parts:
         return f"CREATE VIEW store.rows AS {tail}"
     files = f"read_parquet({quoted_list(list(parts))}, hive_partitioning = false)"
-    sealed = f"SELECT {COLUMNS}, key_text, {_NOT_DECODED} FROM {files}"
+    sealed = f"SELECT {_STORED_COLUMNS}, key_text, {_NOT_DECODED} FROM {files}"
     return f"CREATE VIEW store.rows AS {sealed} UNION ALL {tail}"
 
 
@@ -252,9 +252,11 @@ def _exported_rows(source: str) -> str:
 
 _LAST_TIME: Final = f"make_timestamptz({LAST_TIME_MS * 1000})"
 _NOT_DECODED: Final = "NULL::VARCHAR AS decoded"
-_READABLE_COLUMNS: Final = ", ".join(
-    f"NULL::INTEGER AS {name}" if name == HIDDEN else name for name in ROWS_SCHEMA.names
-)
+_SHOWN: Final = {name: name for name in ROWS_SCHEMA.names} | {
+    "value": f"nullif(value, unhex('{DROPPED_VALUE.hex()}')) AS value"
+}
+_STORED_COLUMNS: Final = ", ".join(_SHOWN.values())
+_READABLE_COLUMNS: Final = ", ".join((_SHOWN | {HIDDEN: f"NULL::INTEGER AS {HIDDEN}"}).values())
 _READABLE_ROWS: Final = f"""CREATE VIEW store.rows AS
     SELECT {_READABLE_COLUMNS}, key_text, {_NOT_DECODED} FROM store.sealed
     UNION ALL SELECT {_READABLE_COLUMNS}, {KEY_TEXT}, {_NOT_DECODED} FROM store.tail"""
