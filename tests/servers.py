@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from etcray.testing import LocalServer
 from etcray_bench.etcd import EtcdCluster
 from tests.gateway.serving import ServingGateway
 
@@ -22,11 +23,17 @@ def gateway() -> Iterator[ServingGateway]:
         yield serving
 
 
+@pytest.fixture(scope="session")
+def local_server() -> Iterator[LocalServer]:
+    with LocalServer() as serving:
+        yield serving
+
+
 @pytest.fixture(params=["etcd", "etcray"])
 def server(request: pytest.FixtureRequest) -> str:
     """An endpoint of each."""
     if request.param == "etcd":
         cluster: EtcdCluster = request.getfixturevalue("etcd")
         return cluster.endpoints[0]
-    serving: ServingGateway = request.getfixturevalue("gateway")
-    return serving.address
+    serving: LocalServer = request.getfixturevalue("local_server")
+    return serving.endpoint

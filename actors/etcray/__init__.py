@@ -28,6 +28,7 @@ Packages
     mirror        copies another etcd, for `etcray up --follow` and `etcray migrate`
     maps          `Cluster.map`: Ray tasks that resume after a crash
     client, cli   the Python client and the `etcray` command; `sql` converts query results for both
+    testing       a store in a test's own process, and its pytest fixture
     transport     carries the messages between the actors, which `protocol` defines
     runtime       Ray and the machine, for actors and the launcher; `support` has general-purpose modules
 
@@ -44,6 +45,8 @@ The loss of Ray's head node stops the cluster until it is launched again; the da
 Anyone who can reach Ray's ports with its token has full control of the cluster.
 
 Importing this package imports neither Ray nor DuckDB; the names below are loaded on first use.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if a program imports the package and then runs pytest.
 """
 
 from __future__ import annotations

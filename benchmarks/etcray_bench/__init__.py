@@ -52,4 +52,6 @@ These run with `python -m etcray_bench.NAME`:
     postgres_latency      the latency that the PostgreSQL port adds to a query
     programs              queues, semaphores, `Cluster.map`, cached reads and sessions under load and kills
     query_cost            how the time of a query grows with the history
+
+PYTEST_DONT_REWRITE: see `etcray`.
 """

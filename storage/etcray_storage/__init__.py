@@ -29,4 +29,6 @@ each becomes one of the exceptions in `errors`, grouped by what an operator can 
 log is damaged must not vote, because it may have forgotten a vote or an acknowledgement.
 
 This package never imports `etcray`; a test enforces that.
+
+PYTEST_DONT_REWRITE: see `etcray`.
 """

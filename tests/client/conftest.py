@@ -21,11 +21,11 @@ from etcray.client import (
     Client,
 )
 from etcray.client.core.requests import TxnParts
+from etcray.testing.loop_thread import LoopThread
 from etcray_bench.etcd import EtcdCluster
-from tests.loop_thread import LoopThread
-from tests.servers import etcd, gateway, server
+from tests.servers import etcd, gateway, local_server, server
 
-__all__ = ["etcd", "gateway", "server"]
+__all__ = ["etcd", "gateway", "local_server", "server"]
 
 
 @pytest.fixture

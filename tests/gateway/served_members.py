@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import random
-
-from etcray.gateway.server import GatewayServer
 from etcray.protocol.spec import Timing
+from etcray.testing.gateway import LocalGateway
 from etcray.transport.link import Links
 from etcray.transport.memory import MemoryAddress
 from etcray.transport.selection import transport_of
-from tests.loop_thread import LoopThread
 from tests.member.local_cluster import LocalCluster, make_spec
 from tests.transport.stream_cluster import StreamCluster, address_of
 
@@ -34,9 +31,8 @@ class Served:
     def __init__(self, directory):
         super().__init__(directory, spec=make_spec(directory, 3, Timing(heartbeat_ms=100, election_ms=3_000)))
         self.calls, self.sizes, self.intercept = [], [], None
-        self._loop = LoopThread()
-        self.run = self._loop.run
-        self.run(self._open())
+        self._gateway = LocalGateway(self.spec.cluster_id, self._connect).__enter__()
+        self.run, self.server, self.endpoint = self._gateway.run, self._gateway.server, self._gateway.address
 
     @property
     def largest_reply(self):
@@ -49,20 +45,13 @@ class Served:
     def followers(self):
         return [member for member in self.board.members if member != self.leader().spec.id]
 
-    async def _open(self):
+    def _connect(self):
         self._links = Links(transport_of(self.spec).async_link)
         self._links.set_addresses({member: self.address_for_gateway(member) for member in self.board.members})
-        links = {member: RecordedLink(self, member, link) for member, link in self._links.by_member.items()}
-        self.server = GatewayServer(self.spec.cluster_id, links, [], random.Random(1))
-        self.endpoint = f"127.0.0.1:{await self.server.open('127.0.0.1', 0)}"
-
-    async def _close(self):
-        await self.server.stop(1.0)
-        self._links.close()
+        return {member: RecordedLink(self, member, link) for member, link in self._links.by_member.items()}
 
     def __exit__(self, *_):
-        self.run(self._close())
-        self._loop.close()
+        self._gateway.close(self._links.close)
         super().__exit__()
 
 

@@ -18,13 +18,13 @@ from etcray.member.relay import merging
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Timing
 from etcray.protocol.tuning import RELAY_ABOVE_GATEWAYS
+from etcray.testing.loop_thread import LoopThread
 from etcray.transport.link import Links, MemberUnreachableError
 from etcray.transport.memory import MemoryAddress
 from etcray.transport.selection import transport_of
 from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest, WatchResponse
-from tests.loop_thread import LoopThread
 from tests.member.local_cluster import LocalCluster, make_spec
 from tests.transport.stream_cluster import StreamCluster, address_of
 from tests.waiting import wait_for
@@ -58,7 +58,6 @@ class Gateways:
         self.run(self._open())
 
     async def _open(self):
-        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(8 * GATEWAYS))
         for index in range(GATEWAYS):
             links = Links(transport_of(self.spec).async_link)
             links.set_addresses({member: self.address_for_gateway(member) for member in self.board.members})

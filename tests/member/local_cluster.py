@@ -12,15 +12,12 @@ from etcray.protocol.member import Outcome, ProposeReply, ReadReply, ReadRequest
 from etcray.protocol.spec import (
     DEFAULT_UPKEEP,
     ClusterSpec,
-    Founder,
-    MemberSpec,
     Timing,
     Transport,
     Upkeep,
-    derive_cluster_id,
-    derive_member_id,
     peer_url,
 )
+from etcray.testing.specs import make_spec, member_spec
 from etcray.transport.link import MemberUnreachableError
 from etcray.transport.memory import MemoryAddress
 from etcray_storage.commands import (
@@ -47,25 +44,6 @@ STEADY = Timing(heartbeat_ms=30, election_ms=5_000)
 """For tests that need their leader to stay: on a busy machine the default timeout causes elections."""
 CHANGES = 0xC0
 """The session in which members are added and removed."""
-
-
-def make_spec(directory: Path, nodes: int, timing: Timing) -> ClusterSpec:
-    names = [f"m{number}" for number in range(1, nodes + 1)]
-    members = tuple(member_spec(directory, name) for name in names)
-    return ClusterSpec(
-        name="test",
-        token="token",
-        cluster_id=derive_cluster_id("test", "token"),
-        members=members,
-        founders=tuple(Founder(id=member.id, name=member.name) for member in members),
-        gateways=(),
-        timing=timing,
-    )
-
-
-def member_spec(directory: Path, name: str, *, joining: bool = False) -> MemberSpec:
-    member_id = derive_member_id("test", "token", name)
-    return MemberSpec(id=member_id, name=name, data_directory=str(directory / name), joining=joining)
 
 
 class Switchboard:

@@ -213,7 +213,7 @@ def test_a_package_cycle_is_found_although_its_modules_have_none() -> None:
 
 
 LAYERS = (
-    "cli",
+    "cli testing",
     "cluster spec status tuning",
     "operations",
     "launching maps",

@@ -183,9 +183,13 @@ class GatewayServer:
         await self.dispatcher.stop()
         await self._passwords.stop()
 
+    @property
+    def http_servers(self) -> tuple[HttpServer, ...]:
+        return (self._http, *self._others, *self.member_ports.servers)
+
     def counters(self) -> GatewayCounters:
         proposals, reads = self.dispatcher.proposals, self.dispatcher.reads.values()
-        servers = (self._http, *self._others, *self.member_ports.servers)
+        servers = self.http_servers
         peers = (connection.peer for server in servers for connection in server.connections)
         has_clients = any(peer.address and not peer.is_monitor for peer in peers)  # a TCP probe has none
         return GatewayCounters(

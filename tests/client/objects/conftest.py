@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from etcray.client import Client
-from tests.servers import etcd, gateway, server
+from tests.servers import etcd, gateway, local_server, server
 
-__all__ = ["etcd", "gateway", "server"]
+__all__ = ["etcd", "gateway", "local_server", "server"]
 
 
 @pytest.fixture

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from etcray.gateway.server import GatewayServer
 from etcray.protocol.spec import ClientTls, Timing
-from etcray.transport.link import Links
+from etcray.testing.gateway import LocalGateway
+from etcray.transport.link import AsyncLink, Links
 from etcray.transport.selection import transport_of
 from etcray_storage.types import MemberId
-from tests.loop_thread import LoopThread
 from tests.member.local_cluster import make_spec
 from tests.transport.stream_cluster import StreamCluster, address_of
 
@@ -27,36 +26,23 @@ class ServedCluster(StreamCluster):
         self, directory: Path, nodes: int = 3, tls: ClientTls | None = None, timing: Timing | None = None
     ) -> None:
         super().__init__(directory, nodes, timing and make_spec(directory, nodes, timing))
-        self._tls = tls
-        self._loop = LoopThread()
-        self.server, self.address = self._run(self._open_gateway())
+        self._gateway = LocalGateway(self.spec.cluster_id, self._connect, tls=tls).__enter__()
+        self.server, self.address = self._gateway.server, self._gateway.address
+        self.server.metrics.cluster_name = self.spec.name
 
     def _run(self, work: Any) -> Any:
-        return self._loop.run(work)
+        return self._gateway.run(work)
 
-    async def _open_gateway(self) -> tuple[GatewayServer, str]:
+    def _connect(self) -> Mapping[MemberId, AsyncLink]:
         self._streams = Links(transport_of(self.spec).async_link)
         self._streams.set_addresses({one.id: address_of(self.spec, one.id) for one in self.spec.members})
-        endpoints: list[str] = []
-        server = GatewayServer(
-            self.spec.cluster_id,
-            self._streams.by_member,
-            endpoints,
-            random.Random(1),
-            client_tls=self._tls,
-        )
-        server.metrics.cluster_name = self.spec.name
-        address = f"127.0.0.1:{await server.open('127.0.0.1', 0)}"
-        endpoints.append(f"{'http' if self._tls is None else 'https'}://{address}")
-        return server, address
+        return self._streams.by_member
 
     def __exit__(self, *_: object) -> None:
-        self._run(self._close_gateway())
-        self._loop.close()
+        self._gateway.close(self._disconnect)
         super().__exit__()
 
-    async def _close_gateway(self) -> None:
-        await self.server.stop(1.0)
+    async def _disconnect(self) -> None:
         self._streams.close()
         for channel in self._streams.by_member.values():
             if channel._dialling is not None:

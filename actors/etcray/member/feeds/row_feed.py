@@ -51,7 +51,7 @@ CONFIRM_SECONDS: Final = 2.0
 """How long a claim of the active copy's lease waits for the leadership to be confirmed."""
 
 
-NOTHING: Final = FeedRows(REVISIONS_ARROW.empty_table(), 0)
+NOTHING: Final = FeedRows(pa.Table.from_batches([], REVISIONS_ARROW), 0)  # `empty_table` imports pandas
 
 
 class CopyProgress:

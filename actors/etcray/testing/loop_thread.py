@@ -7,16 +7,21 @@ import inspect
 import threading
 import warnings
 from collections.abc import Callable, Coroutine
-from typing import Any
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final
 
 import uvloop
 
+BLOCKING_CALLS_MAX: Final = 128
+"""The threads of the loop's executor. A call to a member in the same process holds one while it waits."""
+
 
 class LoopThread:
-    """It runs all the time, as servers, leases and watches need it."""
+    """A loop that runs from its creation until `close`, as servers, leases and watches need it."""
 
     def __init__(self) -> None:
         self._loop = uvloop.new_event_loop()
+        self._loop.set_default_executor(ThreadPoolExecutor(BLOCKING_CALLS_MAX, "loop-call"))
         self._thread = threading.Thread(target=self._loop.run_forever, name="loop", daemon=True)
         self._thread.start()
 
