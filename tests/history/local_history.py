@@ -14,7 +14,7 @@ import msgspec
 import pyarrow as pa
 
 from etcray.gateway.api.sql import HistoryUnreachableError
-from etcray.history.following import Following
+from etcray.history.fetcher import Fetcher
 from etcray.history.links import MemberLinks
 from etcray.history.service import HistoryService
 from etcray.member.member import Member
@@ -79,13 +79,13 @@ def channels_to(cluster: LocalCluster) -> MemberLinks:
 
 
 @contextmanager
-def following(cluster: LocalCluster, directory: Path) -> Iterator[tuple[HistoryStore, Following]]:
+def following(cluster: LocalCluster, directory: Path) -> Iterator[tuple[HistoryStore, Fetcher]]:
     """A store that follows the cluster, until the end of the block."""
     directory.mkdir(exist_ok=True)
     store = HistoryStore.open(directory, "abc", Retention(), lambda: 0)
     failures: list[BaseException] = []
     channels = channels_to(cluster)
-    thread = Following(store, channels, failures.append)
+    thread = Fetcher(store, channels, failures.append)
     thread.set_members(channels.members)
     thread.start()
     try:
@@ -96,7 +96,7 @@ def following(cluster: LocalCluster, directory: Path) -> Iterator[tuple[HistoryS
     assert not failures, f"following failed: {failures}"
 
 
-def catch_up(cluster: LocalCluster, thread: Following) -> int:
+def catch_up(cluster: LocalCluster, thread: Fetcher) -> int:
     """Wait until the store holds what the cluster's leader has now."""
     revision = cluster.leader().status().revision
     wait_for(lambda: thread.position >= revision or None, f"revision {revision} in the store")

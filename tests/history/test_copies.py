@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from etcray.cli.history import erase
-from etcray.history import follower, following, opened, service
+from etcray.history import fetch_plan, fetcher, opened, service
 from etcray.history.maintenance import syncing
 from etcray.history.replication import copying
 from etcray.history.service import HistoryService
@@ -98,7 +98,7 @@ class Copies:
 
         def is_dropped():
             for one in self.running.values():
-                one._opened.following.tell_position()
+                one._opened.fetcher.report_position()
             member.defragment()
             return member._opened.storage.tables.complete_from == revision or None
 
@@ -121,8 +121,8 @@ class Copies:
 @pytest.fixture
 def copies(tmp_path, monkeypatch):
     monkeypatch.setattr(opened, "QueryPool", lambda directory, limits: ExitStack())  # no query runs
-    monkeypatch.setattr(follower, "WATCH_POLL_SECONDS", 0.02)
-    monkeypatch.setattr(follower, "PACE_SECONDS", 0.02)
+    monkeypatch.setattr(fetch_plan, "WATCH_POLL_SECONDS", 0.02)
+    monkeypatch.setattr(fetch_plan, "PACE_SECONDS", 0.02)
     monkeypatch.setattr(row_feed, "COPY_LIVE_SECONDS", 0.0)
     monkeypatch.setattr(receiving, "PIECE_BYTES", 1000)
     monkeypatch.setattr(copying, "RETRY_SECONDS", 0.02)
@@ -266,7 +266,7 @@ def test_pruning_everything_reaches_a_copy_that_was_down_and_nothing_is_copied_b
 
 
 def test_a_copy_is_not_built_on_a_disk_without_space_for_it(copies, monkeypatch):
-    monkeypatch.setattr(following, "STORAGE_SECONDS", 0.02)
+    monkeypatch.setattr(fetcher, "STORAGE_SECONDS", 0.02)
     copies.start(A)
     copies.work.run(10)
     copies.compact()

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from etcray.history import following
+from etcray.history import fetcher
 from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.member.feeds import row_feed
 from etcray.transport.link import MemberUnreachableError
@@ -91,11 +91,11 @@ def test_rows_that_take_longer_than_the_timeout_arrive_all_the_same(tmp_path, mo
             raise MemberUnreachableError("timed out")
         return call(link, kind, request, seconds)
 
-    monkeypatch.setattr(following, "CALL_TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(fetcher, "CALL_TIMEOUT_SECONDS", 0.05)
     monkeypatch.setattr(local_history.LocalLink, "call", slow_call)
     with LocalCluster(tmp_path / "members", nodes=1) as cluster:
         local_history.Workload(cluster, 1).run(5)
-        with local_history.following(cluster, tmp_path / "history") as (store, thread):
+        with local_history.fetcher(cluster, tmp_path / "history") as (store, thread):
             assert local_history.catch_up(cluster, thread) == store.position > 1
 
 

@@ -94,7 +94,7 @@ def test_payloads_are_fetched_only_if_read_and_are_bounded(served, monkeypatch: 
 @pytest.mark.parametrize("sight", [{"readable": [(b"\0", b"")]}, {"is_as_last_heard": True}])
 def test_only_root_may_read_a_log(served, sight: dict) -> None:
     """Not even a user who may read every key: payloads hold password hashes."""
-    wait_for(lambda: served.service._opened.following.open_through or None, "a member's word")
+    wait_for(lambda: served.service._opened.fetcher.open_through or None, "a member's word")
     reply = ask_sql(served.service, "SELECT count(*) FROM raft_log('m1')", **sight)
     assert (reply.error_code, "role root" in reply.error_message) == ("refused", True)
     assert not [row for row in rows_from(served.service, "SHOW TABLES", **sight) if "raft_log" in row[0]]

@@ -154,7 +154,7 @@ def test_jobs_that_a_full_disk_stops_are_conditions(tmp_path: Path, monkeypatch:
     def failing() -> set[str]:
         return {one.name for one in of_copy("history", service.status())} - {"HistoryNotRecording"}
 
-    monkeypatch.setattr("etcray.history.following.FORGET_SECONDS", 0.01)
+    monkeypatch.setattr("etcray.history.fetcher.FORGET_SECONDS", 0.01)
     with (
         LocalCluster(tmp_path / "members", nodes=1) as cluster,
         serving_history(cluster, tmp_path / "history", audit_bytes=1 << 20) as service,

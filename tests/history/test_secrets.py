@@ -14,7 +14,7 @@ from etcray.config import history_options
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import merged
 from etcray.errors import OptionsError
-from etcray.history import cluster_reads, following
+from etcray.history import cluster_reads, fetcher
 from etcray.history.maintenance import current_values
 from etcray.history.maintenance.erasing import erase_directory
 from etcray.history.service import HistoryService
@@ -208,7 +208,7 @@ def test_an_erasure_on_a_full_disk_says_so_blocks_queries_and_is_finished_later(
     def fail(*_):
         raise StorageFullError("no space left")
 
-    monkeypatch.setattr(following, "STORAGE_SECONDS", 0.05)
+    monkeypatch.setattr(fetcher, "STORAGE_SECONDS", 0.05)
     with serving(tmp_path) as served:
         served.kv.put("/s/a", OLD)
         served.kv.put("/s/a", NEW)
@@ -250,7 +250,7 @@ def test_no_query_sees_a_value_whose_erasure_was_interrupted_or_whose_rows_are_f
         values = "SELECT value FROM history ORDER BY mod_revision"
         assert rows_from(served.service, values) == [(OLD,), (NEW,)]
         store = served.service._opened.store
-        served.service._opened.following.close()  # as a crash just after the request would
+        served.service._opened.fetcher.close()  # as a crash just after the request would
         request_erasure(store, b"/s/a", is_prefix=False, before=99, requested_by="", now_ms=0)
         served.service.close()
         with serving_history(served.cluster, tmp_path / "history") as again:

@@ -11,7 +11,7 @@ Guarantees
 
 Replication
 -----------
-The follower requests the revisions after its position, and gets them as Arrow. When far behind, it fetches
+The fetcher requests the revisions after its position, and gets them as Arrow. When far behind, it fetches
 batches of a few MiB back to back. When caught up, it long-polls the leader every `PACE_SECONDS`, so that a
 busy leader serves five calls a second instead of one per batch. A query that waits for a revision ends the
 pause, so only `--stale` queries see this lag.
@@ -55,7 +55,7 @@ Modules
     listener         serves gateways and other copies on the cluster's transport
     opened           the store, threads and event log of an open copy
     active_role      claims the lease without which no copy makes scheduled backups
-    follower         decides what to request from which member; `following` has the threads that do it
+    fetcher          fills the store; `fetch_plan` decides what it requests from which member
     links            connects to the members
     cluster_reads    gets the read index, leases and members; `member_logs` gets entries for `raft_log()`
     source           runs `etcray.mirror` for `etcray up --follow`

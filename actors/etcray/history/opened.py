@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from etcray.history.active_role import ActiveRole
 from etcray.history.cluster_reads import ClusterReads
-from etcray.history.following import Following
+from etcray.history.fetcher import Fetcher
 from etcray.history.links import MemberLinks
 from etcray.history.maintenance.backups import Backups
 from etcray.history.maintenance.erasing import follow_spec
@@ -89,13 +89,13 @@ class Opened:
         self.log = EventLog(directory / FILE_NAME, copy_name(number))
         self.log.note("opened", process=os.getpid(), revision=self.store.position, output=own_output())
         self.copying = Copying(self.store, peers)
-        self.following = Following(self.store, links, on_failure, self.copying, number)
-        self.syncing = Syncing(self.store, self.following, self.copying, peers, receipts, on_failure)
+        self.fetcher = Fetcher(self.store, links, on_failure, self.copying, number)
+        self.syncing = Syncing(self.store, self.fetcher, self.copying, peers, receipts, on_failure)
         self.copying.note = self.syncing.note = self.log.note
-        self.following.start()
+        self.fetcher.start()
         self.syncing.start()
         named = Origin(cluster.name, f"{cluster.cluster_id:x}")
-        self.backups = Backups(named, self.store, self.following, reads, role, receipts, on_failure)
+        self.backups = Backups(named, self.store, self.fetcher, reads, role, receipts, on_failure)
         self.backups.may_inline = cluster.upkeep.cluster_version >= versions.INLINE_BACKUPS
         self._backup_told = self.backups.status
         self._attempts_told = 0
@@ -108,7 +108,7 @@ class Opened:
     def close(self) -> None:
         self.backups.close()
         self.syncing.close()
-        self.following.close()
+        self.fetcher.close()
         self.pool.close()
         with self.store.forgetting:  # a cancelled pruning ends first
             self.store.close()
@@ -119,14 +119,14 @@ class Opened:
 
     @property
     def problem(self) -> str:
-        return self.following.problem or self.following.forget_problem or self.syncing.problem
+        return self.fetcher.problem or self.fetcher.forget_problem or self.syncing.problem
 
     @property
     def is_built(self) -> bool:
         return not self.copying.doing
 
     def position_report(self) -> HistoryRowsRequest:
-        return self.following.position_report()
+        return self.fetcher.position_report()
 
     def note_requests(self, note: RequestsNote) -> None:
         """Raises OperatingError."""
@@ -165,5 +165,5 @@ class Opened:
         if is_in_trouble and not self.is_in_trouble:
             self.log.note("trouble", reason=problem)
         elif self.is_in_trouble and not is_in_trouble:
-            self.log.note("trouble_over", revision=self.following.position)
+            self.log.note("trouble_over", revision=self.fetcher.position)
         self.is_in_trouble = is_in_trouble

@@ -111,14 +111,14 @@ class HistoryService:
     # --- life -------------------------------------------------------------------------------------
 
     def open(self) -> None:
-        """Open the store and start following. Idempotent. Raises OperatingError; a DataDirectoryInUseError
+        """Open the store and start fetching. Idempotent. Raises OperatingError; a DataDirectoryInUseError
         means that the previous process has not exited yet.
         """
         with self._opening:
             if self._opened is None:
                 opened = Opened(self._cluster, self._links, self._reads, self._peers, self._role, self.fail)
                 self._opened = opened
-                opened.following.set_members(self._links.members)
+                opened.fetcher.set_members(self._links.members)
                 self._apply_role()
                 self._role.start(opened, self._apply_role, self.fail)
 
@@ -126,7 +126,7 @@ class HistoryService:
         """Set the links to the members. Called again whenever a member was restarted."""
         self._links.set(links)
         if self._opened is not None:
-            self._opened.following.set_members(list(links))
+            self._opened.fetcher.set_members(list(links))
 
     def configure(self, newer: ClusterSpec) -> None:
         """Apply the retention, redacted prefixes and backup schedule of a newer spec."""
@@ -207,7 +207,7 @@ class HistoryService:
             return SyncReply(problem="it is starting")
         problem = opened.syncing.sync()
         reply = finish_erasures(
-            opened.store, opened.following, opened.copying, lambda: self._opened is not opened
+            opened.store, opened.fetcher, opened.copying, lambda: self._opened is not opened
         )
         return msgspec.structs.replace(reply, problem=problem or reply.problem)
 
@@ -218,7 +218,7 @@ class HistoryService:
 
     def member_died(self, member: MemberId) -> None:
         if self._opened is not None:
-            self._opened.following.member_died(member)
+            self._opened.fetcher.member_died(member)
 
     def close(self) -> None:
         """Cancel running queries and close the store. Idempotent."""
@@ -290,7 +290,7 @@ class HistoryService:
     ) -> QueryAnswer:
         readable, readable_through = request.readable, request.readable_through
         if request.is_as_last_heard:
-            readable, readable_through = [EVERYTHING], opened.following.open_through
+            readable, readable_through = [EVERYTHING], opened.fetcher.open_through
             if not readable_through:
                 return QueryAnswer(UNAVAILABLE, _NOBODY_KNOWS, 0)
         timeout_ms = min(
@@ -306,13 +306,13 @@ class HistoryService:
             if cancelled.is_set():
                 return _CANCELLED
             return QueryAnswer(UNAVAILABLE, f"{error}. A stale query does not need it", 0)
-        following = opened.following
-        if not following.wait_for(present.revision, ready_by, cancelled.is_set):
+        fetcher = opened.fetcher
+        if not fetcher.wait_for(present.revision, ready_by, cancelled.is_set):
             if cancelled.is_set():
                 return _CANCELLED
             if opened.store.is_erasing:
-                return QueryAnswer(UNAVAILABLE, f"{following.why_not_at(present.revision)}. Retry later", 0)
-            return _behind(following.position, following.problem or opened.copying.doing, present)
+                return QueryAnswer(UNAVAILABLE, f"{fetcher.why_not_at(present.revision)}. Retry later", 0)
+            return _behind(fetcher.position, fetcher.problem or opened.copying.doing, present)
         remaining_ms = int((deadline - time.monotonic()) * 1000)
         if remaining_ms <= 0:
             return QueryAnswer(TIMEOUT, f"the query timed out after {timeout_ms} ms, before it could run", 0)
@@ -347,7 +347,7 @@ class HistoryService:
         finally:
             snapshot.release()
         if answer.error_code == INVALID and may_be_damage(answer.error_message):
-            opened.following.suspect_damage()
+            opened.fetcher.suspect_damage()
         return answer
 
     def _member_ids(self, deadline: float) -> dict[str, MemberId]:
@@ -377,7 +377,7 @@ class HistoryService:
         if cancelled is None or opened is None:
             return False
         cancelled.set()
-        opened.following.wake()
+        opened.fetcher.wake()
         opened.pool.cancel(query_id)
         return True
 
@@ -404,7 +404,7 @@ class HistoryService:
         if opened is None:
             return EraseReply(problem="the history is starting: try again in a moment")
         reply = erase_running(
-            request, opened.store, opened.following, self._reads, lambda: self._opened is not opened
+            request, opened.store, opened.fetcher, self._reads, lambda: self._opened is not opened
         )
         if not reply.problem:
             key, values = show_key(request.key), reply.erased_values
@@ -417,7 +417,7 @@ class HistoryService:
         if opened is None:
             return PruneReply(problem="the history is starting: try again in a moment")
         pruning = new_pruning(self._directory, keep_bytes)
-        reply = prune_running(opened.store, opened.following, pruning, lambda: self._opened is not opened)
+        reply = prune_running(opened.store, opened.fetcher, pruning, lambda: self._opened is not opened)
         if not reply.problem:
             opened.log.note("pruned", revision=reply.first_revision, size_bytes=reply.size_bytes)
         return reply
@@ -432,14 +432,14 @@ class HistoryService:
                 source=NOBODY, rows=0, parts=0, size_bytes=0, queries=running, query_count=count,
                 problem="it is not open", damage=[], copy=CopyStatus(building="opening"),
             )  # fmt: skip
-        store, following = opened.store.status(), opened.following
+        store, fetcher = opened.store.status(), opened.fetcher
         return HistoryStatus(
             process_id=os.getpid(),
             revision=store.position,
             first_revision=store.first_revision,
-            lag_revisions=following.lag_revisions,
-            is_following=following.source != NOBODY and not following.problem,
-            source=following.source,
+            lag_revisions=fetcher.lag_revisions,
+            is_following=fetcher.source != NOBODY and not fetcher.problem,
+            source=fetcher.source,
             rows=store.rows,
             parts=store.parts,
             size_bytes=directory_bytes(opened.store.directory),
@@ -454,7 +454,7 @@ class HistoryService:
             follow=self._source_status(),
             host=os.uname().nodename,
             directory=str(self._directory),
-            retention_problem=following.forget_problem,
+            retention_problem=fetcher.forget_problem,
             sync_problem=opened.syncing.problem,
             audit_problem=opened.audit_problem,
             copy=CopyStatus(

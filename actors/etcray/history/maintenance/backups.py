@@ -1,7 +1,7 @@
 """Backups of the history: on request, on a schedule, and continuously.
 
 A backup contains every write that was acknowledged before it began: the leader reports its revision, and the
-history catches up to it first. Following and queries continue during the copy. A failed backup is reported
+history catches up to it first. Fetching and queries continue during the copy. A failed backup is reported
 and does not affect the history."""
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import msgspec
 
 from etcray.history.active_role import NO_LEASE, ActiveRole
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
-from etcray.history.following import Following
+from etcray.history.fetcher import Fetcher
 from etcray.history.maintenance.backup_schedule import Schedule, advised
 from etcray.history.maintenance.current_values import current_values
 from etcray.protocol.history import BackupReply, BackupStatus
@@ -74,7 +74,7 @@ class Backups:
         self,
         cluster: Origin,
         store: HistoryStore,
-        following: Following,
+        fetcher: Fetcher,
         reads: ClusterReads,
         role: ActiveRole,
         receipts: Receipts,
@@ -82,7 +82,7 @@ class Backups:
     ) -> None:
         self._cluster = cluster
         self._store = store
-        self._following = following
+        self._fetcher = fetcher
         self._reads = reads
         self._role = role
         self._receipts = receipts
@@ -267,7 +267,7 @@ class Backups:
         if isinstance(error, SupersededError):
             return f"{error}. Use another directory, or pass --take-over"
         if isinstance(error, StorageCorruptError):
-            self._following.suspect_damage()
+            self._fetcher.suspect_damage()
             return f"{error}. The history fetches these revisions again: try again in a minute"
         return str(error)
 
@@ -278,8 +278,8 @@ class Backups:
         time_ms, deadline, is_closing = wall_ms(), time.monotonic() + FRESH_SECONDS, self._closing.is_set
         revision, leases = self._leases(deadline)
         users = self._reads.users(deadline, is_closing)
-        if not self._following.wait_for(revision, deadline, is_closing):
-            raise _NotNowError(self._following.why_not_at(revision))
+        if not self._fetcher.wait_for(revision, deadline, is_closing):
+            raise _NotNowError(self._fetcher.why_not_at(revision))
         if is_scheduled and not self._role.wait_until_entitled(deadline, is_closing):
             raise _NotNowError(NO_LEASE)
         try:
@@ -293,7 +293,7 @@ class Backups:
             if snapshot.is_erasing:  # since the wait
                 raise _NotNowError("the history is erasing values: try again in a moment")
             if snapshot.position < revision:  # damaged rows were dropped since the wait
-                raise _NotNowError(self._following.why_not_at(revision))
+                raise _NotNowError(self._fetcher.why_not_at(revision))
             if snapshot.position > revision:  # later keys may have later leases
                 revision, later = self._leases(deadline)
                 leases |= later

@@ -12,7 +12,7 @@ from typing import Final
 import pyarrow.compute as compute
 
 from etcray.history.cluster_reads import ClusterReads, NoAnswerError
-from etcray.history.following import Following
+from etcray.history.fetcher import Fetcher
 from etcray.history.replication.copying import Copying
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import SyncReply
@@ -69,7 +69,7 @@ def follow_spec(store: HistoryStore, cluster: ClusterSpec) -> None:
 def erase_running(
     request: EraseRequest,
     store: HistoryStore,
-    following: Following,
+    fetcher: Fetcher,
     reads: ClusterReads,
     is_closed: Callable[[], bool],
 ) -> EraseReply:
@@ -81,14 +81,14 @@ def erase_running(
         revision = reads.present("", stale=False, deadline=deadline, is_cancelled=is_closed).revision
     except NoAnswerError as error:
         return EraseReply(problem=f"nothing was erased: {error}")
-    if not following.wait_for(revision, deadline, is_closed):
-        return EraseReply(problem=f"nothing was erased: {following.why_not_at(revision)}")
+    if not fetcher.wait_for(revision, deadline, is_closed):
+        return EraseReply(problem=f"nothing was erased: {fetcher.why_not_at(revision)}")
 
-    return _erase(request, store, lambda: _wait_until_removed(store, following, is_closed))
+    return _erase(request, store, lambda: _wait_until_removed(store, fetcher, is_closed))
 
 
 def finish_erasures(
-    store: HistoryStore, following: Following, copying: Copying, is_closed: Callable[[], bool]
+    store: HistoryStore, fetcher: Fetcher, copying: Copying, is_closed: Callable[[], bool]
 ) -> SyncReply:
     """Wait for the erasures that this copy has recorded, but not for a long transfer from another copy."""
     deadline = time.monotonic() + BUILD_SECONDS
@@ -97,16 +97,16 @@ def finish_erasures(
             return SyncReply(problem=f"it is {doing}")
         time.sleep(LOOK_SECONDS)
     return SyncReply(
-        problem=_wait_until_removed(store, following, is_closed),
+        problem=_wait_until_removed(store, fetcher, is_closed),
         host=os.uname().nodename,
         set_aside=_set_aside(store.directory),
         files_in_use=store.files_in_use,
     )
 
 
-def _wait_until_removed(store: HistoryStore, following: Following, is_closed: Callable[[], bool]) -> str:
-    problem = following.wait_until_erased()
-    following.tell_position()  # or a defragmentation would keep these rows for the history
+def _wait_until_removed(store: HistoryStore, fetcher: Fetcher, is_closed: Callable[[], bool]) -> str:
+    problem = fetcher.wait_until_erased()
+    fetcher.report_position()  # or a defragmentation would keep these rows for the history
     readers_by = time.monotonic() + READERS_SECONDS
     while not problem and store.files_in_use and time.monotonic() < readers_by and not is_closed():
         time.sleep(LOOK_SECONDS)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from etcray.history.following import Following
+from etcray.history.fetcher import Fetcher
 from etcray.protocol.history import PruneReply
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.errors import StorageCorruptError, StorageFullError
@@ -53,12 +53,12 @@ def new_pruning(directory: Path, keep_bytes: int | None) -> Pruning:
 
 
 def prune_running(
-    store: HistoryStore, following: Following, pruning: Pruning, is_cancelled: Callable[[], bool]
+    store: HistoryStore, fetcher: Fetcher, pruning: Pruning, is_cancelled: Callable[[], bool]
 ) -> PruneReply:
-    """Prune an open store. If the store is cleared, the pruning is recorded before following resumes;
+    """Prune an open store. If the store is cleared, the pruning is recorded before fetching resumes;
     otherwise the store would fetch everything back from another copy."""
     record = partial(_record, store.directory, pruning)
-    reply = prune_store(store, pruning.keep_bytes, partial(following.clear, record), is_cancelled)
+    reply = prune_store(store, pruning.keep_bytes, partial(fetcher.clear, record), is_cancelled)
     if not reply.problem:
         record()
     return reply

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from etcray.history.following import Following
+from etcray.history.fetcher import Fetcher
 from etcray.history.maintenance.pruning import prune_running
 from etcray.history.replication.copying import Copying
 from etcray.history.replication.peers import (
@@ -46,14 +46,14 @@ class Syncing:
     def __init__(
         self,
         store: HistoryStore,
-        following: Following,
+        fetcher: Fetcher,
         copying: Copying,
         peers: Peers,
         receipts: Receipts,
         on_failure: Callable[[BaseException], None],
     ) -> None:
         self._store = store
-        self._following = following
+        self._fetcher = fetcher
         self._copying = copying
         self._peers = peers
         self._receipts = receipts
@@ -101,7 +101,7 @@ class Syncing:
         if isinstance(request, Describe):
             if request.revision:
                 deadline = time.monotonic() + REVISION_SECONDS
-                self._following.wait_for(request.revision, deadline, self._closing.is_set)
+                self._fetcher.wait_for(request.revision, deadline, self._closing.is_set)
             prunings, manifest = read_prunings(store.directory), store.manifest
             erasures, size = to_compare(manifest.erasures), store.status().part_bytes
             receipts = self._receipts.all
@@ -111,7 +111,7 @@ class Syncing:
         elif isinstance(request, ReadPart):
             response = read_piece(store, request.part, request.offset)
         else:
-            self._following.suspect_damage()
+            self._fetcher.suspect_damage()
         return msgspec.msgpack.encode(response)
 
     def _repeat(self, other: Description) -> str:
@@ -119,11 +119,11 @@ class Syncing:
         self._receipts.adopt(other.receipts)
         try:
             if adopt_missed(store, other.erasures):
-                self._following.wake()
+                self._fetcher.wake()
         except StorageFullError as error:
             return f"it cannot record an erasure of another copy: {error}"
         for pruning in missed_prunings(read_prunings(store.directory), other.prunings):
-            reply = prune_running(store, self._following, pruning, self._closing.is_set)
+            reply = prune_running(store, self._fetcher, pruning, self._closing.is_set)
             if reply.problem:
                 return reply.problem
             self.note("pruned", revision=reply.first_revision, size_bytes=reply.size_bytes)
@@ -138,7 +138,7 @@ class Syncing:
                 if self._peers.are_known:
                     self.sync()
                     self._copying.may_follow = True
-                    self._following.wake()
+                    self._fetcher.wake()
                 if not self._closing.is_set():
                     self._woken.wait(SYNC_SECONDS)
         except BaseException as error:

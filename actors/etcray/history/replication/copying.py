@@ -1,4 +1,4 @@
-"""Fetching revisions from another copy of the history, in steps of the follower thread.
+"""Fetching revisions from another copy of the history, in steps of the fetcher thread.
 
 A copy does so when it is empty, when the members have dropped the rows after its position, and when another
 copy has revisions that it has lost. If no copy can help, it follows the members, with a gap if need be.
@@ -28,7 +28,7 @@ DAMAGE_SECONDS: Final = 5.0
 
 
 class Copying:
-    """Used by the follower thread; other threads read `doing` and set the two flags."""
+    """Used by the fetcher thread; other threads read `doing` and set the two flags."""
 
     def __init__(self, store: HistoryStore, peers: Peers) -> None:
         self._store = store
@@ -114,7 +114,7 @@ class Copying:
     def _choose(self) -> None:
         """Find a source, or a reason to wait for one, or give up."""
         now, own = time.monotonic(), extent_in(self._store)
-        self.may_repair = self._receiver is not None and self.may_repair  # a failure must not stop following
+        self.may_repair = self._receiver is not None and self.may_repair  # a failure must not stop fetching
         is_patient = not self._is_needed or now < self._waits_since + WAIT_SECONDS_MAX
         reason = "waiting for another copy to start" if self._peers.is_one_starting else ""
         for name in self._peers.names:

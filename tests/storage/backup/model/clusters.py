@@ -105,7 +105,7 @@ class Copy:
         self.backups.set_plan(spec.history.backups)
 
     def wait_for(self, *_: object) -> bool:
-        """As `Following`."""
+        """As `Fetcher`."""
         members, position = self.members, self.store.position
         if members.revision > position:
             rows = [_row(write) for write in members.writes if write.revision > position]

@@ -45,7 +45,7 @@ class Step(Enum):
     ASK_ANOTHER = auto()
     """Its rows have a gap that another member may not have. Drop them."""
     BEGIN_BASE = auto()
-    """No member can fill the gap. Drop the rows, and begin the base of `Follower.base_revision`."""
+    """No member can fill the gap. Drop the rows, and begin the base of `FetchPlan.base_revision`."""
     ADD_TO_BASE = auto()
     FINISH_BASE = auto()
     """As ADD_TO_BASE, and these were the last."""
@@ -55,8 +55,8 @@ class Step(Enum):
     """
 
 
-class Follower:
-    """The state of following. The caller sets `position` after each change of the store."""
+class FetchPlan:
+    """The caller sets `position` after each change of the store."""
 
     def __init__(self, position: int, copy: int = 0) -> None:
         self.position = position

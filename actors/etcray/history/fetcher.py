@@ -1,6 +1,6 @@
 """The threads that fill the store and apply its retention.
 
-- The *follower* requests rows from the members as `Follower` decides, or from another copy (`copying`), and
+- The *follower* requests rows from the members as `FetchPlan` decides, or from another copy (`copying`), and
   is the only thread that appends. It requests the next rows once the last are stored, so the disk limits its
   speed, and its memory is bounded. Queries wait here for its position. It also runs erasures, so that no rows
   arrive meanwhile.
@@ -21,7 +21,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray.history.follower import Follower, Step
+from etcray.history.fetch_plan import FetchPlan, Step
 from etcray.history.links import MemberLinks
 from etcray.history.replication.copying import Copying
 from etcray.history.replication.peers import Peers
@@ -50,7 +50,7 @@ CALL_TIMEOUT_SECONDS_MAX: Final = 300.0
 """The upper bound of the call timeout. A revision is sent in one reply, which takes long if it deletes
 gigabytes of keys. So the timeout doubles while requests for rows time out at a member that still answers
 small calls."""
-TELL_SECONDS: Final = 2.0
+REPORT_SECONDS: Final = 2.0
 """How often the position is reported to the members. They consider rewriting their tables at the same
 interval."""
 FORGET_SECONDS: Final = 10.0
@@ -59,7 +59,7 @@ STORAGE_SECONDS: Final = 5.0
 """Between two attempts to write to a full disk."""
 
 
-class Following:
+class Fetcher:
     """Owns the appending side of the store from `start` to `close`."""
 
     def __init__(
@@ -75,29 +75,29 @@ class Following:
         self._copying = copying or Copying(store, Peers())
         self._links = links
         self._on_failure = on_failure
-        self._follower = Follower(store.position, number)
+        self._plan = FetchPlan(store.position, number)
         self._base: BaseBuilder | None = None
         """The stored part of the base that is being fetched."""
         self._compacted = -1
         """The newest compaction passed to the store, which ignores those that it already has."""
         self._moved = threading.Condition(threading.Lock())
-        """Guards the follower and the fields below. Notified whenever the position changes."""
+        """Guards the plan and the fields below. Notified whenever the position changes."""
         self._wanted = 0
         """The highest revision that a query waits for."""
         self._closed = False
         self.problem = ""
-        """Why following fails; empty if it works."""
+        """Why fetching fails; empty if it works."""
         self.forget_problem = ""
         """Why retention fails; empty if it works."""
         self.open_through = 0
         """The revision through which authentication was off, as a member last reported; 0 if it was on."""
         self.source = NOBODY
         self._is_damaged = False
-        """A part could not be read, so the follower thread has to verify the store."""
+        """A part could not be read, so the fetcher thread has to verify the store."""
         self._storage_failures = 0
         self._call_seconds = CALL_TIMEOUT_SECONDS
         self._clearings: list[tuple[Future[None], Callable[[], None]]] = []
-        """Pending requests to drop all revisions, one for each waiting caller. Only the follower thread may
+        """Pending requests to drop all revisions, one for each waiting caller. Only the fetcher thread may
         execute them."""
         self._threads = [
             threading.Thread(target=self._run, args=(turn,), name=name, daemon=True)
@@ -128,29 +128,29 @@ class Following:
 
     def set_members(self, members: list[MemberId]) -> None:
         with self._moved:
-            self._follower.set_members(members)
+            self._plan.set_members(members)
             self._moved.notify_all()
 
     def member_died(self, member: MemberId) -> None:
         with self._moved:
-            self._follower.member_died(member)
+            self._plan.member_died(member)
 
     @property
     def position(self) -> int:
         with self._moved:
-            return self._follower.position
+            return self._plan.position
 
     @property
     def lag_revisions(self) -> int:
         with self._moved:
-            return self._follower.lag_revisions
+            return self._plan.lag_revisions
 
     def wait_for(self, revision: int, deadline: float, is_cancelled: Callable[[], bool]) -> bool:
         """Wait until the store has a revision and no pending erasure. Returns False at the deadline, on
         close, or when cancelled. A thread that cancels must call `wake`.
         """
         with self._moved:
-            while self._follower.position < revision or self._store.is_erasing:
+            while self._plan.position < revision or self._store.is_erasing:
                 remaining = deadline - time.monotonic()
                 if remaining <= 0 or self._closed or is_cancelled():
                     return False
@@ -181,17 +181,17 @@ class Following:
             return ""
         return "the history is stopping" if self._closed else self.problem
 
-    def tell_position(self, skipped: MemberId = NOBODY) -> None:
+    def report_position(self, skipped: MemberId = NOBODY) -> None:
         """Tell the members which rows they need not keep for the history any more."""
         for member in self._links.members:
             if member != skipped:
-                self._tell_member(member)
+                self._report_to(member)
 
     def position_report(self) -> HistoryRowsRequest:
         with self._moved:
-            return self._follower.position_report()
+            return self._plan.position_report()
 
-    def _tell_member(self, member: MemberId) -> bool:
+    def _report_to(self, member: MemberId) -> bool:
         """Returns False if the member does not answer."""
         try:
             self._links.call(member, Kind.HISTORY_ROWS, encode(self.position_report()), CALL_TIMEOUT_SECONDS)
@@ -205,7 +205,7 @@ class Following:
         self.wake()
 
     def clear(self, then: Callable[[], None] = lambda: None) -> None:
-        """Drop all revisions, call `then`, and follow again. Returns once that is done, or following is
+        """Drop all revisions, call `then`, and fetch again. Returns once that is done, or the fetcher is
         closed. Raises StorageFullError."""
         clearing: Future[None] = Future()
         with self._moved:
@@ -230,8 +230,8 @@ class Following:
             raise
 
     def _tell(self) -> None:
-        self.tell_position(skipped=self.source)
-        self._wait(TELL_SECONDS)
+        self.report_position(skipped=self.source)
+        self._wait(REPORT_SECONDS)
 
     def _forget(self) -> None:
         has_more = False
@@ -264,14 +264,14 @@ class Following:
             if due(self._store):
                 self._erase()
             if self._base is not None or not self._copy():
-                self._follow()
+                self._fetch()
         except (StorageFullError, StorageCorruptError) as error:
             self._is_damaged = isinstance(error, StorageCorruptError)
             self._drop_base()
             advice = "" if self._is_damaged else "; `etcray history prune` frees space"
             self.problem = f"the history cannot be written: {error}{advice}"
             with self._moved:
-                self._follower.base_revision = 0
+                self._plan.base_revision = 0
                 self._storage_failures += 1
                 self._moved.notify_all()
             self._wait(STORAGE_SECONDS)
@@ -279,7 +279,7 @@ class Following:
     def _erase(self) -> None:
         self._drop_base()  # its files may hold values that are redacted now
         with self._moved:
-            self._follower.base_revision = 0
+            self._plan.base_revision = 0
         erase_due(self._store, lambda: self._closed)
         self.wake()
 
@@ -287,7 +287,7 @@ class Following:
         self._drop_base()
         with self._moved:
             clearing, then = self._clearings.pop()
-            self._follower.base_revision = 0
+            self._plan.base_revision = 0
         try:
             self._store.clear()
             then()
@@ -305,18 +305,18 @@ class Following:
             return False
         self.problem = ""
         with self._moved:
-            if self._follower.position != self._store.position:
-                self._follower.position = self._store.position
+            if self._plan.position != self._store.position:
+                self._plan.position = self._store.position
                 self._moved.notify_all()
             if pause and not self._closed:
                 self._moved.wait(pause)
         return True
 
-    def _follow(self) -> None:
+    def _fetch(self) -> None:
         started = time.monotonic()
         with self._moved:
-            member = self._follower.choose(started)
-            request = self._follower.request()
+            member = self._plan.choose(started)
+            request = self._plan.request()
         if self._base is not None and not request.base_revision:
             self._drop_base()
         if member == NOBODY:
@@ -325,7 +325,7 @@ class Following:
         try:
             data = self._links.call(member, Kind.HISTORY_ROWS, encode(request), self._call_seconds)
         except MemberUnreachableError as error:
-            if time.monotonic() - started >= 0.9 * self._call_seconds and self._tell_member(member):
+            if time.monotonic() - started >= 0.9 * self._call_seconds and self._report_to(member):
                 self._call_seconds = min(2 * self._call_seconds, CALL_TIMEOUT_SECONDS_MAX)
             self._failed(member, NOBODY, f"member {member:x} does not answer: {error}")
             return
@@ -337,14 +337,14 @@ class Following:
         self._take(member, reply)
         self.problem = ""
         with self._moved:
-            pause = self._follower.pause(started, time.monotonic())
+            pause = self._plan.pause(started, time.monotonic())
         if pause > 0:
             self._pause(pause, "")
 
     def _take(self, member: MemberId, reply: HistoryRowsReply) -> None:
         with self._moved:
-            step = self._follower.answered(member, reply, time.monotonic())
-            base_revision = self._follower.base_revision
+            step = self._plan.answered(member, reply, time.monotonic())
+            base_revision = self._plan.base_revision
         self.source = member
         if step is Step.APPEND:
             self._append(reply)
@@ -353,7 +353,7 @@ class Following:
             self._drop_base()
             if self._copying.catch_up():
                 with self._moved:
-                    self._follower.base_revision = 0
+                    self._plan.base_revision = 0
             else:
                 self._base = self._store.begin_base(base_revision)
         elif step in (Step.ADD_TO_BASE, Step.FINISH_BASE):
@@ -378,7 +378,7 @@ class Following:
 
     def _advance(self) -> None:
         with self._moved:
-            self._follower.position = self._store.position
+            self._plan.position = self._store.position
             self._moved.notify_all()
 
     def _drop_base(self) -> None:
@@ -390,7 +390,7 @@ class Following:
 
     def _failed(self, member: MemberId, leader: MemberId, problem: str) -> None:
         with self._moved:
-            pause = self._follower.failed(member, leader, time.monotonic())
+            pause = self._plan.failed(member, leader, time.monotonic())
         self._pause(pause, problem)
 
     def _pause(self, seconds: float, problem: str) -> None:
@@ -401,7 +401,7 @@ class Following:
         with self._moved:
             while not self._closed and not due(self._store):
                 remaining = deadline - time.monotonic()
-                if remaining <= 0 or (not problem and self._wanted > self._follower.position):
+                if remaining <= 0 or (not problem and self._wanted > self._plan.position):
                     return
                 self._moved.wait(remaining)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from etcray.history import following as module
+from etcray.history import fetcher as module
 from etcray.protocol.spec import ClusterSpec, HistorySpec, Timing
 from etcray_storage.errors import StorageFullError
 from etcray_storage.history.retention import Retention
