@@ -144,7 +144,7 @@ def held_transfer(copies, name):
     is_held, goes_on = threading.Event(), threading.Event()
 
     def hold():
-        if threading.current_thread().name == "follower" and any(parts.glob("5*.parquet")):
+        if threading.current_thread().name == "fetcher" and any(parts.glob("5*.parquet")):
             is_held.set()
             goes_on.wait(60)
 

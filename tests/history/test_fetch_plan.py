@@ -38,14 +38,14 @@ def plan_of(position: int = 1) -> FetchPlan:
 
 
 def test_nobody_is_asked_before_the_members_are_known() -> None:
-    assert FetchPlan(1).choose(0.0) == NOBODY
+    assert FetchPlan(1).choose(A, 0.0) == NOBODY
 
 
 def test_the_newest_rows_come_from_the_leader() -> None:
     plan = plan_of()
     assert plan.answered(C, reply(C, 10, 10, leader=B), 0.0) is Step.APPEND
     plan.position = 10
-    assert plan.choose(0.0) == B
+    assert plan.choose(B, 0.0) == B
 
 
 def test_far_behind_it_asks_one_that_does_not_lead_and_stays_with_it() -> None:
@@ -53,32 +53,32 @@ def test_far_behind_it_asks_one_that_does_not_lead_and_stays_with_it() -> None:
     far = 2 + 2 * FAR_BEHIND_REVISIONS
     plan.answered(A, reply(A, far, 2, leader=A), 0.0)
     plan.position = 2
-    chosen = plan.choose(0.0)
+    chosen = plan.choose(A, 0.0)
     assert chosen in (B, C)
     plan.answered(chosen, reply(chosen, far, 100, leader=A), 0.0)
     plan.position = 100
-    assert plan.choose(1.0) == chosen
+    assert plan.choose(A, 1.0) == chosen
 
 
 def test_a_member_that_failed_is_left_for_another_and_tried_again_later() -> None:
     plan = plan_of()
     plan.answered(A, reply(A, 1, 1, leader=A), 0.0)
-    assert plan.choose(0.0) == A
-    plan.failed(A, NOBODY, 0.0)
-    others = {plan.choose(0.1), plan.choose(AVOID_SECONDS - 0.1)}
+    assert plan.choose(A, 0.0) == A
+    plan.failed(A, 0.0)
+    others = {plan.choose(A, 0.1), plan.choose(A, AVOID_SECONDS - 0.1)}
     assert A not in others
     plan.answered(B, reply(B, 1, 1, leader=A), 0.0)
-    assert plan.choose(AVOID_SECONDS + 0.1) == A
+    assert plan.choose(A, AVOID_SECONDS + 0.1) == A
 
 
 def test_a_dead_member_is_not_asked_until_the_members_are_set_again() -> None:
     plan = plan_of()
     plan.answered(B, reply(B, 1, 1, leader=A), 0.0)
     plan.member_died(A)
-    assert all(plan.choose(now) != A for now in (0.0, 100.0, 1e9))
+    assert all(plan.choose(A, now) != A for now in (0.0, 100.0, 1e9))
     plan.set_members([A, B, C])
     plan.answered(B, reply(B, 1, 1, leader=A), 0.0)
-    assert plan.choose(0.0) == A
+    assert plan.choose(A, 0.0) == A
 
 
 def test_if_all_have_failed_the_one_that_failed_first_is_asked_after_growing_pauses() -> None:
@@ -87,30 +87,24 @@ def test_if_all_have_failed_the_one_that_failed_first_is_asked_after_growing_pau
     asked = []
     now = 0.0
     for _ in range(30):
-        member = plan.choose(now)
+        member = plan.choose(A, now)
         asked.append(member)
-        pauses.append(plan.failed(member, NOBODY, now))
+        pauses.append(plan.failed(member, now))
         now += pauses[-1]
     assert set(asked) == {A, B, C}
     assert pauses[-1] == RETRY_SECONDS_MAX
     assert pauses == sorted(pauses)
 
 
-def test_a_refusal_that_names_the_leader_leads_there() -> None:
-    plan = plan_of()
-    plan.failed(A, B, 0.0)
-    assert plan.choose(0.1) == B
-
-
 def test_rows_that_one_member_lacks_are_asked_of_the_others() -> None:
     plan = plan_of(position=10)
     assert plan.answered(A, reply(A, 100, 60, compact=50, complete=40), 0.0) is Step.ASK_ANOTHER
-    assert plan.choose(0.0) == B, "the leader lacks them"
+    assert plan.choose(A, 0.0) == B, "the leader lacks them"
     assert plan.answered(B, reply(B, 100, 60, compact=50, complete=40), 0.0) is Step.ASK_ANOTHER
-    assert plan.choose(0.0) == C
+    assert plan.choose(A, 0.0) == C
     assert plan.answered(C, reply(C, 100, 60, compact=50, complete=1), 0.0) is Step.APPEND
     plan.position = 60
-    assert plan.choose(0.0) == A, "what it lacks is behind the position now"
+    assert plan.choose(A, 0.0) == A, "what it lacks is behind the position now"
     assert plan.answered(A, reply(A, 100, 100, compact=50, complete=40), 0.0) is Step.APPEND
 
 
@@ -121,9 +115,9 @@ def test_a_member_that_does_not_answer_is_waited_for_before_a_base_begins() -> N
     plan.member_died(C)
     now = 0.0
     while now < WAIT_SECONDS_MAX:
-        assert plan.choose(now) == B, "the others are known to lack them, or are dead"
-        now += max(0.5, plan.failed(B, NOBODY, now))
-    assert plan.choose(now) == A
+        assert plan.choose(A, now) == B, "the others are known to lack them, or are dead"
+        now += max(0.5, plan.failed(B, now))
+    assert plan.choose(A, now) == A
     assert plan.answered(A, lacking, now) is Step.BEGIN_BASE
 
 
@@ -131,8 +125,8 @@ def test_rows_of_a_member_that_comes_back_in_time_leave_no_gap() -> None:
     plan = plan_of(position=10)
     assert plan.answered(A, reply(A, 100, 60, compact=50, complete=40), 0.0) is Step.ASK_ANOTHER
     assert plan.answered(B, reply(B, 100, 60, compact=50, complete=40), 0.0) is Step.ASK_ANOTHER
-    plan.failed(C, NOBODY, 0.1)
-    assert plan.choose(WAIT_SECONDS_MAX - 0.1) == C
+    plan.failed(C, 0.1)
+    assert plan.choose(A, WAIT_SECONDS_MAX - 0.1) == C
     assert plan.answered(C, reply(C, 100, 60, compact=50), WAIT_SECONDS_MAX - 0.1) is Step.APPEND
 
 
@@ -143,7 +137,7 @@ def test_rows_that_all_members_lack_are_replaced_by_the_base_of_the_one_that_lac
         assert plan.answered(member, lacking, 0.0) is Step.ASK_ANOTHER
     assert plan.answered(C, reply(C, 100, 60, compact=50, complete=50), 0.0) is Step.BEGIN_BASE
     request = plan.request()
-    assert (plan.choose(0.0), request.after_revision, request.base_revision) == (B, 0, 30)
+    assert (plan.choose(A, 0.0), request.after_revision, request.base_revision) == (B, 0, 30)
     assert plan.answered(B, reply(B, 100, 20, compact=50, complete=30), 0.0) is Step.ADD_TO_BASE
     assert plan.request().after_revision == 20
     position_report = plan.position_report()
@@ -159,13 +153,13 @@ def test_a_base_whose_member_is_silent_for_long_or_removed_is_given_up() -> None
         plan = plan_of(position=10)
         plan.set_members([A])
         assert plan.answered(A, reply(A, 100, 60, compact=50, complete=40), 7.0) is Step.BEGIN_BASE
-        plan.failed(A, NOBODY, 7.0 + WAIT_SECONDS_MAX - 0.1)
-        assert plan.choose(7.0 + WAIT_SECONDS_MAX) == A
+        plan.failed(A, 7.0 + WAIT_SECONDS_MAX - 0.1)
+        assert plan.choose(A, 7.0 + WAIT_SECONDS_MAX) == A
         assert plan.base_revision == 40
         if is_removed:
             plan.set_members([B])
         else:
-            plan.failed(A, NOBODY, 7.0 + WAIT_SECONDS_MAX)
+            plan.failed(A, 7.0 + WAIT_SECONDS_MAX)
         assert plan.base_revision == 0
         assert plan.request().base_revision == 0
 

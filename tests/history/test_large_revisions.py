@@ -95,7 +95,7 @@ def test_rows_that_take_longer_than_the_timeout_arrive_all_the_same(tmp_path, mo
     monkeypatch.setattr(local_history.LocalLink, "call", slow_call)
     with LocalCluster(tmp_path / "members", nodes=1) as cluster:
         local_history.Workload(cluster, 1).run(5)
-        with local_history.fetcher(cluster, tmp_path / "history") as (store, thread):
+        with local_history.following(cluster, tmp_path / "history") as (store, thread):
             assert local_history.catch_up(cluster, thread) == store.position > 1
 
 

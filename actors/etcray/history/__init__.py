@@ -39,6 +39,34 @@ Calls
 Gateways and other copies call over the cluster's transport, as they call members, so with client TLS queries,
 results and files are encrypted between machines. Only the supervisor and commands call the actor's methods.
 
+Threads
+-------
+Each background thread repeats one step (`threads`). If a step raises, the process exits.
+
+    transport threads  run queries, requested backups, erasures and prunings; a query holds one
+    fetcher            appends rows, copies parts, erases, and clears the store, so these never overlap
+    reporter           sends the position to the other members; a silent member blocks only this thread
+    retention          drops old revisions, which may take minutes
+    syncing            compares this copy with the others
+    backups            makes the scheduled and the continuous backups
+    active-role        claims the lease, and starts or stops the active copy's work
+    event-log          writes the event log
+    source             follows another etcd; only in the active copy of `etcray up --follow`
+
+A close stops `source` without waiting, as it uses no files. It then waits `opened.CLOSE_SECONDS` for the four
+above it, and for the fetcher's three without a limit. The lease is returned last.
+
+Shared state, and what guards it:
+
+    the store                         its own locks; readers take a snapshot
+    the fetch plan, clearings         `Fetcher._moved`, which is never held during I/O
+    a base, parts from another copy   only the fetcher thread
+    the backup schedule               `Backups._making`
+    the lease                         only the active-role thread writes it
+    the role's work, `source`         `HistoryService._scheduling`
+    running queries                   `HistoryService._queries_lock`
+    links, the leader, problems       replaced as a whole
+
 Corruption
 ----------
 Parts have checksums. When the store is opened, a damaged file and all later ones are dropped and fetched
@@ -56,7 +84,8 @@ Modules
     opened           the store, threads and event log of an open copy
     active_role      claims the lease without which no copy makes scheduled backups
     fetcher          fills the store; `fetch_plan` decides what it requests from which member
-    links            connects to the members
+    links            connects to the members, and finds the leader for every caller
+    threads          runs and stops the background threads
     cluster_reads    gets the read index, leases and members; `member_logs` gets entries for `raft_log()`
     source           runs `etcray.mirror` for `etcray up --follow`
     replication/     calls between the copies, and fetching revisions from another copy

@@ -8,43 +8,28 @@ claims the lease, so a standby takes over from an active copy that was lost too.
 from __future__ import annotations
 
 import math
-import threading
 import time
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
-from etcray.history.links import MemberLinks
+from etcray.history.links import MemberLinks, NoAnswerError
 from etcray.protocol.active_lease import LEASE_SECONDS, ActiveClaim, Rank, Verdict
 from etcray.protocol.history import SILENT_SECONDS
 from etcray.protocol.member import HistoryRowsRequest, decode_history_rows_reply, encode
 from etcray.protocol.methods import Kind
-from etcray.transport.link import MemberUnreachableError
-from etcray_storage.types import NOBODY, MemberId
 
 CLAIM_INTERVAL_SECONDS: Final = 1.0
 CALL_SECONDS: Final = 2.0
-LOOK_SECONDS: Final = 0.05
+POLL_SECONDS: Final = 0.05
 """How often work that waits for the lease checks for it."""
 
 NO_LEASE: Final = "no leader has confirmed that this copy of the history is the active one"
 
 
-class Candidate(Protocol):
-    """The open copy."""
-
-    @property
-    def is_built(self) -> bool: ...
-
-    @property
-    def is_in_trouble(self) -> bool: ...
-
-    def position_report(self) -> HistoryRowsRequest: ...
-
-
 class ActiveRole:
-    """Thread-safe. It owns a thread from `start` to `close`."""
+    """Thread-safe. One thread calls `claim`, and then `release`."""
 
     def __init__(self, links: MemberLinks, *, is_alone: bool) -> None:
         self._links = links
@@ -55,36 +40,25 @@ class ActiveRole:
         self._held_until = -math.inf
         self._is_taken = False
         """The leader has given the lease to another copy."""
-        self._leader = NOBODY
-        self._closing = threading.Event()
-        self._thread: threading.Thread | None = None
 
-    def start(
-        self, copy: Candidate, on_turn: Callable[[], None], on_failure: Callable[[BaseException], None]
-    ) -> None:
-        """`on_turn` is called whenever `is_active` may have changed."""
+    def claim(
+        self,
+        report: HistoryRowsRequest,
+        is_cancelled: Callable[[], bool],
+        *,
+        is_built: bool,
+        is_in_trouble: bool,
+    ) -> float:
+        """Claim or renew the lease, which may change `is_active`. Returns the seconds until the next call."""
+        if self._needs_lease:
+            self._send(report, self._rank(is_built, is_in_trouble), is_cancelled)
+        return CLAIM_INTERVAL_SECONDS
 
-        def run() -> None:
-            try:
-                while not self._closing.is_set():
-                    if self._needs_lease:
-                        self._claim(copy, self._rank(copy))
-                        on_turn()
-                    self._closing.wait(CLAIM_INTERVAL_SECONDS)
-                if self._holds_lease and self._leader != NOBODY:
-                    self._ask(self._leader, copy, Rank.NONE)
-            except BaseException as error:
-                on_failure(error)
-                raise
-
-        self._thread = threading.Thread(target=run, name="active-role", daemon=True)
-        self._thread.start()
-
-    def close(self) -> None:
+    def release(self, report: HistoryRowsRequest) -> None:
         """Give the lease back, so that the next copy need not wait for it to expire."""
-        self._closing.set()
-        if self._thread is not None:
-            self._thread.join(CALL_SECONDS)
+        deadline = time.monotonic() + CALL_SECONDS
+        if self._holds_lease:
+            self._send(report, Rank.NONE, lambda: time.monotonic() >= deadline)
 
     def choose(self, *, is_chosen: bool, has_peers: bool) -> None:
         """Take the supervisor's choice."""
@@ -111,8 +85,9 @@ class ActiveRole:
         while self.is_active:
             if not self._needs_lease or self._holds_lease:
                 return True
-            if is_cancelled() or time.monotonic() >= deadline or self._closing.wait(LOOK_SECONDS):
+            if is_cancelled() or time.monotonic() >= deadline:
                 break
+            time.sleep(POLL_SECONDS)
         return False
 
     @property
@@ -123,40 +98,33 @@ class ActiveRole:
     def _is_unsupervised(self) -> bool:
         return time.monotonic() >= self._supervised_at + SILENT_SECONDS
 
-    def _rank(self, copy: Candidate) -> Rank:
+    def _rank(self, is_built: bool, is_in_trouble: bool) -> Rank:
         if not self._is_unsupervised:
             return Rank.CHOSEN if self._is_chosen else Rank.NONE
-        if not copy.is_built:
+        if not is_built:
             return Rank.NONE
-        if copy.is_in_trouble:
+        if is_in_trouble:
             return Rank.TROUBLED
         return Rank.LAST_CHOSEN if self._is_chosen else Rank.STANDBY
 
-    def _claim(self, copy: Candidate, rank: Rank) -> None:
-        """Ask each member at most once, until the leader has answered."""
-        untried = self._links.members
-        while untried and not self._closing.is_set():
-            member = self._leader if self._leader in untried else untried[0]
-            untried.remove(member)
-            self._leader = self._ask(member, copy, rank)
-            if self._leader == member:
-                return
-
-    def _ask(self, member: MemberId, copy: Candidate, rank: Rank) -> MemberId:
-        """Send one claim. Returns the leader that the member knows."""
+    def _send(self, report: HistoryRowsRequest, rank: Rank, is_cancelled: Callable[[], bool]) -> None:
         if rank is Rank.NONE:
             self._held_until = -math.inf
         sent_at = time.monotonic()
         claim = ActiveClaim(rank, self._holds_lease, sent_at)
-        request = encode(msgspec.structs.replace(copy.position_report(), claim=claim))
+        request = encode(msgspec.structs.replace(report, claim=claim))
         try:
-            data = self._links.call(member, Kind.HISTORY_ROWS, request, CALL_SECONDS)
-        except MemberUnreachableError:
-            return NOBODY
-        reply = decode_history_rows_reply(data)
-        verdict = reply.verdict
+            verdict = self._links.ask_leader(
+                Kind.HISTORY_ROWS,
+                request,
+                decode_history_rows_reply,
+                CALL_SECONDS,
+                is_cancelled,
+                accepts=lambda reply: reply.leader == reply.member,
+            ).verdict
+        except NoAnswerError:
+            return
         if verdict is Verdict.GRANTED or (verdict is Verdict.RENEWED and self._holds_lease):
             self._held_until, self._is_taken = sent_at + LEASE_SECONDS, False
         elif verdict is Verdict.TAKEN:
             self._held_until, self._is_taken = -math.inf, True
-        return reply.leader

@@ -7,16 +7,13 @@ tables.
 from __future__ import annotations
 
 import secrets
-import threading
-import time
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from etcray.history.links import MemberLinks
+from etcray.history.links import MemberLinks, NoAnswerError
 from etcray.protocol.member import (
-    Outcome,
     ReadReply,
     ReadRequest,
     decode_propose_reply,
@@ -24,7 +21,6 @@ from etcray.protocol.member import (
     encode,
 )
 from etcray.protocol.methods import Kind
-from etcray.transport.link import MemberUnreachableError
 from etcray_storage.backup.manifests import Users
 from etcray_storage.commands import (
     INTERNAL_SESSION,
@@ -59,7 +55,7 @@ from etcray_storage.proto.rpc_pb2 import (
     RangeRequest,
     RangeResponse,
 )
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.types import MemberId
 
 HISTORY_LEASES_PER_READ: Final = 1_000
 """Leases that are looked up in one call."""
@@ -69,7 +65,6 @@ STALE_TIMEOUT_SECONDS: Final = 0.5
 
 READ_TIMEOUT_SECONDS: Final = 2.0
 PROPOSE_SECONDS: Final = 10.0
-RETRY_SECONDS: Final = 0.05
 
 _REVISION: Final = (ReadKind.RANGE, RangeRequest(key=b"\0", count_only=True).SerializeToString())
 """The cheapest read; only its revision is used."""
@@ -82,10 +77,6 @@ _OWN: Final = (OWN, 0, 0, 0)
 Question = tuple[ReadKind, bytes]
 
 
-class NoAnswerError(Exception):
-    """No member could answer in time."""
-
-
 class Present(NamedTuple):
     """The cluster's state when a query began."""
 
@@ -94,14 +85,12 @@ class Present(NamedTuple):
 
 
 class ClusterReads:
-    """Safe to use from several threads."""
+    """Thread-safe."""
 
     def __init__(self, links: MemberLinks, *, is_copy: bool = False) -> None:
         """`is_copy`: the cluster follows a source, so the TTLs of its leases are unknown."""
         self._is_copy = is_copy
         self._links = links
-        self._lock = threading.Lock()
-        self._leader = NOBODY
 
     def present(self, sql: str, *, stale: bool, deadline: float, is_cancelled: Callable[[], bool]) -> Present:
         """Return the revision that the query must see (0 if it may be stale), and the side tables that it
@@ -113,28 +102,19 @@ class ClusterReads:
             return Present(0, empty_sides())
 
         def ask(questions: Sequence[Question]) -> ReadReply:
-            return self._read(questions, not stale, deadline, is_cancelled)
+            return self.read(questions, not stale, deadline, is_cancelled)
 
+        questions = [_REVISION, *([_LEASES] if wants_leases else ()), *([_MEMBERS] if wants_members else ())]
+        sides = empty_sides()
         try:
-            return self._present(ask, wants_leases, wants_members, stale)
+            reply = ask(questions)
+            if wants_leases:
+                ids = [lease.ID for lease in LeaseLeasesResponse.FromString(reply.bodies[1]).leases]
+                sides = sides._replace(leases=_lease_ids(ids) if self._is_copy else _lease_table(ids, ask))
         except NoAnswerError:
             if stale and not is_cancelled():
-                return Present(0, empty_sides()._replace(are_known=False))
+                return Present(0, sides._replace(are_known=False))
             raise
-
-    def _present(
-        self,
-        ask: Callable[[Sequence[Question]], ReadReply],
-        wants_leases: bool,
-        wants_members: bool,
-        stale: bool,
-    ) -> Present:
-        questions = [_REVISION, *([_LEASES] if wants_leases else ()), *([_MEMBERS] if wants_members else ())]
-        reply = ask(questions)
-        sides = empty_sides()
-        if wants_leases:
-            ids = [lease.ID for lease in LeaseLeasesResponse.FromString(reply.bodies[1]).leases]
-            sides = sides._replace(leases=_lease_ids(ids) if self._is_copy else _lease_table(ids, ask))
         if wants_members:
             members = MemberListResponse.FromString(reply.bodies[-1])
             sides = sides._replace(members=_member_table(members, reply.leader))
@@ -144,7 +124,7 @@ class ClusterReads:
         self, request: RangeRequest, deadline: float, is_cancelled: Callable[[], bool]
     ) -> RangeResponse:
         """Raises NoAnswerError or EtcdError."""
-        reply = self._read([(ReadKind.RANGE, request.SerializeToString())], True, deadline, is_cancelled)
+        reply = self.read([(ReadKind.RANGE, request.SerializeToString())], True, deadline, is_cancelled)
         if reply.errors[0]:
             raise error_by_number(reply.errors[0])
         return RangeResponse.FromString(reply.bodies[0])
@@ -155,7 +135,7 @@ class ClusterReads:
         """Raise or clear an alarm of the whole cluster, unless it is so already. Raises NoAnswerError."""
         request = AlarmRequest(action=AlarmRequest.GET)
         request.alarm = kind  # type: ignore[assignment]
-        reply = self._read([(ReadKind.ALARMS, request.SerializeToString())], True, deadline, is_cancelled)
+        reply = self.read([(ReadKind.ALARMS, request.SerializeToString())], True, deadline, is_cancelled)
         if any(not one.memberID for one in AlarmResponse.FromString(reply.bodies[0]).alarms) != is_raised:
             request.action = AlarmRequest.ACTIVATE if is_raised else AlarmRequest.DEACTIVATE
             self.propose(CommandKind.ALARM, request.SerializeToString(), is_cancelled)
@@ -164,26 +144,19 @@ class ClusterReads:
         """Apply a command of the cluster's own, and return the body of its answer. Each member is tried once,
         so applying it twice must change nothing. Raises NoAnswerError or EtcdError."""
         batch = encode_batch(Batch(INTERNAL_SESSION, secrets.randbits(62), 0, bytes([kind]), [request]))
-        for member in sorted(self._links.members, key=lambda one: one != self._leader):
-            if is_cancelled():
-                break
-            try:
-                reply = decode_propose_reply(self._links.call(member, Kind.PROPOSE, batch, PROPOSE_SECONDS))
-            except MemberUnreachableError:
-                continue
-            if reply.outcome is Outcome.ANSWERED and reply.answer is not None:
-                with self._lock:
-                    self._leader = member
-                if number := reply.answer.errors[0]:
-                    raise error_by_number(number)
-                return reply.answer.bodies[0]
-        raise NoAnswerError("there is no leader")
+        reply = self._links.ask_leader(
+            Kind.PROPOSE, batch, decode_propose_reply, PROPOSE_SECONDS, is_cancelled
+        )
+        assert reply.answer is not None, "a batch was answered without an answer"
+        if number := reply.answer.errors[0]:
+            raise error_by_number(number)
+        return reply.answer.bodies[0]
 
     def users(self, deadline: float, is_cancelled: Callable[[], bool]) -> Users:
         """Return all users and roles, with password hashes. Raises NoAnswerError."""
 
         def ask(questions: Sequence[Question]) -> list[bytes]:
-            return self._read(questions, True, deadline, is_cancelled).bodies
+            return self.read(questions, True, deadline, is_cancelled).bodies
 
         while True:
             answers = ask([(ReadKind.AUTH_STATUS, b""), (ReadKind.USER_LIST, b""), (ReadKind.ROLE_LIST, b"")])
@@ -209,52 +182,28 @@ class ClusterReads:
                     tuple(map(_role, roles, found[2 * count :])),
                 )
 
-    def _read(
+    def read(
         self,
         questions: Sequence[Question],
         linearizable: bool,
         deadline: float,
         is_cancelled: Callable[[], bool],
     ) -> ReadReply:
+        """Read with full permissions, all from one state. Raises NoAnswerError."""
         asked = [read_by(_OWN, kind, body) for kind, body in questions]
         encoded = encode(
             ReadRequest(linearizable, bytes(kind for kind, _ in asked), [body for _, body in asked])
         )
-        avoided: set[MemberId] = set()
-        while not is_cancelled():
-            remaining = deadline - time.monotonic()
-            if remaining <= 0:
-                break
-            member = self._choose(avoided)
-            timeout = READ_TIMEOUT_SECONDS if linearizable else STALE_TIMEOUT_SECONDS
-            reply = self._ask(member, encoded, min(remaining, timeout))
-            if reply is not None and reply.outcome is Outcome.ANSWERED:
-                with self._lock:
-                    self._leader = reply.leader
-                return reply
-            avoided.add(member)
-            with self._lock:
-                hint = NOBODY if reply is None else reply.leader
-                self._leader = hint if hint not in avoided else NOBODY
-            if avoided >= set(self._links.members):
-                if not linearizable:
-                    break
-                avoided.clear()
-                time.sleep(min(RETRY_SECONDS, remaining))
-        raise NoAnswerError("no member could confirm the current revision: there is no leader, or it is busy")
-
-    def _choose(self, avoided: set[MemberId]) -> MemberId:
-        members = self._links.members
-        with self._lock:
-            if self._leader in members:
-                return self._leader
-        return next((member for member in members if member not in avoided), NOBODY)
-
-    def _ask(self, member: MemberId, request: bytes, timeout_seconds: float) -> ReadReply | None:
-        try:
-            return decode_read_reply(self._links.call(member, Kind.READ, request, timeout_seconds))
-        except MemberUnreachableError:
-            return None
+        seconds = READ_TIMEOUT_SECONDS if linearizable else STALE_TIMEOUT_SECONDS
+        return self._links.ask_leader(
+            Kind.READ,
+            encoded,
+            decode_read_reply,
+            seconds,
+            is_cancelled,
+            deadline=deadline,
+            repeats=linearizable,
+        )
 
 
 def _user(name: str, roles: bytes, credentials: bytes) -> bytes:

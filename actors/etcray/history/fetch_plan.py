@@ -69,7 +69,6 @@ class FetchPlan:
         self._base_through = 0
         self._base_heard_at = 0.0
         self._members: list[MemberId] = []
-        self._leader = NOBODY
         self._current = NOBODY
         self._failed_at: dict[MemberId, float] = {}
         self._failures = 0
@@ -97,10 +96,8 @@ class FetchPlan:
     def member_died(self, member: MemberId) -> None:
         """Avoid this member until `set_members` is called again."""
         self._failed_at[member] = math.inf
-        if self._leader == member:
-            self._leader = NOBODY
 
-    def choose(self, now: float) -> MemberId:
+    def choose(self, leader: MemberId, now: float) -> MemberId:
         """Return the member to ask next, or NOBODY if there is none."""
         if not self._members:
             return NOBODY
@@ -110,10 +107,10 @@ class FetchPlan:
         good = [m for m in members if self._failed_at.get(m, -math.inf) < now - AVOID_SECONDS]
         if not good:
             self._current = min(members, key=lambda m: self._failed_at.get(m, -math.inf))
-        elif not self._is_far_behind() and self._leader in good:
-            self._current = self._leader
+        elif not self._is_far_behind() and leader in good:
+            self._current = leader
         else:
-            others = [m for m in good if m != self._leader]
+            others = [m for m in good if m != leader]
             if self._current not in others:
                 self._current = (others or good)[0]
         return self._current
@@ -146,7 +143,6 @@ class FetchPlan:
         """A member answered the last request. After APPEND and FINISH_BASE set `position`."""
         self._failed_at.pop(member, None)
         self._failures = 0
-        self._leader = reply.leader
         self.newest = reply.revision
         self._complete_from[member] = reply.complete_from
         if self.base_revision:
@@ -190,15 +186,10 @@ class FetchPlan:
             return 0.0
         return max(0.0, polled_at + PACE_SECONDS - now)
 
-    def failed(self, member: MemberId, leader: MemberId, now: float) -> float:
-        """Record that a member did not answer, or refused and named its leader. Returns the seconds until the
-        next call: minimal while other members are untried, then with exponential backoff.
-        """
+    def failed(self, member: MemberId, now: float) -> float:
+        """Record that a member did not answer, or refused. Returns the seconds until the next call: minimal
+        while other members are untried, then with exponential backoff."""
         self._failed_at[member] = max(now, self._failed_at.get(member, -math.inf))
-        if leader not in (NOBODY, member):
-            self._leader = leader
-        elif self._leader == member:
-            self._leader = NOBODY
         if self.base_revision and now >= self._base_heard_at + WAIT_SECONDS_MAX:
             self.base_revision = 0
         self._failures += 1

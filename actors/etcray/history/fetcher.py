@@ -1,14 +1,7 @@
-"""The threads that fill the store and apply its retention.
+"""Fills the store, reports its position to the members, and applies its retention.
 
-- The *follower* requests rows from the members as `FetchPlan` decides, or from another copy (`copying`), and
-  is the only thread that appends. It requests the next rows once the last are stored, so the disk limits its
-  speed, and its memory is bounded. Queries wait here for its position. It also runs erasures, so that no rows
-  arrive meanwhile.
-- The *reporter* sends the position to the other members, because any of them may become the source. Members
-  that do not answer block only this thread.
-- The *retention* thread drops old revisions, which may take minutes.
-
-On a full disk they report the problem and retry. Stale queries still run.
+It requests the next rows once the last are stored, so the disk limits its speed, and its memory is bounded.
+On a full disk it reports the problem and retries. Stale queries still run.
 """
 
 from __future__ import annotations
@@ -25,6 +18,7 @@ from etcray.history.fetch_plan import FetchPlan, Step
 from etcray.history.links import MemberLinks
 from etcray.history.replication.copying import Copying
 from etcray.history.replication.peers import Peers
+from etcray.history.threads import Threads
 from etcray.protocol.member import (
     HistoryRowsReply,
     HistoryRowsRequest,
@@ -74,7 +68,7 @@ class Fetcher:
         self._store = store
         self._copying = copying or Copying(store, Peers())
         self._links = links
-        self._on_failure = on_failure
+        self._threads = Threads(on_failure)
         self._plan = FetchPlan(store.position, number)
         self._base: BaseBuilder | None = None
         """The stored part of the base that is being fetched."""
@@ -84,7 +78,7 @@ class Fetcher:
         """Guards the plan and the fields below. Notified whenever the position changes."""
         self._wanted = 0
         """The highest revision that a query waits for."""
-        self._closed = False
+        self._is_closed = self._threads.is_stopping
         self.problem = ""
         """Why fetching fails; empty if it works."""
         self.forget_problem = ""
@@ -99,27 +93,15 @@ class Fetcher:
         self._clearings: list[tuple[Future[None], Callable[[], None]]] = []
         """Pending requests to drop all revisions, one for each waiting caller. Only the fetcher thread may
         execute them."""
-        self._threads = [
-            threading.Thread(target=self._run, args=(turn,), name=name, daemon=True)
-            for name, turn in (
-                ("follower", self._turn),
-                ("reporter", self._tell),
-                ("retention", self._forget),
-            )
-        ]
 
     def start(self) -> None:
-        for thread in self._threads:
-            thread.start()
+        self._threads.start("fetcher", self._step)
+        self._threads.start("reporter", self._report)
+        self._threads.start("retention", self._forget)
 
     def close(self) -> None:
         """Returns once nothing appends any more. Waiting queries fail."""
-        with self._moved:
-            self._closed = True
-            self._moved.notify_all()
-        for thread in self._threads:
-            if thread.is_alive():
-                thread.join()
+        self._threads.stop(self.wake)
         for clearing, _ in self._clearings:
             clearing.set_result(None)
         self._drop_base()
@@ -129,7 +111,7 @@ class Fetcher:
     def set_members(self, members: list[MemberId]) -> None:
         with self._moved:
             self._plan.set_members(members)
-            self._moved.notify_all()
+        self.wake()
 
     def member_died(self, member: MemberId) -> None:
         with self._moved:
@@ -152,11 +134,12 @@ class Fetcher:
         with self._moved:
             while self._plan.position < revision or self._store.is_erasing:
                 remaining = deadline - time.monotonic()
-                if remaining <= 0 or self._closed or is_cancelled():
+                if remaining <= 0 or self._is_closed() or is_cancelled():
                     return False
                 if revision > self._wanted:
                     self._wanted = revision
-                    self._moved.notify_all()
+                    if not self.problem:
+                        self._threads.wake("fetcher")
                 self._moved.wait(remaining)
             return True
 
@@ -171,15 +154,15 @@ class Fetcher:
     def wait_until_erased(self) -> str:
         """Returns why the recorded erasures cannot be finished now; empty once they are."""
         with self._moved:
-            self._moved.notify_all()
+            self._threads.wake("fetcher")
             failures = self._storage_failures
-            while self._store.is_erasing and not self._closed and self._storage_failures == failures:
+            while self._store.is_erasing and not self._is_closed() and self._storage_failures == failures:
                 if self.problem and not due(self._store):
                     break  # it needs rows that no member sends
                 self._moved.wait(WATCH_POLL_SECONDS)
         if not self._store.is_erasing:
             return ""
-        return "the history is stopping" if self._closed else self.problem
+        return "the history is stopping" if self._is_closed() else self.problem
 
     def report_position(self, skipped: MemberId = NOBODY) -> None:
         """Tell the members which rows they need not keep for the history any more."""
@@ -209,47 +192,35 @@ class Fetcher:
         closed. Raises StorageFullError."""
         clearing: Future[None] = Future()
         with self._moved:
-            if self._closed:
+            if self._is_closed():
                 return
             self._clearings.append((clearing, then))
         clearing.result()
 
     def wake(self) -> None:
-        """Make waiting queries check whether they are cancelled."""
+        """End the fetcher's pause, and make waiting queries check whether they are cancelled."""
+        self._threads.wake("fetcher")
         with self._moved:
             self._moved.notify_all()
 
     # --- the threads ------------------------------------------------------------------------------
 
-    def _run(self, turn: Callable[[], None]) -> None:
-        try:
-            while not self._closed:
-                turn()
-        except BaseException as error:
-            self._on_failure(error)
-            raise
-
-    def _tell(self) -> None:
+    def _report(self) -> float:
         self.report_position(skipped=self.source)
-        self._wait(REPORT_SECONDS)
+        return REPORT_SECONDS
 
-    def _forget(self) -> None:
+    def _forget(self) -> float:
         has_more = False
         try:
-            has_more = self._store.forget(lambda: self._closed)
+            has_more = self._store.forget(self._is_closed)
             self.forget_problem = ""
         except StorageFullError as error:
             self.forget_problem = f"retention needs free space for the keys that it keeps: {error}"
         except StorageCorruptError:
             self._is_damaged = True
-        if not has_more:
-            self._wait(FORGET_SECONDS)
+        return 0.0 if has_more else FORGET_SECONDS
 
-    def _wait(self, seconds: float) -> None:
-        with self._moved:
-            self._moved.wait_for(lambda: self._closed, seconds)
-
-    def _turn(self) -> None:
+    def _step(self) -> float:
         """Run one step. A step that fails halfway changes nothing, except that an unfinished base starts
         again.
         """
@@ -263,31 +234,30 @@ class Fetcher:
                 self._advance()
             if due(self._store):
                 self._erase()
-            if self._base is not None or not self._copy():
-                self._fetch()
+            if self._base is not None or (pause := self._copying.step()) is None:
+                return self._fetch()
+            self.problem = ""
+            self._advance()
+            return pause
         except (StorageFullError, StorageCorruptError) as error:
             self._is_damaged = isinstance(error, StorageCorruptError)
-            self._drop_base()
+            self._abandon_base()
             advice = "" if self._is_damaged else "; `etcray history prune` frees space"
             self.problem = f"the history cannot be written: {error}{advice}"
             with self._moved:
-                self._plan.base_revision = 0
                 self._storage_failures += 1
                 self._moved.notify_all()
-            self._wait(STORAGE_SECONDS)
+            return STORAGE_SECONDS
 
     def _erase(self) -> None:
-        self._drop_base()  # its files may hold values that are redacted now
-        with self._moved:
-            self._plan.base_revision = 0
-        erase_due(self._store, lambda: self._closed)
+        self._abandon_base()  # its files may hold values that are redacted now
+        erase_due(self._store, self._is_closed)
         self.wake()
 
     def _clear(self) -> None:
-        self._drop_base()
+        self._abandon_base()
         with self._moved:
             clearing, then = self._clearings.pop()
-            self._plan.base_revision = 0
         try:
             self._store.clear()
             then()
@@ -298,48 +268,32 @@ class Fetcher:
         self._advance()
         clearing.set_result(None)
 
-    def _copy(self) -> bool:
-        """Take a step of copying from another copy. False if there is none."""
-        pause = self._copying.step()
-        if pause is None:
-            return False
-        self.problem = ""
-        with self._moved:
-            if self._plan.position != self._store.position:
-                self._plan.position = self._store.position
-                self._moved.notify_all()
-            if pause and not self._closed:
-                self._moved.wait(pause)
-        return True
-
-    def _fetch(self) -> None:
+    def _fetch(self) -> float:
+        """Request rows from a member. Returns the seconds until the next request."""
         started = time.monotonic()
         with self._moved:
-            member = self._plan.choose(started)
+            member = self._plan.choose(self._links.leader, started)
             request = self._plan.request()
         if self._base is not None and not request.base_revision:
             self._drop_base()
         if member == NOBODY:
-            self._pause(WATCH_POLL_SECONDS, "no member is known yet")
-            return
+            self.problem = "no member is known yet"
+            return WATCH_POLL_SECONDS
         try:
-            data = self._links.call(member, Kind.HISTORY_ROWS, encode(request), self._call_seconds)
+            reply = self._links.ask(
+                member, Kind.HISTORY_ROWS, encode(request), decode_history_rows_reply, self._call_seconds
+            )
         except MemberUnreachableError as error:
             if time.monotonic() - started >= 0.9 * self._call_seconds and self._report_to(member):
                 self._call_seconds = min(2 * self._call_seconds, CALL_TIMEOUT_SECONDS_MAX)
-            self._failed(member, NOBODY, f"member {member:x} does not answer: {error}")
-            return
-        reply = decode_history_rows_reply(data)
+            return self._failed(member, f"does not answer: {error}")
         if reply.outcome is not Outcome.ANSWERED:
-            self._failed(member, reply.leader, f"member {member:x} cannot serve: {reply.outcome.name}")
-            return
+            return self._failed(member, f"cannot serve: {reply.outcome.name}")
         self._call_seconds = CALL_TIMEOUT_SECONDS
         self._take(member, reply)
         self.problem = ""
         with self._moved:
-            pause = self._plan.pause(started, time.monotonic())
-        if pause > 0:
-            self._pause(pause, "")
+            return 0.0 if self._wanted > self._plan.position else self._plan.pause(started, time.monotonic())
 
     def _take(self, member: MemberId, reply: HistoryRowsReply) -> None:
         with self._moved:
@@ -381,6 +335,11 @@ class Fetcher:
             self._plan.position = self._store.position
             self._moved.notify_all()
 
+    def _abandon_base(self) -> None:
+        self._drop_base()
+        with self._moved:
+            self._plan.base_revision = 0
+
     def _drop_base(self) -> None:
         """Discard an unfinished base, and any files received from another copy."""
         base, self._base = self._base, None
@@ -388,22 +347,10 @@ class Fetcher:
             base.abort()
         self._copying.drop()
 
-    def _failed(self, member: MemberId, leader: MemberId, problem: str) -> None:
+    def _failed(self, member: MemberId, problem: str) -> float:
+        self.problem = f"member {member:x} {problem}"
         with self._moved:
-            pause = self._plan.failed(member, leader, time.monotonic())
-        self._pause(pause, problem)
-
-    def _pause(self, seconds: float, problem: str) -> None:
-        """Sleep, but stop early if a query waits for rows that may exist, or an erasure is due."""
-        if problem:
-            self.problem = problem
-        deadline = time.monotonic() + seconds
-        with self._moved:
-            while not self._closed and not due(self._store):
-                remaining = deadline - time.monotonic()
-                if remaining <= 0 or (not problem and self._wanted > self._plan.position):
-                    return
-                self._moved.wait(remaining)
+            return self._plan.failed(member, time.monotonic())
 
 
 def _table(rows: bytes) -> pa.Table:

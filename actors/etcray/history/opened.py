@@ -20,11 +20,11 @@ from etcray.history.maintenance.erasing import follow_spec
 from etcray.history.maintenance.syncing import Syncing
 from etcray.history.replication.copying import Copying
 from etcray.history.replication.peers import Peers
+from etcray.history.threads import Threads
 from etcray.protocol.history import RequestsNote
 from etcray.protocol.history_copies import copy_name, copy_number
-from etcray.protocol.member import HistoryRowsRequest
 from etcray.protocol.spec import ClusterSpec
-from etcray.support.event_log import FILE_NAME, EventLog, own_output
+from etcray.support.event_log import FILE_NAME, WRITE_SECONDS, EventLog, own_output
 from etcray.support.tick_clock import wall_ms
 from etcray_storage import versions
 from etcray_storage.backup.receipts import Receipt, Receipts
@@ -39,6 +39,8 @@ from etcray_storage.query.pool import QueryPool
 
 TROUBLE_SECONDS: Final = 5.0
 """A problem is logged once it has lasted this long, which is longer than a leader election."""
+CLOSE_SECONDS: Final = 5.0
+"""A backup or a comparison that takes longer to stop is abandoned."""
 
 
 def receipts_of(cluster: ClusterSpec, store: HistoryStore) -> Receipts:
@@ -88,14 +90,13 @@ class Opened:
         number = copy_number(directory.name) or 0
         self.log = EventLog(directory / FILE_NAME, copy_name(number))
         self.log.note("opened", process=os.getpid(), revision=self.store.position, output=own_output())
+        self.threads = threads = Threads(on_failure)
         self.copying = Copying(self.store, peers)
         self.fetcher = Fetcher(self.store, links, on_failure, self.copying, number)
-        self.syncing = Syncing(self.store, self.fetcher, self.copying, peers, receipts, on_failure)
+        self.syncing = Syncing(self.store, self.fetcher, self.copying, peers, receipts, threads.is_stopping)
         self.copying.note = self.syncing.note = self.log.note
-        self.fetcher.start()
-        self.syncing.start()
         named = Origin(cluster.name, f"{cluster.cluster_id:x}")
-        self.backups = Backups(named, self.store, self.fetcher, reads, role, receipts, on_failure)
+        self.backups = Backups(named, self.store, self.fetcher, reads, role, receipts, threads)
         self.backups.may_inline = cluster.upkeep.cluster_version >= versions.INLINE_BACKUPS
         self._backup_told = self.backups.status
         self._attempts_told = 0
@@ -103,11 +104,13 @@ class Opened:
         self.is_in_trouble = False
         self._damage_count = 0
         """The damage reports that were already logged."""
-        self.log.start(self._poll)
+        self.fetcher.start()
+        threads.start("syncing", self.syncing.step)
+        threads.start("backups", self.backups.run)
+        threads.start("event-log", self._write_events)
 
     def close(self) -> None:
-        self.backups.close()
-        self.syncing.close()
+        self.threads.stop(self.fetcher.wake, CLOSE_SECONDS)
         self.fetcher.close()
         self.pool.close()
         with self.store.forgetting:  # a cancelled pruning ends first
@@ -120,13 +123,6 @@ class Opened:
     @property
     def problem(self) -> str:
         return self.fetcher.problem or self.fetcher.forget_problem or self.syncing.problem
-
-    @property
-    def is_built(self) -> bool:
-        return not self.copying.doing
-
-    def position_report(self) -> HistoryRowsRequest:
-        return self.fetcher.position_report()
 
     def note_requests(self, note: RequestsNote) -> None:
         """Raises OperatingError."""
@@ -145,7 +141,7 @@ class Opened:
             return empty_sides().requests
         return self.requests.snapshot()._replace(are_kept=self.keeps_requests)
 
-    def _poll(self) -> None:
+    def _write_events(self) -> float:
         """Log damage, backups, and problems that last."""
         for damage in self.store.damage[self._damage_count :]:
             self._damage_count += 1
@@ -167,3 +163,5 @@ class Opened:
         elif self.is_in_trouble and not is_in_trouble:
             self.log.note("trouble_over", revision=self.fetcher.position)
         self.is_in_trouble = is_in_trouble
+        self.log.write()
+        return WRITE_SECONDS

@@ -26,8 +26,8 @@ from typing import Final
 import msgspec
 
 from etcray.history.active_role import ActiveRole
-from etcray.history.cluster_reads import ClusterReads, NoAnswerError, Present
-from etcray.history.links import MemberLinks
+from etcray.history.cluster_reads import ClusterReads, Present
+from etcray.history.links import MemberLinks, NoAnswerError
 from etcray.history.maintenance.erasing import erase_running, finish_erasures, follow_spec
 from etcray.history.maintenance.pruning import new_pruning, prune_running
 from etcray.history.member_logs import LogFetch
@@ -120,7 +120,15 @@ class HistoryService:
                 self._opened = opened
                 opened.fetcher.set_members(self._links.members)
                 self._apply_role()
-                self._role.start(opened, self._apply_role, self.fail)
+                opened.threads.start("active-role", partial(self._claim_role, opened))
+
+    def _claim_role(self, opened: Opened) -> float:
+        report, is_built = opened.fetcher.position_report(), not opened.copying.doing
+        pause = self._role.claim(
+            report, opened.threads.is_stopping, is_built=is_built, is_in_trouble=opened.is_in_trouble
+        )
+        self._apply_role()
+        return pause
 
     def set_links(self, links: Mapping[MemberId, Link]) -> None:
         """Set the links to the members. Called again whenever a member was restarted."""
@@ -149,7 +157,7 @@ class HistoryService:
         self._role.choose(is_chosen=is_active, has_peers=bool(peers))
         self._apply_role()
         if (opened := self._opened) is not None:
-            opened.syncing.wake()
+            opened.threads.wake("syncing")
 
     def hear_supervisor(self) -> None:
         """The supervisor still runs, so its choice of the active copy stands."""
@@ -231,7 +239,7 @@ class HistoryService:
             for query_id in running:
                 self.cancel(query_id, opened)
             opened.close()
-            self._role.close()
+            self._role.release(opened.fetcher.position_report())
 
     def warn(self, problem: str) -> None:
         if (opened := self._opened) is not None:

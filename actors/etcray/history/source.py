@@ -5,7 +5,6 @@ The follower writes to the members, and the history then reads its changes from 
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -17,7 +16,9 @@ import msgspec
 from etcray.client import Client, KeyValue
 from etcray.client.results import key_value
 from etcray.history.active_role import NO_LEASE, ActiveRole
-from etcray.history.cluster_reads import ClusterReads, NoAnswerError
+from etcray.history.cluster_reads import ClusterReads
+from etcray.history.links import NoAnswerError
+from etcray.history.threads import Threads
 from etcray.mirror.follower import CopyUnavailableError, Follower
 from etcray.mirror.store import ALL, next_page_limit
 from etcray.protocol.history import SourceStatus
@@ -101,28 +102,19 @@ class SourceThread:
         note: Note,
     ) -> None:
         self._note = note
-        self._stopping = threading.Event()
-        self._on_failure = on_failure
-        copy = MemberCopy(reads, role, self._stopping.is_set)
+        self._threads = Threads(on_failure)
+        copy = MemberCopy(reads, role, self._threads.is_stopping)
         dropped = tuple(prefix.encode() for prefix in source.drop_values)
         self._follower = Follower(source.endpoints, partial(connect, source), copy, self._report, dropped)
-        threading.Thread(target=self._run, name="source", daemon=True).start()
+        self._threads.start("source", self._follower.run)
 
     def status(self) -> SourceStatus:
         return self._follower.status()
 
     def stop(self) -> None:
         """Does not wait for a call to the source: the thread uses none of the history's files."""
-        self._stopping.set()
-        self._follower.stop()
+        self._threads.stop(self._follower.stop, 0.0)
 
     def _report(self, status: SourceStatus) -> None:
         reason = {"reason": status.problem} if status.problem else {}
         self._note(f"source_{status.state}", revision=status.revision, **reason)
-
-    def _run(self) -> None:
-        try:
-            self._follower.run()
-        except BaseException as error:
-            self._on_failure(error)
-            raise

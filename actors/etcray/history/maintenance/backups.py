@@ -12,6 +12,7 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -20,10 +21,12 @@ from typing import Final, TypeVar
 import msgspec
 
 from etcray.history.active_role import NO_LEASE, ActiveRole
-from etcray.history.cluster_reads import ClusterReads, NoAnswerError
+from etcray.history.cluster_reads import ClusterReads
 from etcray.history.fetcher import Fetcher
+from etcray.history.links import NoAnswerError
 from etcray.history.maintenance.backup_schedule import Schedule, advised
 from etcray.history.maintenance.current_values import current_values
+from etcray.history.threads import Threads
 from etcray.protocol.history import BackupReply, BackupStatus
 from etcray.protocol.spec import BackupPlan
 from etcray.support.tick_clock import wall_ms
@@ -49,7 +52,6 @@ FRESH_SECONDS: Final = 30.0
 """How long the history may take to catch up."""
 ALARM_SECONDS: Final = 2.0
 """How long a step waits for a leader to read the alarm. The next step tries again."""
-CLOSE_SECONDS: Final = 5.0
 ATTEMPTS: Final = 5
 """How often a backup is tried if the members compact its revision before the redacted values are read."""
 LAST_BACKUP_SECONDS: Final = 12.0
@@ -68,7 +70,7 @@ _FAILURES: Final = (EtcdError, NoAnswerError, _NotNowError, OperatingError)
 
 
 class Backups:
-    """Owns the schedule's thread from the first plan to `close`. Any thread may call its methods."""
+    """The thread `backups` calls `run`. Any thread may call the other methods."""
 
     def __init__(
         self,
@@ -78,7 +80,7 @@ class Backups:
         reads: ClusterReads,
         role: ActiveRole,
         receipts: Receipts,
-        on_failure: Callable[[BaseException], None],
+        threads: Threads,
     ) -> None:
         self._cluster = cluster
         self._store = store
@@ -90,15 +92,13 @@ class Backups:
         """Whether the cluster version allows backups of format 4."""
         self._plan: BackupPlan | None = None
         self._not_before = 0.0
-        self._on_failure = on_failure
+        self._threads = threads
         self._making = threading.Lock()
         """Held during a backup, so that requested and scheduled backups run one at a time."""
         self._making_elsewhere = threading.Lock()
         """Replaces `_making` for backups to other directories, so that they do not delay the schedule."""
-        self._closing = threading.Event()
-        self._woken = threading.Event()
-        """Set when the plan changes, and on `close`."""
-        self._thread: threading.Thread | None = None
+        self._last: Future[str] | None = None
+        """The request for the last backup before a stop, which the thread answers with its problem."""
         self._schedule: Schedule | None = None
         self._schedule_staging = self._new_staging()
         for left in store.directory.glob(f"{_STAGING}*"):  # after a crash; it may hold erased values
@@ -110,13 +110,7 @@ class Backups:
         if plan != self._plan:
             self._not_before = not_before
             self._plan = plan
-            self._woken.set()
-            self._start()
-
-    def _start(self) -> None:
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._run, name="backups", daemon=True)
-            self._thread.start()
+            self._threads.wake("backups")
 
     @property
     def status(self) -> BackupStatus:
@@ -139,39 +133,24 @@ class Backups:
 
     def finish(self) -> str:
         """Make the last continuous backup before a stop. Returns why that failed, or an empty string."""
-        plan, problems = self._plan, [f"it took more than {LAST_BACKUP_SECONDS:.0f} s"]
-        if plan is None or not plan.is_continuous:
+        if (plan := self._plan) is None or not plan.is_continuous:
             return ""
-
-        def last() -> None:
-            self.step(is_last=True)
-            problems.append(self.status.problem)
-
-        thread = threading.Thread(target=last, daemon=True)
-        thread.start()
-        thread.join(LAST_BACKUP_SECONDS)
-        return problems[-1]
-
-    def close(self) -> None:
-        """A backup that takes longer than `CLOSE_SECONDS` is abandoned."""
-        self._closing.set()
-        self._woken.set()
-        if self._thread is not None:
-            self._thread.join(CLOSE_SECONDS)
+        self._last = last = Future[str]()
+        self._threads.wake("backups")
+        try:
+            return last.result(LAST_BACKUP_SECONDS)
+        except TimeoutError:
+            return f"it took more than {LAST_BACKUP_SECONDS:.0f} s"
 
     # --- the schedule -----------------------------------------------------------------------------
 
-    def _run(self) -> None:
-        try:
-            while True:
-                self._woken.clear()
-                if self._closing.is_set():
-                    return
-                self._woken.wait(self.step())
-        except BaseException as error:
-            if not self._closing.is_set():
-                self._on_failure(error)
-            raise
+    def run(self) -> float | None:
+        last = self._last
+        if last is None or last.done():
+            return self.step()
+        pause = self.step(is_last=True)
+        last.set_result(self.status.problem)
+        return pause
 
     def step(self, *, is_last: bool = False) -> float | None:
         """Take one step of the schedule. Returns the seconds until the next, or None without a plan."""
@@ -195,7 +174,7 @@ class Backups:
         """Raise or clear the alarm by which the cluster refuses writes."""
         with suppress(NoAnswerError, EtcdError):
             deadline = time.monotonic() + ALARM_SECONDS
-            self._reads.set_alarm(SUPERSEDED, is_superseded, deadline, self._closing.is_set)
+            self._reads.set_alarm(SUPERSEDED, is_superseded, deadline, self._threads.is_stopping)
 
     def content(self, *, is_continuous: bool) -> AbstractContextManager[Content]:
         """The content of a scheduled or a continuous backup."""
@@ -216,7 +195,7 @@ class Backups:
             return _reply(name, self._add(location, keep, is_planned))
         except _FAILURES as error:
             if is_planned and isinstance(error, SupersededError | LostError):
-                self._woken.set()
+                self._threads.wake("backups")
                 return BackupReply(problem=advised(error))
             return BackupReply(problem=self._problem_of(error))
         finally:
@@ -237,7 +216,7 @@ class Backups:
             written = _retrying(add)
             if is_planned and self._schedule is not None and not written.warnings:
                 self._schedule.forget_warnings()
-                self._woken.set()
+                self._threads.wake("backups")
         return written
 
     def _take_over(self, location: Location, keep: int | None, ends_alarm: bool) -> Written:
@@ -275,7 +254,7 @@ class Backups:
     def _content(self, take_snapshot: Callable[[], Snapshot], is_scheduled: bool) -> Iterator[Content]:
         """Yield the content of a backup of the cluster's current state. Only the active copy gets one for
         a scheduled or continuous backup."""
-        time_ms, deadline, is_closing = wall_ms(), time.monotonic() + FRESH_SECONDS, self._closing.is_set
+        time_ms, deadline, is_closing = wall_ms(), time.monotonic() + FRESH_SECONDS, self._threads.is_stopping
         revision, leases = self._leases(deadline)
         users = self._reads.users(deadline, is_closing)
         if not self._fetcher.wait_for(revision, deadline, is_closing):
@@ -287,7 +266,7 @@ class Backups:
         except StorageFullError:
             raise
         except OperatingError as error:
-            self._on_failure(error)  # it is the history's own disk that failed
+            self._threads.on_failure(error)  # it is the history's own disk that failed
             raise
         try:
             if snapshot.is_erasing:  # since the wait
@@ -311,7 +290,7 @@ class Backups:
     def _leases(self, deadline: float) -> tuple[int, dict[int, int]]:
         """The cluster's revision, and the TTL of each lease."""
         present = self._reads.present(
-            "leases", stale=False, deadline=deadline, is_cancelled=self._closing.is_set
+            "leases", stale=False, deadline=deadline, is_cancelled=self._threads.is_stopping
         )
         table = present.sides.leases.drop_null()  # a copy does not know its TTLs
         return present.revision, dict(

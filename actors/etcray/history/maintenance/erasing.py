@@ -11,8 +11,9 @@ from typing import Final
 
 import pyarrow.compute as compute
 
-from etcray.history.cluster_reads import ClusterReads, NoAnswerError
+from etcray.history.cluster_reads import ClusterReads
 from etcray.history.fetcher import Fetcher
+from etcray.history.links import NoAnswerError
 from etcray.history.replication.copying import Copying
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import SyncReply

@@ -37,11 +37,10 @@ SYNC_SECONDS: Final = 10.0
 """The interval between comparisons. A change in the set of copies triggers one at once."""
 REVISION_SECONDS: Final = 2.0
 """How long the answer to a `Describe` waits for this copy to reach the requested revision."""
-CLOSE_SECONDS: Final = 5.0
 
 
 class Syncing:
-    """Owns a thread from `start` to `close`. `sync` and `answer` may be called from any thread."""
+    """The thread `syncing` calls `step`. Any thread may call `sync` and `answer`."""
 
     def __init__(
         self,
@@ -50,34 +49,27 @@ class Syncing:
         copying: Copying,
         peers: Peers,
         receipts: Receipts,
-        on_failure: Callable[[BaseException], None],
+        is_closing: Callable[[], bool],
     ) -> None:
         self._store = store
         self._fetcher = fetcher
         self._copying = copying
         self._peers = peers
         self._receipts = receipts
-        self._on_failure = on_failure
+        self._is_closing = is_closing
         self.note: Note = nothing
         self.problem = ""
         """Why this copy could not repeat another's erasure or pruning."""
         self._position = store.position
         """The store's position at the last comparison."""
         self._syncing = threading.Lock()
-        self._closing = threading.Event()
-        self._woken = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="syncing", daemon=True)
 
-    def start(self) -> None:
-        self._thread.start()
-
-    def wake(self) -> None:
-        self._woken.set()
-
-    def close(self) -> None:
-        self._closing.set()
-        self._woken.set()
-        self._thread.join(CLOSE_SECONDS)
+    def step(self) -> float:
+        if self._peers.are_known:
+            self.sync()
+            self._copying.may_follow = True
+            self._fetcher.wake()
+        return SYNC_SECONDS
 
     def sync(self) -> str:
         """Compare now. Returns why that was incomplete, or an empty string."""
@@ -89,7 +81,7 @@ class Syncing:
                 except PeerUnreachableError as error:
                     unreachable = f"it cannot reach {name}: {error}"
                     continue
-                if not self._closing.is_set():
+                if not self._is_closing():
                     problem = self._repeat(other) or problem
             self.problem, self._position = problem, self._store.position
             return problem or unreachable
@@ -101,7 +93,7 @@ class Syncing:
         if isinstance(request, Describe):
             if request.revision:
                 deadline = time.monotonic() + REVISION_SECONDS
-                self._fetcher.wait_for(request.revision, deadline, self._closing.is_set)
+                self._fetcher.wait_for(request.revision, deadline, self._is_closing)
             prunings, manifest = read_prunings(store.directory), store.manifest
             erasures, size = to_compare(manifest.erasures), store.status().part_bytes
             receipts = self._receipts.all
@@ -123,25 +115,10 @@ class Syncing:
         except StorageFullError as error:
             return f"it cannot record an erasure of another copy: {error}"
         for pruning in missed_prunings(read_prunings(store.directory), other.prunings):
-            reply = prune_running(store, self._fetcher, pruning, self._closing.is_set)
+            reply = prune_running(store, self._fetcher, pruning, self._is_closing)
             if reply.problem:
                 return reply.problem
             self.note("pruned", revision=reply.first_revision, size_bytes=reply.size_bytes)
         if has_more_than(other.extent, extent_in(store)) and other.extent.position >= self._position:
             self._copying.may_repair = True
         return ""
-
-    def _run(self) -> None:
-        try:
-            while not self._closing.is_set():
-                self._woken.clear()
-                if self._peers.are_known:
-                    self.sync()
-                    self._copying.may_follow = True
-                    self._fetcher.wake()
-                if not self._closing.is_set():
-                    self._woken.wait(SYNC_SECONDS)
-        except BaseException as error:
-            if not self._closing.is_set():
-                self._on_failure(error)
-                raise

@@ -13,6 +13,7 @@ import pyarrow as pa
 from etcray.history.cluster_reads import Present
 from etcray.history.maintenance.backups import Backups
 from etcray.history.opened import receipts_of
+from etcray.history.threads import Threads
 from etcray.protocol.spec import ClusterSpec
 from etcray_storage import versions
 from etcray_storage.backup.manifests import Users
@@ -99,9 +100,8 @@ class Copy:
         self.receipts = receipts_of(spec, self.store)
         role = SimpleNamespace(wait_until_entitled=lambda *_: True)
         origin = Origin(spec.name, f"{spec.cluster_id:x}")
-        self.backups = Backups(origin, self.store, self, members, role, self.receipts, _raise)
+        self.backups = Backups(origin, self.store, self, members, role, self.receipts, Threads(_raise))
         self.backups.may_inline = True
-        self.backups._start = lambda: None
         self.backups.set_plan(spec.history.backups)
 
     def wait_for(self, *_: object) -> bool:
