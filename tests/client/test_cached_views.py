@@ -18,6 +18,7 @@ from etcray.client import (
     CacheTooLargeError,
     Client,
     Delete,
+    EtcrayError,
     NotAnsweredError,
     Put,
     StaleCacheError,
@@ -410,3 +411,19 @@ def test_a_view_has_only_what_its_user_may_read(kind, tmp_path):
         for read in (view.sync, view.get_prefix):
             with pytest.raises(AccessDeniedError):
                 read()
+
+
+@pytest.mark.parametrize("outage", ["silent", "refusing"])
+@pytest.mark.parametrize("is_loaded", [True, False], ids=["probing", "starting"])
+def test_a_closed_view_does_not_wait_for_the_timeout_of_its_call(outage, is_loaded):
+    with ServingGateway() as gateway, Client(gateway.address, timeout=HOUR) as client:
+        view = client.cached("p/")
+        if is_loaded:
+            view.sync()
+        gateway.member.silent, gateway.member.leaderless = outage == "silent", outage == "refusing"
+        calls = gateway.call(gateway.server.counters).calls
+        outcome = cache._copies.attach(client, b"p/", view._reader._options).request()
+        wait_for(lambda: gateway.call(gateway.server.counters).calls > calls, "the copy's call")
+        view.close()
+        wait_for(lambda: not copy_threads(), "the end of the copy's thread")
+        assert isinstance(outcome.result(), EtcrayError)

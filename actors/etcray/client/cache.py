@@ -88,6 +88,28 @@ class _SingleStreamWatch(Watch):
             raise self._state.error
 
 
+class _StoppableCaller(Caller):
+    """A caller whose calls and watches another thread can end, so that none lasts until its timeout."""
+
+    _is_stopped = False
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self._watches.cancel_all()
+        self._channels.close()
+
+    def check(self) -> None:
+        if self._is_stopped:
+            raise UnavailableError(Code.CANCELED, "the cached copy was closed")
+
+    def _repeat(self, attempt: Callable[[str, float], T], *, writes: bool) -> T:
+        def attempt_unless_stopped(endpoint: str, seconds: float) -> T:
+            self.check()
+            return attempt(endpoint, seconds)
+
+        return super()._repeat(attempt_unless_stopped, writes=writes)
+
+
 class _Follower:
     """One load of a prefix, and the watch that keeps it current, on one endpoint. Every method raises
     EtcrayError when that has failed; the follower is of no further use then."""
@@ -163,7 +185,7 @@ class _Copy:
         self.is_stopped = False
         self.failure = "the store has not answered in time"
         """Why the copy is not confirmed."""
-        self._caller = Caller(owner.endpoints, owner.timeout, *owner._tls_options)
+        self._caller = _StoppableCaller(owner.endpoints, owner.timeout, *owner._tls_options)
         self._caller._identity = copy_of(owner._identity)
         self._caller._follow(owner._finder)
         self._jitter = random.Random()
@@ -228,6 +250,7 @@ class _Copy:
         with self._lock:
             self.abandon()
             self._fail(error or UnavailableError(Code.CANCELED, "the cached copy was closed"))
+        self._caller.stop()
         self._wake.set()
 
     def abandon(self) -> None:
@@ -259,7 +282,10 @@ class _Copy:
     def _follow(self) -> None:
         """Load the prefix, and keep it current until the copy ends or that fails."""
         caller = self._caller
-        with _SingleStreamWatch(caller._watches, caller.timeout, self.prefix, None, prefix=True) as watch:
+        with caller._watches.lock:  # `stop` comes before the check, or finds the watch
+            caller.check()
+            watch = _SingleStreamWatch(caller._watches, caller.timeout, self.prefix, None, prefix=True)
+        with watch:
             mirror = Mirror(self.prefix, lambda: self._max_bytes, threading.RLock())
             began_at = self._begin()
             follower = _Follower(caller, watch, mirror, self._wake)

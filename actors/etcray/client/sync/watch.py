@@ -60,11 +60,15 @@ class WatchStream:
         with self.lock:
             self.send(self.hub.request_progress())
 
-    def close(self) -> None:
-        """Cancels all watches, and returns when the thread has ended."""
+    def cancel_all(self) -> None:
         with self.lock:
             self.hub.fail(WatchCancelledError(Code.CANCELED, "the client was closed"))
             self.drop_if_idle()
+
+    def close(self) -> None:
+        """Cancels all watches, and returns when the thread has ended."""
+        with self.lock:
+            self.cancel_all()
             thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             thread.join()
