@@ -19,8 +19,15 @@ import msgspec
 
 from etcray.config.client_tls import files_for_own_clients
 from etcray.config.launch_keywords import LaunchKeywords
-from etcray.config.option_table import LaunchOptions, options_from, taking_all_options
-from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, naming_parameters
+from etcray.config.option_table import OPTIONS, LaunchOptions, options_from, taking_all_options, value_of
+from etcray.errors import (
+    ClusterNotFoundError,
+    ClusterRunningError,
+    NodeError,
+    NotReadyError,
+    RayError,
+    naming_parameters,
+)
 from etcray.health.supervised import with_conditions
 from etcray.launching import environments, finding, ray_client
 from etcray.launching import launch as launching
@@ -70,6 +77,29 @@ HISTORY_START_SECONDS: Final = 30.0
 
 LOOK_SECONDS: Final = 0.5
 """How long one poll of the status may block."""
+
+
+_launches: Final[dict[tuple[int, str], tuple[Cluster, LaunchOptions]]] = {}
+"""By process and name, the result of the last `Cluster.launch` and its options."""
+
+
+def _running_as(options: LaunchOptions) -> Cluster | None:
+    """The cluster that this program has launched with these options, if it still runs."""
+    cluster, before = _launches.get((os.getpid(), options.name), (None, options))
+    if cluster is None or not cluster._is_held:
+        return None
+    try:
+        cluster.status()
+    except (ClusterNotFoundError, RayError):
+        cluster.stop()  # it was ended from outside, and the handle still holds its directory
+        return None
+    differing = [row.keyword for row in OPTIONS.values() if value_of(options, row) != value_of(before, row)]
+    if differing:
+        raise ClusterRunningError(
+            f"this program already runs a cluster named {options.name!r}, launched with other values of "
+            f"{', '.join(differing)}. Call its stop() or Cluster.connect({options.name!r}).stop() first"
+        )
+    return cluster
 
 
 def _warn(step: str) -> None:
@@ -167,16 +197,24 @@ class Cluster(Membership, Programs):
         defaults to True; pass None to keep its stored value. `client_tls`, `client_auth`, `backups` and
         `from_backup` also take several options as one object.
 
+        If this program already runs the cluster with the same options, as when a notebook's cell is run
+        again, that handle is returned.
+
         Raises ClusterError (see `etcray.errors`) or DataDirectoryError; nothing is left running then."""
         first = {"nodes": nodes, "gateways": gateways, "name": name, "data_dir": data_dir}
         with naming_parameters():
             chosen = options_from({**first, "listen": listen, "address": address, "history": True, **options})
+        comparable = dataclasses.replace(chosen, data_dir=os.path.abspath(chosen.data_dir))
+        if (running := _running_as(comparable)) is not None:
+            running.wait_ready(timeout, tell=_warn)
+            return running
         cluster = cls.launch_with(chosen, tell=_warn if "history" in options else _warn_also_of_history)
         try:
             cluster.wait_ready(timeout, tell=_warn)
         except BaseException:
             cluster.stop()
             raise
+        _launches[os.getpid(), chosen.name] = cluster, comparable
         return cluster
 
     @classmethod

@@ -270,7 +270,7 @@ def test_two_launches_do_not_share_a_directory(tmp_path: Path) -> None:
     first = state_file.LaunchLock(tmp_path)
     with pytest.raises(ClusterRunningError, match=str(os.getpid())) as refused:
         state_file.LaunchLock(tmp_path)
-    assert f"Cluster.connect({tmp_path.name!r}) connects to it" in str(refused.value)  # for a notebook
+    assert f"Cluster.connect({tmp_path.name!r}) connects to it" in str(refused.value)
     first.release()
     state_file.LaunchLock(tmp_path).release()
 

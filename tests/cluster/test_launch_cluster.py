@@ -16,6 +16,7 @@ import pytest
 
 from etcray import Cluster
 from etcray.client import Client
+from etcray.errors import ClusterRunningError
 from etcray.support.processes import process_lives, wait_until_gone
 
 pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("default")]
@@ -74,3 +75,20 @@ def test_two_clusters_live_side_by_side_and_ctrl_c_leaves_no_process(
         assert left.stdout.split() == []
     assert not list((tmp_path / "run").glob("*.json"))
     check_served(cluster.endpoints, "shared")
+
+
+def test_a_launch_can_be_repeated_as_in_a_notebook(own_ray: None, tmp_path: Path) -> None:
+    def cell(**more: Any) -> Cluster:
+        return Cluster.launch(1, name="cell", data_dir=tmp_path, listen="127.0.0.1:0", history=False, **more)
+
+    with cell() as first:
+        with first.client(20) as kv:
+            kv.put("who", "cell")
+        assert cell() is first
+        with pytest.raises(ClusterRunningError, match=r"other values of max_txn_ops\. Call its stop"):
+            cell(max_txn_ops=7)
+        check_served(first.endpoints, "cell")
+        Cluster.connect("cell").stop()
+        with cell(max_txn_ops=7) as second:
+            assert second is not first
+            check_served(second.endpoints, "cell")

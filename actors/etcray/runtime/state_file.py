@@ -232,7 +232,7 @@ class LaunchLock:
             name = directory.name
             who = f"process {holder}"
             advice = f"`etcray status --name {name}` shows it, `etcray down --name {name}` stops it"
-            if holder == str(os.getpid()):  # a notebook's cell that is run again
+            if holder == str(os.getpid()):
                 who = f"this program, process {holder}"
                 advice = f"Cluster.connect({name!r}) connects to it, and stop() stops it"
             raise ClusterRunningError(
