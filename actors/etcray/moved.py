@@ -46,6 +46,9 @@ MOVED = {
 _FORMER = {new: old for old, new in MOVED.items()}
 # Not in _FORMER: e5b45ba8 has stored hashes with the new name.
 MOVED["etcray.launching.option_table"] = "etcray.config.option_table"
+# Nor are these, which only 7824fbb's pickles of leases name.
+MOVED["etcray.client.asynchronous_keeper"] = "etcray.client.aio.keep_alive"
+MOVED["etcray.client.forks"] = "etcray.client.core.forks"
 
 
 def former_name(module: str) -> str:

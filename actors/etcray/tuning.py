@@ -1,15 +1,32 @@
 """The public import path of `etcray.protocol.tuning` and `etcray.config.tuning_options`."""
 
 from collections.abc import Iterable
-from typing import Final
+from enum import StrEnum
+from typing import Final, NamedTuple
 
 from etcray.config.tuning_options import *  # noqa: F403
 from etcray.config.tuning_options import unused_choices
 from etcray.errors import OptionsError
+from etcray.protocol.spec import Transport as Transport
 from etcray.protocol.tuning import *  # noqa: F403
 
-# The rest is for programs written when the transport was a part of the tuning.
+# The rest is for programs and pickles from when the transport was a part of the tuning.
 TRANSPORTS: Final = ("streams", "calls", "ray", "direct")
+
+
+class GatewayPlace(StrEnum):
+    """The values of `--gateways-in`, which has no effect any more."""
+
+    ACTORS = "actors"
+    MEMBERS = "members"
+
+
+class Knob(NamedTuple):
+    """The bounds and the description of a tuning parameter."""
+
+    least: int
+    most: int
+    meaning: str
 
 
 def without_effect(transport: str | None, gateways_in: str | None, numbers: Iterable[str]) -> list[str]:

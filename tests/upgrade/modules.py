@@ -15,7 +15,7 @@ from importlib import import_module
 from types import ModuleType, NoneType
 from typing import Any, Final
 
-EXPORTING: Final = ("etcray", "etcray.client", "etcray.maps", "etcray_bench.lab")
+EXPORTING: Final = ("etcray", "etcray.client", "etcray.maps", "etcray.testing", "etcray_bench.lab")
 """What their `__all__` has is public."""
 WHOLE: Final = ("etcray.cluster", "etcray.errors", "etcray.spec", "etcray.status", "etcray.tuning")
 """All that they define without an underscore is public."""

@@ -22,6 +22,8 @@ from functools import cache
 from importlib import import_module
 from typing import Any, Final
 
+import pyarrow as pa
+
 from tests.upgrade import modules
 
 ENDPOINT: Final = "127.0.0.1:1"
@@ -76,6 +78,13 @@ def _record(kind: type) -> Any:
     return kind(**required | ({"kind": "bars"} if kind.__name__ == "Plot" else {}))
 
 
+def sql_result() -> Any:
+    sink, table = pa.BufferOutputStream(), pa.table({"n": [1]})
+    with pa.ipc.new_stream(sink, table.schema) as stream:
+        stream.write_table(table)
+    return import_module("etcray.client").SqlResult(7, False, 1.5, sink.getvalue().to_pybytes())
+
+
 def _handles() -> Iterator[Any]:
     client = import_module("etcray.client")
     for name in ("Value", "Version", "ModRevision", "CreateRevision", "Lease"):
@@ -104,6 +113,11 @@ def _handles() -> Iterator[Any]:
             delivery = _record(import_module("etcray.client.objects.queue_items").Delivery)
             yield getattr(client, f"{prefix}Message")(kv.queue("name"), delivery)
     yield client.Nested(kv.txn())
+    yield sql_result()
+    if hasattr(cluster := import_module("etcray").Cluster, "__setstate__"):
+        handle = cluster.__new__(cluster)
+        handle.__setstate__(("name", ENDPOINT))
+        yield handle
 
 
 def _instance(kind: type, handles: dict[type, Any]) -> Any:

@@ -5,22 +5,15 @@ from __future__ import annotations
 import base64
 import json
 import pickle
-import re
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from etcray.maps import MapChangedError
-from tests.upgrade.pickles import fields_of, scalar_fields
+from tests.upgrade.pickles import ENDPOINT, fields_of, scalar_fields, sql_result
 
 RELEASES = sorted(path.stem.rpartition("_")[2] for path in Path(__file__).parent.glob("offered_by_*.txt"))
-NOT_LOADED = {
-    # These two had no codec that stores a pickle. Their SqlError did not load in the release itself, their
-    # lease held its client's internals, and the other classes were replaced or removed.
-    "8399d82": "SqlError|AsyncGrantedLease|ClusterSpec|ClusterStatus|GatewayPlace|Knob|Transport|Tuning",
-    "7824fbb": "SqlError|AsyncGrantedLease|(ClientAuth|ClientTls|Backup|Launch)Options",
-}
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -30,16 +23,31 @@ def test_a_pickle_of_each_public_class_can_be_printed_compared_and_stored_again(
     assert len(records) > len(lines) / 2
     for record in records:
         module, _, name = record["name"].rpartition(".")
-        if re.fullmatch(NOT_LOADED.get(release, ""), name):
-            continue
+        if name == "Tuning":
+            record["fields"].pop("connections_lent", None)  # the parameter is gone
         value = pickle.loads(base64.b64decode(record["pickle"]))
         assert type(value) is getattr(import_module(module), name)
         assert scalar_fields(value).items() >= record["fields"].items(), name
         assert repr(value)
+        assert str(value)
         copy = pickle.loads(pickle.dumps(value))
         assert scalar_fields(copy) == scalar_fields(value)
         if fields_of(type(value)) and type(value).__eq__ is not object.__eq__:
             assert copy == value, name
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_what_has_no_fields_works_after_loading(release):
+    lines = Path(__file__).with_name(f"pickled_by_{release}.txt").read_text().splitlines()
+    pickles = {record["name"]: record.get("pickle") for record in map(json.loads, lines)}
+    error, lease, result = (
+        pickle.loads(base64.b64decode(pickles[f"etcray.client.{name}"]))
+        for name in ("SqlError", "AsyncGrantedLease", "SqlResult")
+    )
+    assert error.reason == "invalid"
+    assert (lease.id, lease.ttl, lease.lost.is_set(), lease._client.endpoints) == (7, 5, False, (ENDPOINT,))
+    assert (result.revision, result.arrow().to_pydict(), result.warning) == (7, {"n": [1]}, "")
+    assert vars(result).keys() == vars(sql_result()).keys()
 
 
 def test_the_errors_of_map_load_from_the_module_that_first_defined_them():

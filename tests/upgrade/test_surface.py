@@ -48,7 +48,7 @@ DIFFERENCES = {
         # The launcher's own helpers and removed tuning choices, which 7824fbb did not have any more.
         r"etcray.cluster:(NAME|NODES_IN_WORDS|READY_SECONDS|STOP_SECONDS|describe_problems|hopeless)\b",
         r"etcray.spec:gateway_actor_name\(index=\)",
-        r"etcray.tuning:(GatewayPlace|Knob|Transport|(Tuning|tuned).(connections_lent|gateways_in|transport))",
+        r"etcray.tuning:(Tuning|tuned).(connections_lent|gateways_in|transport)",
     ),
     # The options also serve `etcray up` and `configure`, where None keeps the stored value.
     "7824fbb": (r"LaunchOptions\(history=True\)",),

@@ -110,9 +110,9 @@ class AccessDeniedError(EtcrayError):
 class SqlError(EtcrayError):
     """A SQL query was rejected or stopped."""
 
-    def __init__(self, code: Code, message: str, reason: str) -> None:
+    def __init__(self, code: Code, message: str, reason: str = "") -> None:
         super().__init__(code, message)
-        self.args = (code, message, reason)  # what pickle calls the class with
+        self.args = (code, message, reason)  # older pickles have the reason only among the attributes
         self.reason = reason
         """Correct the query after invalid, refused or retention. Ask for less, or raise the limits, after
         timeout, too_many_rows or out_of_memory. Retry after busy or cancelled."""

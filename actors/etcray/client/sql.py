@@ -72,6 +72,11 @@ class SqlResult:
         self.lineage: Final = msgspec.json.decode(metadata.get(b"etcray.lineage", b"{}"), type=Lineage)
         """The `cluster_id` whose revisions these are, and the `ancestors` from which it was restored."""
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """The schema gives the attributes that the pickle of an earlier release lacks."""
+        SqlResult.__init__(self, 0, False, 0.0, state["_table"].schema.serialize().to_pybytes())
+        vars(self).update(state)
+
     @property
     def columns(self) -> list[str]:
         names: list[str] = self._table.column_names

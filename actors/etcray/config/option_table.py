@@ -28,7 +28,7 @@ from etcray.protocol.spec import (
     HistorySpec,
 )
 from etcray.protocol.tuning import KNOBS
-from etcray.support.older_pickles import loads_older_pickles
+from etcray.support.older_pickles import loads_older_pickles, was_named_tuple
 from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
 from etcray_storage import versions
 from etcray_storage.limits import HISTORY_UNREAD_BYTES_MAX, HISTORY_UNREAD_SECONDS_MAX, KIB, MIB
@@ -50,6 +50,7 @@ def _etcds(type: types.Type, help: str, default: object = "", **columns: Any) ->
     return option(type, help, default, etcd=True, stored=True, **columns)
 
 
+@was_named_tuple
 @loads_older_pickles()
 @dataclass(frozen=True, slots=True)
 class BackupOptions:
@@ -82,6 +83,7 @@ class BackupOptions:
     )
 
 
+@was_named_tuple
 @loads_older_pickles()
 @dataclass(frozen=True, slots=True)
 class ClientTlsOptions:
@@ -113,6 +115,7 @@ class ClientTlsOptions:
     client_key_file: str | None = _etcds(_FILE, "The private key of --client-cert-file.")
 
 
+@was_named_tuple
 @loads_older_pickles()
 @dataclass(frozen=True, slots=True)
 class ClientAuthOptions:
@@ -145,6 +148,15 @@ class ClientAuthOptions:
     *("must_exist", "cluster_id", "auto_restore"),
     *("follow", "follow_cacert", "follow_cert", "follow_key", "follow_user", "follow_password_file"),
     *("sql_memory_bytes", "sql_spill_bytes", "sql_threads", "sql_time_limit"),
+    reordered=(  # 7824fbb
+        *("name", "nodes", "gateways", "data_dir", "listen", "advertise_client_urls", "address"),
+        *("replace_after", "history", "history_retention_seconds", "history_retention_revisions"),
+        *("history_retention_bytes", "audit", "durability", "transport", "gateways_in", "tune"),
+        *("heartbeat_interval", "election_timeout", "quota_backend_bytes", "quota_prefix"),
+        *("auto_compaction_mode", "auto_compaction_retention", "backups", "from_snapshot", "from_backup"),
+        *("members_on", "gateways_on", "leader_on", "zone_label", "replicas", "client_tls", "client_auth"),
+        *("dashboard", "is_command"),
+    ),
 )
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaunchOptions:

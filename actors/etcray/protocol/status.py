@@ -12,6 +12,7 @@ from etcray.protocol.conditions import Condition, is_healthy
 from etcray.protocol.history import BackupStatus, SourceStatus
 from etcray.protocol.spec import ClientTls
 from etcray.protocol.tuning import Tuning
+from etcray.support.older_pickles import UpdatesKeywords
 from etcray_storage.progress import Progress
 from etcray_storage.types import NOBODY, ClusterId, Index, MemberId, Term
 
@@ -178,7 +179,7 @@ class AlarmReport(msgspec.Struct, frozen=True, kw_only=True):
     """The cause and the remedy, in one line."""
 
 
-class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
+class ClusterStatus(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_only=True):
     """The cluster, as its supervisor last saw it (at most about a second ago)."""
 
     name: str
@@ -237,6 +238,10 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     and the warnings above repeat some of them."""
     is_assessed: bool = False
     """False from a supervisor of an earlier release, which sends no conditions."""
+
+    @staticmethod
+    def _update(keywords: dict[str, Any]) -> None:
+        keywords.setdefault("serving", keywords.get("ready"))  # 8399d82 had one field for both
 
     @property
     def healthy(self) -> bool:

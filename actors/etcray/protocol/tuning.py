@@ -14,10 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
+from etcray.support.older_pickles import UpdatesKeywords
 from etcray_storage import limits
 from etcray_storage.limits import MIB
 
@@ -62,7 +63,7 @@ KNOBS: Final[Mapping[str, tuple[int, int]]] = {
 """The minimum and maximum of each numeric field of `Tuning`, derived from the limits that depend on it."""
 
 
-class Tuning(msgspec.Struct, frozen=True, kw_only=True):
+class Tuning(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_only=True):
     """A cluster's tunable settings. A cluster file from an older release gets the defaults."""
 
     durability: Durability = Durability.SYNCED
@@ -74,6 +75,11 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     appends_in_flight: int = limits.APPENDS_IN_FLIGHT_MAX
     append_bytes: int = limits.APPEND_BYTES_MAX
     relay_above_gateways: int = RELAY_ABOVE_GATEWAYS
+
+    @staticmethod
+    def _update(keywords: dict[str, Any]) -> None:
+        for name in ("transport", "gateways_in", "connections_lent"):  # fields of 8399d82
+            keywords.pop(name, None)
 
     def __post_init__(self) -> None:
         """Raises ValueError, so that an invalid stored value is refused like any damaged file."""

@@ -1,23 +1,28 @@
 # etcray: pure
-"""Lets a class with slots gain fields, although stored values hold pickles of it."""
+"""Lets a class change its fields, although stored values hold pickles of it."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import inspect
+from collections.abc import Callable, Sequence
 from dataclasses import MISSING, fields
 from typing import Any, TypeVar
+
+import msgspec
 
 T = TypeVar("T")
 
 
-def loads_older_pickles(*inserted: str) -> Callable[[type[T]], type[T]]:
+def loads_older_pickles(*inserted: str, reordered: Sequence[str] = ()) -> Callable[[type[T]], type[T]]:
     """For a frozen dataclass with slots, whose pickle lists its values in order: fields that an older pickle
     lacks get their defaults. A new field must come last. `inserted` names those that one release put
-    elsewhere."""
+    elsewhere, and `reordered` all fields of a release that had fewer than any other, in its order."""
 
     def set_state(self: Any, values: list[Any]) -> None:
         names = [field.name for field in fields(self)]
-        if len(values) <= len(names) - len(inserted):
+        if len(values) == len(reordered):
+            names = list(reordered)
+        elif len(values) <= len(names) - len(inserted):
             names = [name for name in names if name not in inserted]
         stored = dict(zip(names, values, strict=False))
         for field in fields(self):
@@ -30,3 +35,27 @@ def loads_older_pickles(*inserted: str) -> Callable[[type[T]], type[T]]:
         return kind
 
     return decorate
+
+
+def was_named_tuple(kind: type[T]) -> type[T]:
+    """For a dataclass that was a NamedTuple, and whose fields all have defaults. The pickle of a NamedTuple
+    passes its values to `__new__`, and never calls `__init__`."""
+
+    def new(cls: type[T], *values: Any, **_: Any) -> T:
+        made = object.__new__(cls)
+        if values:
+            kind.__init__(made, *values)
+        return made
+
+    kind.__signature__ = inspect.signature(kind)  # type: ignore[attr-defined]
+    kind.__new__ = staticmethod(new)  # type: ignore[assignment]
+    return kind
+
+
+class UpdatesKeywords(msgspec.StructMeta):
+    """For a keyword-only Struct, whose pickle calls the class with its fields. The class's `_update` first
+    changes the keywords of an earlier release in place. Decoding a message does not pass here."""
+
+    def __call__(cls: Any, *values: Any, **keywords: Any) -> Any:
+        cls._update(keywords)
+        return super().__call__(*values, **keywords)

@@ -60,6 +60,10 @@ class ProcessBound:
         return self._generation != _generation
 
 
+Belonging: Final = ProcessBound
+"""Its name in pickles of 7824fbb."""
+
+
 def _reset_state() -> None:
     global _generation
     _generation += 1

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from etcray.client import results
 from etcray.client.core import calls
@@ -102,7 +102,10 @@ class GrantedLease(OwnedLease):
         is_lost = self.lost.is_set() and not self.is_inherited
         return type(self), (self._client, self.id, self.ttl, 0.0), (expiry, is_lost)
 
-    def __setstate__(self, state: tuple[float, bool]) -> None:
+    def __setstate__(self, state: tuple[float, bool] | dict[str, Any]) -> None:
+        if isinstance(state, dict):  # of an earlier release, whose deadline is on another process's clock
+            type(self).__init__(self, state["_client"], state["id"], state["ttl"], 0.0)
+            state = 0.0, vars(state["lost"])["_value"]
         expiry, is_lost = state
         self.deadline, self._is_copy = time.monotonic() + min(expiry - time.time(), self.ttl), True
         if is_lost:
