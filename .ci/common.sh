@@ -2,6 +2,7 @@
 # What .ci/run and .ci/long share. Source it in the top directory.
 
 ETCD_VERSION=v3.7.4
+PYRIGHT_VERSION=1.1.414
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/etcray
 work=$(mktemp -d) || exit
 trap 'rm -rf "$work"' EXIT
@@ -101,11 +102,13 @@ build_current_etcd() (
 )
 
 install_programs() {
-    local tools=$cache/etcd-$ETCD_VERSION
+    local tools=$cache/etcd-$ETCD_VERSION pyright=$cache/pyright-$PYRIGHT_VERSION
     stage "Debian packages" install_packages
     [ -x "$tools/etcdutl" ] || stage "build etcd $ETCD_VERSION" build_current_etcd "$tools"
+    [ -x "$pyright/node_modules/.bin/pyright" ] ||
+        stage "install pyright" npm install --silent --no-save --prefix "$pyright" "pyright@$PYRIGHT_VERSION"
     # Last, so that tests which take any etcd get the one that most developers have.
-    PATH=$PATH:$tools
+    PATH=$PATH:$tools:$pyright/node_modules/.bin
 }
 
 build_wheel() {

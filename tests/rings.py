@@ -78,6 +78,7 @@ ROTATING: Final = (
     "tests/storage/kubernetes/",
     "tests/storage/query/",
     "tests/stress/",
+    "tests/testing/test_project.py::test_a_type_checker",
     "tests/tidy/test_failures.py",
     "tests/tidy/test_rings.py",
     "tests/transport/",

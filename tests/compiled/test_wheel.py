@@ -35,6 +35,7 @@ TESTS: Final = (
     *(f"tests/storage/machine/test_{name}.py" for name in ("machine", "machine_sessions", "plain", "txn")),
     *(f"tests/storage/mvcc/test_{name}.py" for name in ("columns", "mvcc_key_index", "range")),
     "tests/storage/test_wire.py",
+    "tests/testing/test_server.py",
 )
 """Those of what is compiled."""
 

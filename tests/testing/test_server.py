@@ -1,0 +1,100 @@
+"""`LocalServer`, as clients of every kind see it."""
+
+import json
+import socket
+import sys
+import tempfile
+import threading
+import urllib.request
+
+import grpc
+import pytest
+
+from etcray.client import AccessDeniedError, Client
+from etcray.testing import LocalServer, server
+from etcray.testing.plugin import etcray_server
+from etcray_storage.errors import ListenError
+from etcray_storage.proto import rpc_pb2
+from etcray_storage.versions import NEWEST
+from tests.waiting import wait_for
+
+__all__ = ["etcray_server"]
+
+
+@pytest.mark.parametrize("_again", range(2))
+def test_each_test_has_a_new_store(etcray_server, _again):
+    kv = etcray_server.client()
+    assert (kv.range("", prefix=True).kvs, kv.leases()) == ((), ())
+    assert kv.put("a", "1", lease=kv.lease(60)).revision == 2
+    assert etcray_server._member.status().cluster_version == NEWEST
+
+
+def test_other_clients_are_served(etcray_server):
+    with grpc.insecure_channel(etcray_server.endpoint, [("grpc.enable_http_proxy", 0)]) as channel:
+        put = channel.unary_unary("/etcdserverpb.KV/Put")
+        put(rpc_pb2.PutRequest(key=b"a", value=b"1").SerializeToString(), timeout=30)
+    url = f"http://{etcray_server.host}:{etcray_server.port}"
+    with urllib.request.urlopen(f"{url}/v3/kv/range", b'{"key": "YQ=="}', 30) as answer:
+        assert json.load(answer)["kvs"][0]["value"] == "MQ=="
+    with urllib.request.urlopen(f"{url}/health", timeout=30) as answer:
+        assert json.load(answer)["health"] == "true"
+    assert [member.client_urls for member in etcray_server.client().members()] == [(url,)]
+
+
+def test_an_expiry_ends_only_its_lease_and_needs_no_user(etcray_server):
+    kv = etcray_server.client(30, user="root", password="secret")
+    ending, staying = kv.lease(3600), kv.lease(3600)
+    kv.put("ending", "", lease=ending)
+    kv.put("staying", "", lease=staying)
+    kv.auth.add_role("root")
+    kv.auth.add_user("root", "secret")
+    kv.auth.grant_role("root", "root")
+    kv.auth.enable()
+    with pytest.raises(AccessDeniedError):
+        etcray_server.client().get("ending")
+    etcray_server.expire_lease(ending.id)
+    assert [pair.key for pair in kv.range("", prefix=True).kvs] == [b"staying"]
+    assert kv.leases() == (staying.id,)
+    with pytest.raises(ValueError, match=f"no lease {ending.id}"):
+        etcray_server.expire_lease(ending.id)
+
+
+def test_connections_are_broken_and_the_data_stays(etcray_server):
+    etcray_server.client().put("a", "1")
+    with socket.create_connection((etcray_server.host, etcray_server.port), 30) as connection:
+        connection.sendall(b"HEAD /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert connection.recv(4096).startswith(b"HTTP/1.1 200")
+        etcray_server.break_connections()
+        assert connection.recv(4096) == b""
+    assert etcray_server.client().get("a").text == "1"
+
+
+@pytest.fixture
+def nothing_is_left(tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    threads, interval = set(threading.enumerate()), sys.getswitchinterval()
+    sys.setswitchinterval(0.004)
+    yield
+    assert sys.getswitchinterval() == 0.004
+    sys.setswitchinterval(interval)
+    assert not list(tmp_path.iterdir())
+    wait_for(lambda: set(threading.enumerate()) <= threads, lambda: f"the end of {threading.enumerate()}")
+
+
+def test_a_closed_server_leaves_nothing_although_clients_were_busy(nothing_is_left):
+    with LocalServer() as closed, Client(closed.endpoint) as outside:
+        outside.watch("a")
+        closed.client().session(ttl=60).open()
+        closed.close()
+    for use in (closed.client, closed.break_connections, lambda: closed.expire_lease(1)):
+        with pytest.raises(RuntimeError, match="closed"):
+            use()
+
+
+def test_a_failed_start_leaves_nothing(nothing_is_left, monkeypatch):
+    def refuse(*_, **__):
+        raise ListenError("no port")
+
+    monkeypatch.setattr(server, "LocalGateway", refuse)
+    with pytest.raises(ListenError):
+        LocalServer()
