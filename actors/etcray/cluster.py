@@ -449,7 +449,7 @@ class Cluster(Membership, Programs):
 
     def configure_with(self, options: LaunchOptions, *, timeout: float = CONFIGURE_SECONDS) -> list[str]:
         """As `configure`, with the options as one object."""
-        self.status()  # raises for a release that lacks the call
+        self.status()  # raises for a release that is too old
         with ray_connection.calls(self._session):
             if options.backups.directory not in (None, "", OFF):
                 ray_client.check_absolute(options.backups.directory or "")
@@ -458,6 +458,7 @@ class Cluster(Membership, Programs):
     def restart(self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent) -> None:
         """Do a rolling restart of all processes, for example to upgrade. `timeout` applies to each
         process. A cluster to which etcray was shipped keeps that version."""
+        self.status()  # raises for a release that is too old
         if environments.is_shipped(self._actors_environment()):
             tell(
                 "warning: this cluster keeps the etcray that its launch shipped; to upgrade, launch it again"

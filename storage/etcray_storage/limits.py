@@ -150,9 +150,6 @@ VERIFY_STEP_ROWS: Final = 4_096
 VERIFY_STEP_BYTES: Final = 4 * MIB
 """The limits of one scrubbing step, which takes about 10 ms."""
 
-SNAPSHOT_CHUNK_BYTES: Final = 1 * MIB
-"""One piece of a snapshot on its way to a lagging member."""
-
 # --- history ----------------------------------------------------------------------------------
 HISTORY_UNREAD_BYTES_MAX: Final = 1024 * MIB
 HISTORY_UNREAD_SECONDS_MAX: Final = 24 * 3600

@@ -8,10 +8,10 @@ and the older release can still open every directory.
     1   commit 7824fbb and earlier
     2   the command CLUSTER_VERSION; log segments with columns
     3   answers to commands hold references in place of values, in sessions and in the state hash
-    4   snapshots for lagging members are streams, not files
+    4   snapshots for lagging members are streams; only e5b45ba8 and earlier send files below it
     5   commands are refused beyond `machine.budget`; sessions do not keep very large responses
     6   the command SOURCE_CHANGES, and the state that it leaves
-    7   four times as many sessions are remembered; a member that supports it also takes a relay's calls
+    7   four times as many sessions are remembered
     8   the replicated clock can go back; backups of format 4
 """
 
@@ -26,11 +26,9 @@ from etcray_storage.commands import CommandKind
 FIRST: Final = 1
 LOG_COLUMNS: Final = 2
 ANSWER_REFERENCES: Final = 3
-SNAPSHOT_STREAMS: Final = 4
 COMMAND_BUDGET: Final = 5
 SOURCE_CHANGES: Final = 6
 MANY_GATEWAYS: Final = 7
-"""More sessions, relays, and reads that gateways confirm with followers."""
 CLOCK_STEPS: Final = 8
 """The replicated clock follows a leader's clock that was set back."""
 INLINE_BACKUPS: Final = 8

@@ -46,7 +46,7 @@ def make_member_streams_faulty(faults: Path, member: int) -> None:
     def call_through_cuts(self: PeerLinks, peer: int, kind: Kind, request: bytes, seconds: float) -> bytes:
         _look(cut_file(faults, here, member_place(peer)))
         answer = call(self, peer, kind, request, seconds)
-        if kind in (Kind.SNAPSHOT_CHUNK, Kind.STREAM_CHUNK):
+        if kind == Kind.STREAM_CHUNK:
             with snapshots_file(faults).open("ab") as file:
                 file.write(b".")
         _look(cut_file(faults, member_place(peer), here))

@@ -41,7 +41,7 @@ class CountedLink:
     async def call(self, kind, request):
         self._cluster.calls[self._member, kind] += 1
         if (self._member, kind) in self._cluster.unknown:
-            raise MemberUnreachableError("an older release knows no such call")
+            raise MemberUnreachableError("this call fails")
         return await self._link.call(kind, request)
 
 
@@ -197,7 +197,7 @@ def test_the_loss_of_a_member_is_a_pause_and_no_write_is_applied_twice(cluster, 
     assert cluster.relay() not in (0, member, cluster.leader().spec.id)
 
 
-def test_members_of_an_older_release_are_not_used_as_relays(by_calls):
+def test_a_gateway_calls_the_leader_if_all_relays_fail(by_calls):
     by_calls.unknown |= {(member, Kind.RELAY) for member in by_calls.board.members}
     assert len(set(by_calls.put_at_all(b"key"))) == GATEWAYS
     assert by_calls.calls_to_leader()[Kind.PROPOSE] >= GATEWAYS

@@ -165,13 +165,14 @@ def test_a_lost_reply_is_made_up_for(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("stop_first", [False, True], ids=["cut off", "stopped"])
-@pytest.mark.parametrize("version", [versions.FIRST, versions.NEWEST], ids=["file", "stream"])
+@pytest.mark.parametrize(
+    "version", [versions.FIRST, versions.NEWEST], ids=["first version", "newest version"]
+)
 @pytest.mark.slow
 def test_a_member_that_lags_behind_the_log_is_brought_back_by_a_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stop_first: bool, version: int
 ) -> None:
     monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_ENTRIES", 5)
-    monkeypatch.setattr("etcray.member.snapshots.sender.SNAPSHOT_CHUNK_BYTES", 1000)
     monkeypatch.setattr("etcray.member.snapshots.sender.STREAM_CHUNK_BYTES", 1000)
     with LocalCluster(tmp_path, upkeep=Upkeep(cluster_version=version)) as cluster:
         cluster.open_session(SESSION)

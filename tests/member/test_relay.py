@@ -13,7 +13,6 @@ from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.support.waiters import Waiter, run
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage import versions
 from etcray_storage.commands import Batch, CommandKind, encode_batch
 from etcray_storage.errors import NOT_CAPABLE, SESSION_EXPIRED
 from etcray_storage.limits import GATEWAYS_MAX
@@ -97,17 +96,6 @@ def test_a_merged_call_refuses_only_the_commands_that_are_too_new(tmp_path):
         replies = api.decode_merged_replies(cluster.leader().answer(Kind.PROPOSE_MERGED, request))
         told = [(reply.answer.errors, reply.answer.revisions) for reply in replies]
         assert told == [([NOT_CAPABLE.number], [1]), ([0], [2]), ([0], [2])]
-
-
-@pytest.mark.slow
-def test_a_member_does_not_relay_to_a_leader_of_an_older_release(tmp_path, monkeypatch):
-    with LocalCluster(tmp_path, timing=STEADY) as cluster:
-        relay = relay_of(cluster)
-        monkeypatch.setattr(versions, "MANY_GATEWAYS", versions.NEWEST + 1)
-        steps = relay.relay_later(relayed(Batch(7, 0, 0, b"", [])))
-        assert list(steps) == []
-        reply = relay.relay(relayed(Batch(7, 0, 0, b"", [])))
-        assert (reply.outcome, reply.leader) == (api.Outcome.NOT_LEADER, cluster.leader().spec.id)
 
 
 def poll_once(calls):

@@ -12,12 +12,9 @@ import pytest
 
 from etcray.member.opened import OpenMember
 from etcray.member.snapshots import installer as snapshot_installer
-from etcray.member.snapshots.installer import REFUSED
 from etcray.protocol.envelope import (
-    SnapshotChunk,
     StreamChunk,
     StreamChunkReply,
-    decode_snapshot_chunk_reply,
     decode_stream_chunk_reply,
     encode,
 )
@@ -39,24 +36,6 @@ def opened(cluster: LocalCluster, member: MemberId) -> OpenMember:
     found = cluster.board.members[member]._opened
     assert found is not None
     return found
-
-
-def newest_snapshot(leader: OpenMember, recipient: MemberId, directory: Path) -> SnapshotChunk:
-    """All of it in one piece, as the leader would send it."""
-    leader.storage.flush()
-    file = leader.storage.tables.export_snapshot(directory)
-    fence = leader.replica.fence
-    return SnapshotChunk(
-        fence.cluster,
-        fence.member,
-        fence.incarnation,
-        recipient,
-        file.meta,
-        file.sha256,
-        file.size_bytes,
-        0,
-        file.path.read_bytes(),
-    )
 
 
 def newest_stream(leader: OpenMember, recipient: MemberId) -> list[StreamChunk]:
@@ -92,10 +71,7 @@ def test_a_newer_snapshot_does_not_take_the_place_of_one_that_was_accepted(
         accepted = wait_for(lambda: installer._accepted, "an accepted snapshot")
         cluster.put(SESSION, 101, b"last", b"one")
         leading = opened(cluster, cluster.leader().spec.id)
-        newer = newest_snapshot(leading, lagging, tmp_path / "newer")
-        assert newer.meta.index > accepted.index
-        reply = cluster.board.members[lagging].receive_snapshot_chunk(encode(newer))
-        assert decode_snapshot_chunk_reply(reply).next_offset == REFUSED
+        assert leading.applier.machine.applied_index > accepted.index
         reply = cluster.board.members[lagging].receive_stream_chunk(
             encode(newest_stream(leading, lagging)[0])
         )
@@ -210,15 +186,6 @@ def test_a_stream_that_was_given_up_is_removed(
     assert not pair.follower.installer._verified
 
 
-def test_a_file_that_was_replaced_is_not_offered_to_the_core(pair: Pair, tmp_path: Path) -> None:
-    installer = pair.follower.installer
-    whole = newest_snapshot(pair.leader, pair.follower.replica.member, tmp_path / "file")
-    installer.receive_file(encode(whole))
-    assert whole.meta in installer._verified
-    installer.receive_file(encode(msgspec.structs.replace(whole, sha256="0" * 64, data=b"other")))
-    assert not installer._verified
-
-
 def test_a_member_without_room_says_so_and_catches_up_once_it_has_some(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -239,4 +206,3 @@ def test_a_member_without_room_says_so_and_catches_up_once_it_has_some(
             said = 'snapshot_refused reason="no space left on device'
             wait_for(lambda: said in (directory / "events.log").read_text() or None, "the event")
         assert cluster.wait_until_equal() == expected
-        assert not list(tmp_path.glob("**/outgoing"))

@@ -8,7 +8,7 @@ _INDEX = "tests/storage/mvcc/test_mvcc_key_index.py"
 _RANGE = "tests/storage/mvcc/test_range.py"
 _MACHINE = "tests/storage/machine/test_machine.py"
 _TABLES = "tests/storage/mvcc/test_tables.py"
-_SNAPSHOT = "tests/storage/mvcc/test_snapshot.py"
+_SNAPSHOT = "tests/storage/mvcc/test_snapshot_stream.py"
 _DURABLE = (
     "tests/storage/mvcc/test_tables_crash.py"
     "::test_file_is_durable_before_it_gets_its_name_and_the_name_before_anybody_relies_on_it"
@@ -285,58 +285,28 @@ MUTANTS = (
         (_TABLES + "::test_revisions_beyond_the_meta_row_are_corrupt",),
     ),
     Mutant(
-        "a snapshot's digest is not looked at",
-        "S15",
-        (Edit("snapshot.opened", "    if actual != sha256:\n", "    if False:\n"),),
-        (_SNAPSHOT + "::test_flipped_bit_anywhere_is_refused",),
-    ),
-    Mutant(
         "a snapshot that lacks rows is installed",
         "S15",
         (
             Edit(
-                "install._check",
-                "    if (revisions, items) != expected or newest > manifest.revision:\n",
-                "    if newest > manifest.revision:\n",
+                "_Building.finish",
+                "        if (revisions, items) != expected or newest > manifest.revision:\n",
+                "        if newest > manifest.revision:\n",
             ),
         ),
         (_SNAPSHOT,),
-    ),
-    Mutant(
-        "a chunk behind a gap is accepted",
-        "S15",
-        (
-            Edit(
-                "SnapshotReceiver.accept",
-                "            if 0 <= skip < len(chunk):\n",
-                "            skip = max(skip, 0)\n            if skip < len(chunk):\n",
-            ),
-        ),
-        (_SNAPSHOT + "::test_receiver_asks_for_what_is_missing_after_a_gap_or_a_restart",),
-    ),
-    Mutant(
-        "a received snapshot is not verified",
-        "S15",
-        (
-            Edit(
-                "SnapshotReceiver.finish",
-                "        if size != total_bytes or self._sha256(path, size) != sha256:\n",
-                "        if size != total_bytes:\n",
-            ),
-        ),
-        (_SNAPSHOT + "::test_receiver_forgets_a_damaged_or_short_snapshot",),
     ),
     Mutant(
         "a snapshot has the membership of another moment",
         "B2",
         (
             Edit(
-                "finish_install",
-                "manifest.compact_revision, manifest.membership)\n",
-                "manifest.compact_revision, type(manifest.membership)())\n",
+                "_Building.finish",
+                "manifest.compact_revision, meta.membership)",
+                "manifest.compact_revision, type(meta.membership)())",
             ),
         ),
-        (_SNAPSHOT + "::test_install_replaces_the_state_for_good",),
+        (_SNAPSHOT + "::test_a_stream_carries_what_a_compaction_leaves",),
     ),
     Mutant(
         "the hash of keys does not cover versions",

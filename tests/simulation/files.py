@@ -7,8 +7,6 @@ well: there is a difference between a log that was compacted and a log that reme
 
 from __future__ import annotations
 
-import hashlib
-import io
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
@@ -22,14 +20,12 @@ from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
 from etcray_storage.mvcc.tables.events import EventRows, in_range, take_piece
 from etcray_storage.mvcc.tables.schema import Meta
-from etcray_storage.mvcc.tables.snapshots.snapshot import SnapshotFile
 from etcray_storage.types import (
     Entry,
     HardState,
     Incarnation,
     Index,
     Membership,
-    SnapshotMeta,
     Term,
 )
 from tests.simulation.disk import Disk, Disks, DurableTables
@@ -77,13 +73,6 @@ class Path:
     def iterdir(self) -> Iterator[Path]:
         """Only for the directory of `etcdctl snapshot save`, which no simulated client calls."""
         raise FileNotFoundError(self._path)
-
-    def open(self, _mode: str) -> io.BytesIO:
-        self.disk.read()
-        return io.BytesIO(self.disk.files[self._path])
-
-    def unlink(self, missing_ok: bool = False) -> None:
-        self.disk.files.pop(self._path, None)
 
 
 class Identity(NamedTuple):
@@ -417,13 +406,6 @@ class Tables:
         meta = self._durable.meta
         items = [(part, key, value) for (part, key), value in self._durable.items.items()]
         return meta, _encode_stored(_Stored(meta, _needed(self._durable.rows, meta.compact_revision), items))
-
-    def export_snapshot(self, directory: Path) -> SnapshotFile:
-        meta, data = self.encoded()
-        path = directory / f"snapshot-{meta.applied_term}-{meta.applied_index}.tar"
-        self._disk.write(lambda: self._disk.files.update({str(path): data}))
-        described = SnapshotMeta(meta.applied_index, meta.applied_term, meta.membership)
-        return SnapshotFile(path, len(data), hashlib.sha256(data).hexdigest(), described)  # type: ignore[arg-type]
 
     def close(self) -> None:
         with self._write_lock:

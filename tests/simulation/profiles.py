@@ -50,7 +50,6 @@ class Profile:
 
 _SMALL_LOG: dict[str, float] = {
     "LOG_CATCH_UP_ENTRIES": 15,
-    "SNAPSHOT_CHUNK_BYTES": 700,
     "STREAM_CHUNK_BYTES": 700,
 }
 

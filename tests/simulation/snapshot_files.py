@@ -2,54 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable, Iterator
 
-from etcray_storage.errors import StorageCorruptError
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Built, Part, PartKind
 from etcray_storage.types import SnapshotMeta
 from tests.simulation.disk import DurableTables
 from tests.simulation.files import Path, Tables, decode_stored
-
-
-class SnapshotReceiver:
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._disk = directory.disk
-
-    def _name(self, sha256: str) -> str:
-        return f"{self._directory}/incoming-{sha256}.part"
-
-    def accept(self, sha256: str, total_bytes: int, offset: int, chunk: bytes) -> int:
-        self._disk.check_holder()
-        files, name = self._disk.files, self._name(sha256)
-        for other in [other for other in files if "/incoming-" in other and other != name]:
-            del files[other]
-        present = files.get(name, b"")
-        if 0 <= len(present) - offset < len(chunk):
-            present += chunk[len(present) - offset :]
-            files[name] = present
-        return len(present)
-
-    def finish(self, sha256: str, total_bytes: int) -> Path:
-        data = self._disk.files.get(self._name(sha256), b"")
-        if len(data) != total_bytes or hashlib.sha256(data).hexdigest() != sha256:
-            self.discard()
-            raise StorageCorruptError(f"snapshot {sha256} was damaged on its way")
-        self._disk.write(lambda: None)
-        return Path(self._name(sha256))
-
-    def discard(self) -> None:
-        for name in [name for name in self._disk.files if "/incoming-" in name]:
-            del self._disk.files[name]
-
-
-def prepare_install(_directory: Path, path: Path, sha256: str, _quota_bytes: int) -> DurableTables:
-    data = path.disk.files.get(str(path), b"")
-    if hashlib.sha256(data).hexdigest() != sha256:
-        raise StorageCorruptError(f"snapshot {path} is not the one that was verified")
-    path.disk.write(lambda: None)
-    return tables_of(data)
 
 
 def tables_of(data: bytes) -> DurableTables:

@@ -30,8 +30,6 @@ from etcray_storage.files.disk_space import Ballast
 from etcray_storage.log import Log
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.tables.pieces import read_ahead
-from etcray_storage.mvcc.tables.snapshots.install import prepare_install
-from etcray_storage.mvcc.tables.snapshots.snapshot import SnapshotReceiver
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import StreamReceiver, parts_of
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.simulation import files, leader_log, primitives, snapshot_files
@@ -115,13 +113,11 @@ def substituted(
             (wall_ms, lambda: primitives.Time.time_ns() // 1_000_000),
             (Log, files.Log),
             (Tables, files.Tables),
-            (SnapshotReceiver, snapshot_files.SnapshotReceiver),
             (StreamReceiver, snapshot_files.StreamReceiver),
             (parts_of, snapshot_files.parts_of),
             (read_ahead, snapshot_files.read_ahead),
             (Ballast, files.Ballast),
             (disk_use.measure, lambda *_: {}),
-            (prepare_install, snapshot_files.prepare_install),
             (LeaderLog, leader_log.LeaderLog),
             (EventLog, leader_log.EventLog),
             (Raft, raft_class),

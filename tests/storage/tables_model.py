@@ -13,7 +13,6 @@ from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows, Point, RevisionRow, StateItem
 from etcray_storage.mvcc.tables.generations import Builder, publish
 from etcray_storage.mvcc.tables.schema import EMPTY, insert_meta
-from etcray_storage.mvcc.tables.snapshots.install import prepare_install
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Part, StreamReceiver
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.types import Index, MemberId, Membership, Term
@@ -189,13 +188,8 @@ def open_compressing_all(directory: Path) -> Tables:
     return Tables.open(directory)
 
 
-def install_snapshot(directory: Path, snapshot: Path, sha256: str) -> Tables:
-    """In place of the tables in that directory, which nobody has open."""
-    return Tables.open_installed(directory, prepare_install(directory, snapshot, sha256))
-
-
 def install_stream(directory: Path, parts: Iterable[Part]) -> Tables:
-    """The same from a stream."""
+    """In place of the tables in that directory, which nobody has open."""
     directory.mkdir(exist_ok=True)
     receiver = StreamReceiver(directory)
     built = [receiver.add(part) for part in parts][-1]

@@ -12,11 +12,14 @@ import pytest
 from tests.upgrade.messages import describe, incompatible, spoken
 
 RECORDED = sorted(Path(__file__).parent.glob("spoken_by_*.txt"))
+RETIRED = ("SnapshotChunk ", "SnapshotChunkReply ", "Kind - SNAPSHOT_CHUNK:")
+"""Snapshots as files, which e5b45ba8 sends only below cluster version 4."""
 
 
 @pytest.mark.parametrize("file", RECORDED, ids=lambda path: path.stem)
 def test_messages_only_grow(file: Path) -> None:
-    assert incompatible(file.read_text().splitlines(), spoken()) == []
+    lines = [line for line in file.read_text().splitlines() if not line.startswith(RETIRED)]
+    assert incompatible(lines, spoken()) == []
 
 
 def test_nested_messages_of_other_modules_are_listed() -> None:

@@ -18,6 +18,7 @@ import pytest
 import etcray
 import etcray_storage
 from etcray import Client
+from etcray.runtime import run_file
 from etcray_storage import versions
 from tests.waiting import wait_for
 
@@ -134,8 +135,10 @@ def test_a_released_cluster_is_upgraded_under_load(tmp_path):
 
 @pytest.mark.long("one cluster for each release")
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["8399d82", "7824fbb", "2d906fa4"])
-def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release):
+@pytest.mark.parametrize(
+    ("release", "by_address"), [("8399d82", True), ("7824fbb", False), ("2d906fa4", True)]
+)
+def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release, by_address):
     machine = Installation(tmp_path)
     machine.install(*check_out(tmp_path / "released", release))
     up = ("up", "--detach", "--nodes=1", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0")
@@ -146,10 +149,13 @@ def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release):
             kv.put("key", "value")
         machine.install_this_version()
         for command in (("restart",), ("status",), ("config", "set", "quota-backend-bytes=4G")):
-            with pytest.raises(AssertionError, match=r"too old .*etcray down .*etcray up"):
+            with pytest.raises(AssertionError, match=r"^Error: .*too old .*etcray down .*etcray up"):
                 machine.etcray(*command)
         assert all(psutil.pid_exists(one["process_id"]) for one in (*before["members"], *before["gateways"]))
-        machine.etcray("down")
+        # With an address, `down` calls the supervisor instead of signalling the launcher.
+        record = run_file.read("rolling")
+        machine.etcray("down", *(("--address", record.ray_address) if by_address else ()))
+        wait_for(lambda: not record.launcher_lives, "the end of the launcher")
         machine.etcray(*up)
         with Client(machine.status()["endpoints"], timeout=60) as kv:
             assert kv.get("key").text == "value"

@@ -102,7 +102,6 @@ class Member:
     def _route(self, opened: OpenMember) -> None:
         """Fill the tables of member methods, for this opening."""
         self.calls = {
-            Kind.SNAPSHOT_CHUNK: self.receive_snapshot_chunk,
             Kind.STREAM_CHUNK: self.receive_stream_chunk,
             Kind.HISTORY: _encoded(self.history),
             Kind.STATUS: lambda _empty: api.encode(self.status()),
@@ -224,10 +223,6 @@ class Member:
         """Handle a peer's reply that arrived on this member's link."""
         self.hear(envelope)
         self.settle(WRITE_SECONDS_MAX)
-
-    def receive_snapshot_chunk(self, payload: bytes) -> bytes:
-        with self._in_use() as opened:
-            return opened.installer.receive_file(payload)
 
     def receive_stream_chunk(self, payload: bytes) -> bytes:
         with self._in_use() as opened:

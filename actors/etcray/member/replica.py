@@ -37,12 +37,10 @@ from etcray.raft.log import LogReader
 from etcray.raft.messages import Message
 from etcray.raft.raft import Raft
 from etcray.raft.ready import SnapshotWanted, SoftState
-from etcray_storage import versions
 from etcray_storage.commands import CommandKind, PrefixQuotas, encode_cluster_version, encode_prefix_quotas
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.proto.rpc_pb2 import CompactionRequest
 from etcray_storage.types import (
-    NOBODY,
     ClusterId,
     Entry,
     HardState,
@@ -243,13 +241,6 @@ class Replica:
     def is_removed(self) -> bool:
         """Whether this member was removed from the cluster."""
         return self._told_removed or self.applier.machine.is_removed(self.member)
-
-    def can_relay(self) -> bool:
-        """False if this member was removed, or its leader runs a release that takes no merged calls."""
-        leader = self.driver.soft_state.leader
-        if leader in (NOBODY, self.member):
-            return not self.driver.is_retired
-        return self._versions.last_reported(leader) >= versions.MANY_GATEWAYS
 
     def adopt(self, machine: StateMachine) -> None:
         """Switch to the state machine of an installed snapshot. The caller holds `applier.state`."""

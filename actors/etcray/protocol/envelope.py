@@ -38,28 +38,6 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The newest cluster version that the sender supports."""
 
 
-class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One piece of a snapshot file on its way to a lagging member."""
-
-    cluster: ClusterId
-    sender: MemberId
-    sender_incarnation: Incarnation
-    recipient: MemberId
-    meta: SnapshotMeta
-    sha256: str
-    """The hash of the whole file. It identifies the snapshot, and is verified after the last chunk."""
-    size_bytes: int
-    """The size of the whole file."""
-    offset: int
-    data: bytes
-
-
-class SnapshotChunkReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The offset of the next chunk to send; `size_bytes` once the whole file is verified."""
-
-    next_offset: int
-
-
 class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One piece of one part of a snapshot stream (`etcray_storage.mvcc.tables.snapshots.snapshot_stream`)."""
 
@@ -87,7 +65,5 @@ class StreamChunkReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 encode = msgspec.msgpack.Encoder().encode
 decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
-decode_snapshot_chunk = msgspec.msgpack.Decoder(SnapshotChunk).decode
-decode_snapshot_chunk_reply = msgspec.msgpack.Decoder(SnapshotChunkReply).decode
 decode_stream_chunk = msgspec.msgpack.Decoder(StreamChunk).decode
 decode_stream_chunk_reply = msgspec.msgpack.Decoder(StreamChunkReply).decode

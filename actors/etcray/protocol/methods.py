@@ -8,7 +8,7 @@ from enum import IntEnum
 
 
 class Kind(IntEnum):
-    """The type of a call, or of a frame on the transport `direct`. Numbers are never reused."""
+    """The type of a call, or of a frame on `direct`. Numbers, such as 17, are not reused."""
 
     CHALLENGE = 1
     PROOF = 2
@@ -20,7 +20,6 @@ class Kind(IntEnum):
     """A call raised an exception; the payload is its text."""
     MESSAGES = 16
     """A peer's Envelope. It has no reply unless its sender was removed."""
-    SNAPSHOT_CHUNK = 17
     PROPOSE = 18
     READ = 19
     KEEP_ALIVE = 20
@@ -34,14 +33,14 @@ class Kind(IntEnum):
     BACKUP = 28
     LOG_ENTRIES = 29
     PIECE = 30
-    """SNAPSHOT_CHUNK to PIECE are member calls; see `Member.calls` and `Member.waiting_calls`."""
+    """PROPOSE to PIECE are member calls; see `Member.calls` and `Member.waiting_calls`."""
     QUERY = 32
     CANCEL_QUERY = 33
     NOTE_REQUESTS = 34
     HISTORY_PEER = 35
     """QUERY to HISTORY_PEER, STATUS and PIECE are the calls of the history; see `history.listener`."""
     STREAM_CHUNK = 31
-    """A chunk of a snapshot stream; SNAPSHOT_CHUNK is a chunk of a snapshot file."""
+    """A chunk of a snapshot stream."""
     RELAY = 40
     """A gateway's call to a member that merges it with others; see `etcray.member.relay`."""
     PROPOSE_MERGED = 41

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import time
@@ -209,10 +210,15 @@ def find_actor(name: str) -> Any:
     """The handle of a named actor of etcray's, or None."""
     import ray
 
+    # Ray logs a traceback if the actor's class is of a release that is too old; see `actor_classes`.
+    loader = logging.getLogger("ray._private.function_manager")
+    loader.disabled = True
     try:
         handle = ray.get_actor(name, namespace=RAY_NAMESPACE)
     except ValueError:
         return None
+    finally:
+        loader.disabled = False
     return with_positional_arguments(handle) if is_client() else handle
 
 

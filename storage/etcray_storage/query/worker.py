@@ -1,7 +1,7 @@
 """The child process that runs users' SQL: `python -m etcray_storage.query_worker ARGUMENTS`.
 
-The arguments are the directory of the parts and the memory in MiB; then, unless an earlier version starts it,
-the threads, the spill directory and its limit in bytes.
+The arguments are the directory of the parts, the memory in MiB, the threads, the spill directory and its
+limit in bytes.
 
 It reads frames from its standard input and writes frames to its standard output. One thread reads, so that
 a cancellation reaches a query that runs; the other answers. The tail's rows stay here between queries,
@@ -138,7 +138,7 @@ def main() -> None:
     os.set_blocking(2, False)  # a pipe that is read only after this process has ended
     os.dup2(2, 1)  # whatever prints must not break the framing
     warm_up(memory_mib)
-    threads, spill, spill_bytes = sys.argv[3:] or ("1", "", "0")
+    threads, spill, spill_bytes = sys.argv[3:]
     address_space = (
         max(HISTORY_QUERY_ADDRESS_SPACE_MIB, 3 * memory_mib) + (int(threads) - 1) * THREAD_ADDRESS_SPACE_MIB
     )

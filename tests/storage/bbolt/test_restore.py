@@ -73,8 +73,8 @@ def test_snapshots_and_databases_of_every_release(tmp_path: Path, tool: Tool) ->
         with restored(file, tmp_path / f"tables{number}") as stored:
             assert state_of(stored) == expected
             exported = stored.tables.export_snapshot(tmp_path / f"exported{number}")
-        write_database(exported.path, MEMBERS[:1])
-        assert_restores(tool, exported.path.with_name("db"), tmp_path / f"again{number}", expected)
+        write_database(exported, MEMBERS[:1])
+        assert_restores(tool, exported.with_name("db"), tmp_path / f"again{number}", expected)
 
 
 def assert_restores(tool: Tool, file: Path, directory: Path, expected: State) -> None:
@@ -227,8 +227,8 @@ def test_users_roles_and_passwords_go_there_and_back(tmp_path: Path, tool: Tool)
         credentials = stored.machine.read(*read_by((OWN, 0, 0, 0), ReadKind.CREDENTIALS, b"ann"))
         assert len(decode_credentials(credentials.body).secret) == SECRET_BYTES
         exported = stored.tables.export_snapshot(tmp_path / "exported")
-    write_database(exported.path, MEMBERS[:1])
-    tool.restore(exported.path.with_name("db"), tmp_path / "again" / "member0", "--skip-hash-check")
+    write_database(exported, MEMBERS[:1])
+    tool.restore(exported.with_name("db"), tmp_path / "again" / "member0", "--skip-hash-check")
     with (
         EtcdCluster(tmp_path / "again", members=1, binary=tool.etcd) as etcd,
         Endpoint(etcd.endpoints[0]) as store,

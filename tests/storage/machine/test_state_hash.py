@@ -30,12 +30,13 @@ from etcray_storage.commands import (
 from etcray_storage.loading import load_machine
 from etcray_storage.machine import state_hash
 from etcray_storage.machine.machine import StateMachine
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, PutRequest
 from etcray_storage.types import Entry, EntryKind, MemberId
 from tests.storage.machine.test_machine_property import decisions, writes
 from tests.storage.machine_driver import MEMBERS, SESSION, MachineDriver, MemberCommand, with_rows
-from tests.storage.tables_model import install_snapshot
+from tests.storage.tables_model import install_stream
 
 Step = Message | LeaseExpiry | LeaseCheckpoint | MemberCommand
 
@@ -166,9 +167,7 @@ def test_hash_goes_with_the_tables_and_with_snapshots(tmp_path: Path) -> None:
     assert flush is not None
     source.stage(flush)
     source.write()
-    exported = source.export_snapshot(tmp_path)
-    (tmp_path / "target").mkdir()
-    installed = install_snapshot(tmp_path / "target", exported.path, exported.sha256)
+    installed = install_stream(tmp_path / "target", parts_of(source, 0))
     restored = load(installed)
     assert (restored.applied_index, restored.state_hash) == (
         driver.machine.applied_index,

@@ -13,8 +13,9 @@ from etcray_storage import errors
 from etcray_storage.errors import EtcdError
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables.kv_hash import KvHash, hash_revisions
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables.tables import Tables
-from tests.storage.tables_model import Model, delete, flush, install_snapshot, put, puts, write_as_it_is
+from tests.storage.tables_model import Model, delete, flush, install_stream, put, puts, write_as_it_is
 
 
 def hashed(tables: Tables, revision: int = 0) -> KvHash:
@@ -167,9 +168,7 @@ def test_members_that_write_and_drop_at_different_times_have_equal_hashes(
     low = max(members[0].compact_revision, 1)
     for revision in {0, low, (low + members[0].revision) // 2, members[0].revision}:
         assert hashed(members[0], revision) == hashed(members[1], revision)
-    exported = members[0].export_snapshot(directory)
-    (directory / "third").mkdir()
-    third = install_snapshot(directory / "third", exported.path, exported.sha256)
+    third = install_stream(directory / "third", parts_of(members[0], 0))
     assert hashed(third) == hashed(members[1])
     for tables in (*members, third):
         tables.close()

@@ -22,7 +22,6 @@ from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import (
     flush,
-    install_snapshot,
     install_stream,
     open_compressing_all,
     pair_of,
@@ -119,13 +118,11 @@ def test_a_snapshot_of_tables_that_are_larger_than_the_memory_is_installed(
 ) -> None:
     path, shape = written
     tables = Tables.open(path, MEMORY_MIB)
-    file = tables.export_snapshot(tmp_path)
+    assert tables.export_snapshot(tmp_path).exists()
     streamed = install_stream(tmp_path / "streamed", parts_of(tables, 0))
     tables.close()
-    (tmp_path / "installed").mkdir()
-    for installed in (streamed, install_snapshot(tmp_path / "installed", file.path, file.sha256)):
-        check(installed, shape)
-        installed.close()
+    check(streamed, shape)
+    streamed.close()
 
 
 @pytest.mark.sample(1)

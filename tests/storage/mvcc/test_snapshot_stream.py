@@ -69,6 +69,13 @@ def test_writes_and_a_rewrite_between_the_parts_change_nothing(tmp_path: Path, s
     installed.close()
 
 
+def test_an_install_replaces_tables_that_cannot_be_opened(tmp_path: Path, source: Tables) -> None:
+    (tmp_path / "peer").mkdir()
+    (tmp_path / "peer" / "mvcc-00000007.duckdb").write_bytes(b"damaged")
+    install_stream(tmp_path / "peer", parts_of(source, 0)).close()
+    assert names(tmp_path / "peer") == ["mvcc-00000008.duckdb"]
+
+
 def test_closed_tables_give_no_end(source: Tables) -> None:
     parts = parts_of(source, 0)
     assert next(parts).kind == PartKind.BEGIN

@@ -26,10 +26,10 @@ from etcray_storage.errors import StorageFullError
 from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.mvcc.tables import generations, schema, table_file
 from etcray_storage.mvcc.tables import tables as tables_module
-from etcray_storage.mvcc.tables.snapshots import install
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import StreamReceiver, parts_of
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.images import Images
-from tests.storage.tables_model import Model, install_snapshot, names, puts, read_history
+from tests.storage.tables_model import Model, install_stream, names, puts, read_history
 
 pytestmark = pytest.mark.slow
 
@@ -60,7 +60,6 @@ class TablesImages(Images):
         self.before(monkeypatch, generations, "sync_file")
         self.before(monkeypatch, generations, "_remove")
         self.before(monkeypatch, tables_module, "publish")
-        self.before(monkeypatch, install, "publish")
 
 
 def make_state(directory: Path, seed: int, flushes: int = 6) -> tuple[Tables, Model]:
@@ -98,16 +97,18 @@ def test_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader, newer = make_state(tmp_path / "leader", 2, flushes=9)
-    exported = leader.export_snapshot(tmp_path / "snapshots")
+    parts = list(parts_of(leader, 0))
     leader.close()
     tables, older = make_state(tmp_path / "tables", 3)
     images = TablesImages(tmp_path / "tables", tmp_path)
     with monkeypatch.context() as patch:
         images.before_all(patch)
-        prepared = install.prepare_install(tmp_path / "tables", exported.path, exported.sha256)
+        receiver = StreamReceiver(tmp_path / "tables")
+        prepared = [receiver.add(part) for part in parts][-1].path
         tables.close()
         installed = Tables.open_installed(tmp_path / "tables", prepared)
     images.take()
+    receiver.discard()
     newer.check(installed, rewritten=True)
     installed.close()
     assert len(images.taken) > 15
@@ -220,11 +221,11 @@ class TablesMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.written.index > 0)
     @rule()
     def move_by_snapshot(self) -> None:
-        exported = self.tables.export_snapshot(self.root / "snapshots")
+        parts = list(parts_of(self.tables, 0))
         self.tables.close()
         self.generation += 1
         self.directory().mkdir()
-        self.tables = install_snapshot(self.directory(), exported.path, exported.sha256)
+        self.tables = install_stream(self.directory(), parts)
         self.model = self.written.copy()
         self.written.check(self.tables, rewritten=True)
 

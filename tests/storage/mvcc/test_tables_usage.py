@@ -12,10 +12,10 @@ from etcray_storage.mvcc.columns import ROW_BYTES
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables.rewrite import Rewrite
 from etcray_storage.mvcc.tables.schema import REVISIONS
-from etcray_storage.mvcc.tables.snapshots.install import prepare_install
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables.space import Space
 from etcray_storage.mvcc.tables.tables import Tables
-from tests.storage.tables_model import Model, delete, flush, open_compressing_all, put
+from tests.storage.tables_model import Model, delete, flush, install_stream, open_compressing_all, put
 
 ARCHIVES = sorted((Path(__file__).parents[2] / "upgrade").glob("stored_by_*.tar.xz"))
 
@@ -59,10 +59,9 @@ def test_the_count_equals_the_model_whatever_happens_to_the_files(tmp_path: Path
             tables.close()
             tables = Tables.open(directory)
         elif step == "install":
-            snapshot = tables.export_snapshot(tmp_path / "snapshots")
-            prepared = prepare_install(directory, snapshot.path, snapshot.sha256)
+            parts = list(parts_of(tables, 0))
             tables.close()
-            tables = Tables.open_installed(directory, prepared)
+            tables = install_stream(directory, parts)
         assert tables.live_bytes == expected(model), step
     tables.close()
 

@@ -13,7 +13,6 @@ from etcray_storage.loading import load_machine
 from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import Point, RevisionRow, TablesClosedError
 from etcray_storage.mvcc.tables import layout, table_file
-from etcray_storage.mvcc.tables.snapshots.install import prepare_install
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import flush, install_stream, open_compressing_all, pair_of, put, read_current
@@ -152,13 +151,8 @@ def test_large_values_of_an_earlier_version_are_rewritten_unless_the_quota_needs
     tables = written(open_compressing_all(tmp_path / "tables"), rows)
     tables.maintain(force=True, quota_bytes=6 * MIB)
     assert compressions(tables) == {"ZSTD"}
-    file = tables.export_snapshot(tmp_path)
-    (tmp_path / "peer").mkdir()
-    prepared = prepare_install(tmp_path / "peer", file.path, file.sha256, 6 * MIB)
-    peer = Tables.open_installed(tmp_path / "peer", prepared)
     streamed = install_stream(tmp_path / "streamed", parts_of(tables, 6 * MIB))
-    assert max(one.size_in_use_bytes for one in (tables, peer, streamed)) < 4 * MIB
-    peer.close()
+    assert max(one.size_in_use_bytes for one in (tables, streamed)) < 4 * MIB
     streamed.close()
     tables.maintain(quota_bytes=60 * MIB)
     assert compressions(tables) == {"Uncompressed"}

@@ -261,7 +261,7 @@ class LargeAnswers:
             return True
         if stream is None:
             transfer.ticket.answered(reply)
-        elif len(reply.body) == transfer.size:  # from a member of an older version
+        elif len(reply.body) == transfer.size:
             stream.write(reply.body[transfer.offset :])
             stream.end()
         else:

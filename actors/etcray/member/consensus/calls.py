@@ -53,7 +53,7 @@ from etcray.protocol.member import (
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Role
 from etcray.support.waiters import ReadWaiter, Steps, Wait
-from etcray_storage import errors, versions
+from etcray_storage import errors
 from etcray_storage.commands import (
     Answer,
     Batch,
@@ -392,8 +392,7 @@ class Calls:
         if now - begun > SLOW_CALL_SECONDS:
             stages = {"confirm": confirmed - begun, "read": now - confirmed}
         state = self._driver.soft_state
-        all_tell_terms = self._applier.machine.cluster_version >= versions.MANY_GATEWAYS
-        quorum = self._driver.nearest_quorum() if linearizable and all_tell_terms else ()
+        quorum = self._driver.nearest_quorum() if linearizable else ()
         return ReadReply(
             Outcome.ANSWERED, state.leader, state.term, self._member, columns.revisions, columns.errors,
             columns.bodies, stages, columns.held or None, quorum,

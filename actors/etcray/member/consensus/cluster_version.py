@@ -26,10 +26,6 @@ class PeerVersions:
     def forget(self, member: MemberId) -> None:
         self._reports.pop(member, None)
 
-    def last_reported(self, peer: MemberId) -> int:
-        """The newest version that this peer has said it supports, however long ago."""
-        return self._reports.get(peer, (-math.inf, versions.FIRST))[1]
-
     def supported(self, peers: Iterable[MemberId], now: float) -> int:
         """The highest version that this member and all these peers, including learners, support."""
         reports = [self._reports.get(peer, (-math.inf, 0)) for peer in peers]

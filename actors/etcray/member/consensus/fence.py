@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from etcray.protocol.envelope import Envelope, SnapshotChunk, StreamChunk, encode
+from etcray.protocol.envelope import Envelope, StreamChunk, encode
 from etcray.raft.messages import Message
 from etcray_storage import versions
 from etcray_storage.types import ClusterId, Incarnation, Index, MemberId
@@ -52,7 +52,7 @@ class Fence:
         """One item for each member that ever existed. No other IDs appear, because only the members' own
         processes know this cluster's ID."""
 
-    def admits(self, message: Envelope | SnapshotChunk | StreamChunk) -> bool:
+    def admits(self, message: Envelope | StreamChunk) -> bool:
         """Whether the message is addressed to this member, and its sender is not fenced off."""
         if message.cluster != self.cluster or message.recipient != self.member:
             return False

@@ -75,7 +75,6 @@ class Maintainer:
         self._routine = routine
         self._on_failure = on_failure
         self._jobs: queue.Queue[Callable[[], None] | None] = queue.Queue(MAINTENANCE_JOBS_MAX)
-        self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="maintainer", daemon=True)
 
     def start(self) -> None:
@@ -89,12 +88,7 @@ class Maintainer:
             return False
         return True
 
-    def pause(self, seconds: float) -> bool:
-        """Sleep inside a job before a retry. False if the member is closing, so the job must end."""
-        return not self._closing.wait(seconds)
-
     def close(self) -> None:
-        self._closing.set()
         if self._thread.is_alive():
             self._jobs.put(None)
             self._thread.join()

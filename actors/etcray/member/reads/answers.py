@@ -2,8 +2,8 @@
 """Turns the state machine's results into a reply of bounded size.
 
 Referenced values are read. A body above `PIECE_BYTES` stays on the member (`held_answers`). A batch of reads
-is answered only up to `REPLY_BYTES` and `REPLY_SECONDS`, and the gateway resends the rest. A gateway of an
-older release supports neither, and gets one complete reply.
+is answered only up to `REPLY_BYTES` and `REPLY_SECONDS`, and the gateway resends the rest. Other callers,
+such as the history, get one complete reply.
 
 An unexpected error here fails only the affected request, and is logged. This module changes no state, so the
 member continues.

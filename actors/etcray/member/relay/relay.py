@@ -125,7 +125,7 @@ class Relay:
 
     def _enqueue(self, lane: _Lane, request: Any, size: int, waiter: Waiter[Any]) -> Outcome | None:
         """Queue a call. Returns None, or the outcome with which it is refused."""
-        if self._is_closed or not self._replica.can_relay():
+        if self._is_closed or self._replica.driver.is_retired:
             return Outcome.NOT_LEADER
         now = self._clock()
         with lane.changed:

@@ -6,9 +6,8 @@
     piece, piece       <--------->  read from the file
     release            ---------->  close the file
 
-The member keeps serving, as it does while it exports a snapshot for a peer. The file is unlinked before its
-first piece is sent, so its space is freed in every case: when the gateway releases it or goes silent, or when
-this process ends.
+The member keeps serving. The file is unlinked before its first piece is sent, so its space is freed in every
+case: when the gateway releases it or goes silent, or when this process ends.
 """
 
 from __future__ import annotations
@@ -129,8 +128,7 @@ class Backups:
         try:
             # A backup must not cause a NOSPACE alarm.
             check_free_space(self._directory.parent, 2 * tables.size_in_use_bytes + DISK_FREE_LOW_BYTES)
-            snapshot = tables.export_snapshot(self._directory)
-            descriptor = self._save(snapshot.path)
+            descriptor = self._save(tables.export_snapshot(self._directory))
         except (OSError, StorageFatalError) as error:
             cause = error if isinstance(error, OSError) else error.__cause__
             if not isinstance(cause, OSError) or cause.errno is None:

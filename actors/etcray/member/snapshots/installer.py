@@ -20,19 +20,14 @@ from etcray.member.consensus.fence import Fence
 from etcray.member.maintenance.flusher import Maintainer
 from etcray.member.storage import MemberStorage
 from etcray.protocol.envelope import (
-    SnapshotChunk,
-    SnapshotChunkReply,
     StreamChunk,
     StreamChunkReply,
-    decode_snapshot_chunk,
     decode_stream_chunk,
     encode,
 )
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray_storage.errors import StorageCorruptError, StorageFullError
-from etcray_storage.limits import MAINTENANCE_RETRY_SECONDS, MIB
-from etcray_storage.mvcc.tables.snapshots.install import prepare_install
-from etcray_storage.mvcc.tables.snapshots.snapshot import SnapshotReceiver
+from etcray_storage.limits import MIB
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Part, PartKind, StreamReceiver
 from etcray_storage.types import SnapshotMeta
 
@@ -41,9 +36,6 @@ ABANDONED_SECONDS: Final = 300.0
 
 PART_BYTES_MAX: Final = 2_048 * MIB
 """A part is a group of rows, or one large row. This is the size limit of an Arrow column."""
-
-REFUSED: Final = -1
-"""The reply to a file chunk if its sender is fenced off, the file is damaged, or the disk is full."""
 
 _NOT_TAKEN: Final = StreamChunkReply(False)
 
@@ -95,13 +87,11 @@ class SnapshotInstaller:
         self._driver = driver
         self._maintainer = maintainer
         self._on_refused = on_refused
-        self._tables = storage.directory.path / "tables"
-        self._files = SnapshotReceiver(storage.directory.path / "incoming")
-        self._streams = StreamReceiver(self._tables)
+        self._streams = StreamReceiver(storage.directory.path / "tables")
         self._stream: _Stream | None = None
         self._lock = threading.Lock()
-        self._verified: dict[SnapshotMeta, Callable[[], Path]] = {}
-        """The verified snapshot, if any, with a function that returns the path of its tables."""
+        self._verified: dict[SnapshotMeta, Path] = {}
+        """The verified snapshot, if any, with the path of its tables."""
         self._offers = 0
         """The number of calls that are offering the snapshot to the core. No other snapshot may replace it
         meanwhile, nor once it is accepted: the core cannot revoke its acceptance."""
@@ -117,7 +107,6 @@ class SnapshotInstaller:
     def _discard(self) -> None:
         self._verified, self._stream, self._abandoned_at = {}, None, float("inf")
         self._streams.discard()
-        self._files.discard()
 
     def poll(self) -> None:
         """Discard a snapshot that its sender has abandoned. Call often."""
@@ -133,7 +122,7 @@ class SnapshotInstaller:
             self._is_closed = True
             self._streams.discard()
 
-    # --- receiving: both calls wait for the disk ------------------------------------------------
+    # --- receiving, which waits for the disk ---------------------------------------------------
 
     def receive_stream(self, payload: bytes) -> bytes:
         chunk = decode_stream_chunk(payload)
@@ -141,13 +130,13 @@ class SnapshotInstaller:
             return encode(_NOT_TAKEN)
         with self._lock:
             try:
-                return encode(self._take_of_stream(chunk) if self._may_replace else _NOT_TAKEN)
+                return encode(self._add_chunk(chunk) if self._may_replace else _NOT_TAKEN)
             except (StorageCorruptError, StorageFullError) as error:  # the tables in use are not affected
                 self._on_refused(str(error))
                 self._discard()
                 return encode(_NOT_TAKEN)
 
-    def _take_of_stream(self, chunk: StreamChunk) -> StreamChunkReply:
+    def _add_chunk(self, chunk: StreamChunk) -> StreamChunkReply:
         if chunk.number == 0:
             self._storage.directory.check_owned()
             self._discard()
@@ -159,33 +148,8 @@ class SnapshotInstaller:
         self._abandoned_at = time.monotonic() + ABANDONED_SECONDS
         if built is None:
             return StreamChunkReply(True)
-        self._verified, self._stream = {built.meta: lambda: built.path}, None
+        self._verified, self._stream = {built.meta: built.path}, None
         return StreamChunkReply(True, built.meta)
-
-    def receive_file(self, payload: bytes) -> bytes:
-        """Store a chunk of a snapshot file. The reply has the next offset."""
-        chunk = decode_snapshot_chunk(payload)
-        if not self._fence.admits(chunk):
-            return encode(SnapshotChunkReply(REFUSED))
-        with self._lock:
-            return encode(SnapshotChunkReply(self._take_of_file(chunk) if self._may_replace else REFUSED))
-
-    def _take_of_file(self, chunk: SnapshotChunk) -> int:
-        self._verified, self._stream = {}, None
-        self._streams.discard()
-        self._abandoned_at = time.monotonic() + ABANDONED_SECONDS
-        try:
-            offset = self._files.accept(chunk.sha256, chunk.size_bytes, chunk.offset, chunk.data)
-            if offset == chunk.size_bytes:
-                path, sha256 = self._files.finish(chunk.sha256, chunk.size_bytes), chunk.sha256
-                quota = self._storage.quota_bytes
-                self._verified = {chunk.meta: lambda: prepare_install(self._tables, path, sha256, quota)}
-        except StorageCorruptError:
-            return REFUSED
-        except StorageFullError:
-            self._storage.disk_is_full()
-            return REFUSED
-        return offset
 
     # --- installing -----------------------------------------------------------------------------
 
@@ -213,21 +177,10 @@ class SnapshotInstaller:
         assert submitted, "the maintainer has no room for an accepted snapshot"
 
     def _install(self, meta: SnapshotMeta) -> None:
-        """The core cannot revoke its acceptance, so on a full disk this retries until there is space."""
-        while not self._try_install(meta):
-            if not self._maintainer.pause(MAINTENANCE_RETRY_SECONDS):
-                return
-        self._driver.reset_log(meta)
-
-    def _try_install(self, meta: SnapshotMeta) -> bool:
-        """Replace the tables and the state machine; False on a full disk. The log is reset afterwards,
-        because recovery recognizes tables that are ahead of the log, and finishes the reset."""
+        """Replace the tables and the state machine. The log is reset afterwards, because recovery recognizes
+        tables that are ahead of the log, and finishes the reset."""
         with self._lock:
-            try:
-                prepared = self._verified[meta]()
-            except StorageFullError:
-                return False
-            self._storage.install(prepared)
+            self._storage.install(self._verified[meta])
             self._accepted = None
             self._discard()
-        return True
+        self._driver.reset_log(meta)

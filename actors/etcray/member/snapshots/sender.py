@@ -10,9 +10,6 @@ and then its log is reset.
     InstallSnapshot      ----->  core: is it newer than mine?  -->  rename, load, reset the log
                    <-----------  AppendResponse: I have everything up to its index  <---'
 
-Below cluster version SNAPSHOT_STREAMS the recipient may support only files. Then the leader exports one and
-sends that, and the recipient builds its tables after the core has accepted it.
-
 A large snapshot takes minutes, and writes continue meanwhile. The leader keeps its log from the snapshot's
 index on until the recipient has caught up; otherwise it would immediately need another snapshot.
 """
@@ -32,9 +29,7 @@ from etcray.member.maintenance.flusher import Maintainer
 from etcray.member.replica import Replica
 from etcray.member.storage import MemberStorage
 from etcray.protocol.envelope import (
-    SnapshotChunk,
     StreamChunk,
-    decode_snapshot_chunk_reply,
     decode_stream_chunk_reply,
     encode,
 )
@@ -43,12 +38,10 @@ from etcray.raft.messages import InstallSnapshotRequest
 from etcray.raft.ready import SnapshotWanted
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import StorageFullError
-from etcray_storage.limits import MIB, SNAPSHOT_CHUNK_BYTES
+from etcray_storage.limits import MIB
 from etcray_storage.mvcc.tables.pieces import read_ahead
-from etcray_storage.mvcc.tables.snapshots.snapshot import SnapshotFile
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Part, parts_of
 from etcray_storage.types import Index, MemberId, SnapshotMeta
-from etcray_storage.versions import SNAPSHOT_STREAMS
 
 STREAM_CHUNK_BYTES: Final = 2 * MIB
 """Through Ray, chunks of 1 MiB cost 50 % more per byte, and larger ones cost no less."""
@@ -67,7 +60,6 @@ class SnapshotSender:
         self, storage: MemberStorage, replica: Replica, links: PeerLinks, maintainer: Maintainer
     ) -> None:
         self._storage = storage
-        self._applier = replica.applier
         self._driver = replica.driver
         self._fence = replica.fence
         self._peers = replica.peers
@@ -109,8 +101,7 @@ class SnapshotSender:
         with self._lock:
             self._catching_up[recipient] = index
         try:
-            may_stream = self._applier.machine.cluster_version >= SNAPSHOT_STREAMS
-            sent = self._send_stream(recipient) if may_stream else self._send_file(recipient)
+            sent = self._send_stream(recipient)
             if sent is not None:
                 index, sender = sent.index, self._fence.member
                 self._peers.send(
@@ -155,35 +146,3 @@ class SnapshotSender:
                 checksum = zlib.crc32(data, checksum)
                 yield StreamChunk(*heading, number, kind, begin + len(data) == len(whole), checksum, data)
                 number += 1
-
-    def _send_file(self, recipient: MemberId) -> SnapshotMeta | None:
-        """As `_send_stream`."""
-        file = self._storage.tables.export_snapshot(self._storage.directory.path / "outgoing")
-        try:
-            return file.meta if self._send_chunks(recipient, file) else None
-        finally:
-            file.path.unlink(missing_ok=True)
-
-    def _send_chunks(self, recipient: MemberId, file: SnapshotFile) -> bool:
-        fence = self._fence
-        offset = 0
-        with file.path.open("rb") as source:
-            while offset < file.size_bytes:
-                source.seek(offset)
-                chunk = SnapshotChunk(
-                    fence.cluster,
-                    fence.member,
-                    fence.incarnation,
-                    recipient,
-                    file.meta,
-                    file.sha256,
-                    file.size_bytes,
-                    offset,
-                    source.read(SNAPSHOT_CHUNK_BYTES),
-                )
-                answer = self._links.call(recipient, Kind.SNAPSHOT_CHUNK, encode(chunk), CHUNK_SECONDS)
-                reply = decode_snapshot_chunk_reply(answer)
-                if reply.next_offset == offset or not 0 <= reply.next_offset <= file.size_bytes:
-                    return False
-                offset = reply.next_offset
-        return True

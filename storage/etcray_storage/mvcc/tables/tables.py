@@ -31,6 +31,7 @@ from typing import Final, TypeVar
 from etcray_storage import errors
 from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFatalError, StorageFullError
+from etcray_storage.files import atomic
 from etcray_storage.files.disk_space import check_free_space, free_bytes
 from etcray_storage.files.syncing import sync_directory
 from etcray_storage.limits import CACHE_BYTES, DISK_FREE_LOW_BYTES, KIB, MIB
@@ -55,9 +56,7 @@ from etcray_storage.mvcc.tables.loading import NewestValues, loaded_rows, newest
 from etcray_storage.mvcc.tables.lookup import read_references, read_rows
 from etcray_storage.mvcc.tables.rewrite import Rewrite
 from etcray_storage.mvcc.tables.schema import Meta
-from etcray_storage.mvcc.tables.snapshots import snapshot
 from etcray_storage.mvcc.tables.snapshots.export import write_snapshot
-from etcray_storage.mvcc.tables.snapshots.install import commit_install
 from etcray_storage.mvcc.tables.space import NOTHING_UNREAD, Space, quota_needs_compression
 from etcray_storage.mvcc.tables.staged import first_of, insert_staged, large_bytes_of, rows_between
 from etcray_storage.mvcc.tables.table_file import TableFile
@@ -131,8 +130,8 @@ class Tables:
 
     @classmethod
     def open_installed(cls, directory: Path, prepared: Path) -> Tables:
-        """Replace the tables in `directory`, which are closed by now, by what `prepare_install` has made."""
-        commit_install(directory, prepared)
+        """Replace the tables in `directory`, which are closed by now, by those of a `StreamReceiver`."""
+        publish(prepared, directory)
         return cls.open(directory)
 
     # --- what is on disk ------------------------------------------------------------------------
@@ -470,7 +469,7 @@ class Tables:
         self._complete_from = max(compact_revision, 1)
         self._current.replace(file)
 
-    def export_snapshot(self, directory: Path) -> snapshot.SnapshotFile:
+    def export_snapshot(self, directory: Path) -> Path:
         """Write what is on disk at this moment into one file in `directory`, while writes go on.
 
         `directory` is on the same filesystem as the tables: the file is built beside them, where the
@@ -484,8 +483,8 @@ class Tables:
         ):
             manifest = write_snapshot(engine, work / "snapshot.tar")
             path = directory / f"snapshot-{manifest.term}-{manifest.index}.tar"
-            size, sha256 = snapshot.publish(work / "snapshot.tar", path)
-        return snapshot.SnapshotFile(path, size, sha256, manifest.meta)
+            atomic.publish(work / "snapshot.tar", path)
+        return path
 
     @property
     def name(self) -> str:

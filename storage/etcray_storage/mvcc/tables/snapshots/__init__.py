@@ -1,5 +1,5 @@
 """Snapshots of the tables.
 
-`snapshot_stream` catches up a lagging member. `snapshot` is the same content as a file, for `snapshot save`
-and for earlier cluster versions: `export` writes it, and `install` loads it.
+`snapshot_stream` catches up a lagging member. `snapshot` is the same content as a file, which `export`
+writes for `snapshot save`.
 """

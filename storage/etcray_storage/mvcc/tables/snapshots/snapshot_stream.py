@@ -8,7 +8,10 @@ while the sender reads. The parts, in this order:
     ITEMS       the same
     END         JSON: the `Manifest`, whose counts show that no part is missing
 
-Cluster version SNAPSHOT_STREAMS names this format. Whoever moves the parts checks that they arrive unchanged.
+Whoever moves the parts checks that they arrive unchanged.
+
+The old tables stay in use until `Tables.open_installed` renames the new ones into place. A crash before that
+leaves the old state, and files that the next start removes (see `generations`).
 """
 
 from __future__ import annotations
@@ -26,9 +29,8 @@ from etcray_storage.errors import StorageCorruptError
 from etcray_storage.files.disk_space import check_free_space
 from etcray_storage.mvcc.tables.generations import Builder
 from etcray_storage.mvcc.tables.pieces import pieces
-from etcray_storage.mvcc.tables.schema import ITEMS_ARROW, REVISIONS_ARROW, read_meta
+from etcray_storage.mvcc.tables.schema import ITEMS_ARROW, REVISIONS_ARROW, Meta, insert_meta, read_meta
 from etcray_storage.mvcc.tables.snapshots.export import items_at, manifest_of, revisions_at
-from etcray_storage.mvcc.tables.snapshots.install import finish_install
 from etcray_storage.mvcc.tables.snapshots.snapshot import Manifest
 from etcray_storage.mvcc.tables.space import quota_needs_compression
 from etcray_storage.mvcc.tables.tables import Tables
@@ -150,9 +152,22 @@ class _Building:
             self._inserting.result()
 
     def finish(self, manifest: Manifest) -> Built:
+        """Raises StorageCorruptError unless the rows are those that the manifest counts."""
         self._wait()
         self.is_complete = True
-        return Built(manifest.meta, finish_install(self._builder, manifest))
+        engine, meta = self._builder.engine, manifest.meta
+        insert_meta(
+            engine, Meta(meta.index, meta.term, manifest.revision, manifest.compact_revision, meta.membership)
+        )
+        ((revisions, newest),) = engine.query("SELECT count(*), coalesce(max(main), 0) FROM revisions")
+        ((items,),) = engine.query("SELECT count(*) FROM items")
+        expected = (manifest.revisions_count, manifest.items_count)
+        if (revisions, items) != expected or newest > manifest.revision:
+            raise StorageCorruptError(
+                f"the snapshot holds {revisions} revisions up to {newest} and {items} items; its manifest "
+                f"says {expected[0]} up to {manifest.revision} and {expected[1]}"
+            )
+        return Built(meta, self._builder.finish())
 
     def abandon(self) -> None:
         self._pool.shutdown()
