@@ -392,6 +392,8 @@ class Cluster(Membership, Programs):
                 status = decode_status(ray.get(asked)) if answered else None
             except ray.exceptions.RayError as error:
                 raise self._ended(error) from error
+            except msgspec.ValidationError as error:  # the first release has other fields
+                raise finding.older_release_error(self.name) from error
         if status is not None and not status.supervisor.version:
             raise finding.older_release_error(self.name)
         return status and with_conditions(status)

@@ -12,6 +12,8 @@ from contextvars import ContextVar
 from enum import Enum
 from typing import Any, Final
 
+import msgspec
+
 from etcray.protocol.spec import RAY_NAMESPACE
 from etcray.protocol.status import ClusterStatus, decode_status
 from etcray.runtime import actor_settings, ray_private
@@ -308,9 +310,10 @@ def stop_cluster(
 
     process = 0
     try:
-        process = status().supervisor.process_id
-        if prepare is not None:
-            prepare(status)
+        with suppress(msgspec.ValidationError):  # the status of the first release has other fields
+            process = status().supervisor.process_id
+            if prepare is not None:
+                prepare(status)
         _answer_within(supervisor.stop.remote(), STOP_SECONDS, is_lost)
     except (ray.exceptions.RayError, TimeoutError):
         pass  # The supervisor is dead or stuck. It is killed below in either case.
