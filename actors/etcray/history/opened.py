@@ -83,7 +83,9 @@ class Opened:
             make_reserve(self.store)
             receipts = receipts_of(cluster, self.store)
             follow_spec(self.store, cluster)
-            self.pool = QueryPool(directory, limits=cluster.query_limits)
+            self.pool = QueryPool(
+                directory, limits=cluster.query_limits, kept=0 if cluster.source.endpoints else 1
+            )
         except BaseException:
             self.store.close()
             raise

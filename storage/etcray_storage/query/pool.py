@@ -3,7 +3,8 @@
 Each slot is a thread with one worker. It takes a query from the queue, sends the worker the rows that it
 lacks, and waits for the answer. The caller's thread is the watchdog: on a timeout or cancellation it
 interrupts the worker, and kills it if necessary. A slot replaces a worker that has ended or grown too large,
-without affecting the other slots.
+without affecting the other slots. Slot N has a worker only while the pool has recently had more than N
+queries at once.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import queue
 import signal
 import sys
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -50,6 +52,11 @@ HISTORY_CANCEL_SECONDS: Final = 1.0
 _RESTART_SECONDS: Final = 1.0
 """Between two attempts to start a worker that does not start."""
 
+IDLE_SECONDS: Final = 60.0
+"""A worker ends if the pool has not needed it for this long."""
+
+_START_WAIT_SECONDS: Final = 10.0
+"""A query waits this long for the first worker to start, before its timeout begins."""
 
 _LOOK_SECONDS: Final = 5.0
 """How often a slot checks that its idle worker is alive."""
@@ -94,9 +101,11 @@ class QueryPool:
         directory: Path,
         workers: int = HISTORY_QUERY_WORKERS,
         limits: QueryLimits = _DEFAULT_LIMITS,
+        kept: int = 1,
     ) -> None:
-        """Starts one worker now and the others with the first query, because each takes 0.1 GB and many
-        clusters never run SQL. Queries wait until a worker is ready."""
+        """`kept` workers always run. The others run on demand, because each takes 0.1 GB. Queries wait until
+        a worker is ready."""
+        self._kept = kept
         self._directory = directory
         self._limits = limits
         self._workers = workers
@@ -104,8 +113,10 @@ class QueryPool:
         if limits.spill_bytes:
             with suppress(OSError):  # on a full disk; a query that runs out of memory says that it had none
                 self._spill = [str(make_spill_directory(directory, slot)) for slot in range(workers)]
-        self._mutex = threading.Lock()
-        """Guards `_jobs`, `_processes`, `_ready` and `_closed`."""
+        self._mutex = threading.Condition()
+        """Guards `_jobs`, `_processes`, `_ready` and `_closed`. Slots without a worker wait on it."""
+        self._needed_at = [0.0] * workers
+        """By slot: when a query last ended while there were enough for that slot."""
         self._jobs: dict[str, _Job] = {}
         """By query id: waiting and running."""
         self._processes: dict[int, WorkerProcess] = {}
@@ -116,8 +127,6 @@ class QueryPool:
         self._start_problem = ""
         """Why the last worker did not start; empty if it did."""
         self._stopped = threading.Event()
-        self._asked = threading.Event()
-        """Set by the first query, or when the pool closes."""
         self._queue: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         """Bounded by what `run` lets in."""
         self._jobs_max = workers + HISTORY_QUERIES_WAITING_MAX
@@ -131,8 +140,8 @@ class QueryPool:
     def run(
         self, query: Query, snapshot: Snapshot, sides: SideTables, cancelled: threading.Event | None = None
     ) -> QueryAnswer:
-        """Run a query and wait for its answer, for at most twice its timeout. The caller releases the
-        snapshot.
+        """Run a query and wait for its answer, for at most twice its timeout once a worker runs. The caller
+        releases the snapshot.
 
         A query that no worker takes within its timeout is answered `busy`, or `unavailable` if no worker has
         started. The caller sets `cancelled` before it calls `cancel`, because `cancel` may come too early to
@@ -144,11 +153,13 @@ class QueryPool:
         try:
             if cancelled is not None and cancelled.is_set():
                 return job.failed(CANCELLED, "the query was cancelled")
-            self._asked.set()
             self._queue.put(job)
+            self._await_first_worker(job)
             return self._watch(job)
         finally:
             with self._mutex:
+                needed = min(len(self._jobs), self._workers)
+                self._needed_at[:needed] = [time.monotonic()] * needed
                 self._jobs.pop(query.query_id, None)
 
     def cancel(self, query_id: str) -> bool:
@@ -178,9 +189,9 @@ class QueryPool:
         """Kill all workers; queries that run end with `unavailable`."""
         with self._mutex:
             self._closed = True
+            self._stopped.set()
+            self._mutex.notify_all()
             processes = list(self._processes.values())
-        self._stopped.set()
-        self._asked.set()
         for _ in self._slots:
             self._queue.put(None)
         for process in processes:
@@ -210,7 +221,32 @@ class QueryPool:
                     BUSY, f"{len(self._jobs)} queries are already running or queued: retry in a moment"
                 )
             self._jobs[query.query_id] = job
+            self._mutex.notify_all()
         return None
+
+    def _await_first_worker(self, job: _Job) -> None:
+        deadline = time.monotonic() + _START_WAIT_SECONDS
+        while not (self._ready or self._start_problem or job.answer or job.cancelled or self._closed):
+            if time.monotonic() > deadline:
+                return
+            job.wait(0.02)
+
+    def _is_needed(self, slot: int) -> bool:
+        return slot < max(self._kept, len(self._jobs))
+
+    def _await_need(self, slot: int) -> bool:
+        """False once the pool is closed."""
+        with self._mutex:
+            self._mutex.wait_for(lambda: self._closed or self._is_needed(slot))
+            return not self._closed
+
+    def _retires(self, slot: int) -> bool:
+        """Whether the slot's worker has been idle for too long. If so, it no longer counts as ready."""
+        with self._mutex:
+            if self._is_needed(slot) or time.monotonic() < self._needed_at[slot] + IDLE_SECONDS:
+                return False
+            self._ready.discard(slot)
+            return True
 
     def _watch(self, job: _Job) -> QueryAnswer:
         """Wait for the answer. Interrupt the query at its timeout, and kill the worker if it does not stop.
@@ -257,9 +293,7 @@ class QueryPool:
 
     def _serve(self, slot: int) -> None:
         """The thread of one slot: runs a worker, and replaces it when it ends."""
-        if slot:
-            self._asked.wait()
-        while not self._stopped.is_set():
+        while self._await_need(slot):
             try:
                 problem = self._run_worker(
                     slot, WorkerProcess(self._directory, self._limits, slot, self._workers, self._spill[slot])
@@ -287,7 +321,7 @@ class QueryPool:
                     has_started, self._start_problem = True, ""
                     with self._mutex:
                         self._ready.add(slot)
-                    self._feed(process)
+                    self._feed(slot, process)
         finally:
             status = process.end()
             with self._mutex:
@@ -305,9 +339,9 @@ class QueryPool:
                 if job is not None:
                     job.finish(job.failed(UNAVAILABLE, "the history is shutting down: retry in a moment"))
 
-    def _feed(self, process: WorkerProcess) -> None:
-        """Pass queries to a ready worker until it ends or grows too large, or the pool closes."""
-        while not process.has_ended() and not process.is_worn():
+    def _feed(self, slot: int, process: WorkerProcess) -> None:
+        """Pass queries to a ready worker until it ends, grows too large or is idle, or the pool closes."""
+        while not process.has_ended() and not process.is_worn() and not self._retires(slot):
             try:
                 job = self._queue.get(timeout=_LOOK_SECONDS)
             except queue.Empty:

@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -218,6 +218,19 @@ def test_while_no_worker_starts_queries_are_told_so(tmp_path: Path) -> None:
     snapshot.release()
     pool.close()
     store.close()
+
+
+def test_workers_start_on_demand_and_end_when_idle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcray_storage.query.pool._LOOK_SECONDS", 0.05)
+    with closing(open_store(tmp_path)) as store, closing(QueryPool(tmp_path, workers=3, kept=0)) as pool:
+        snapshot = store.snapshot()
+        for _ in range(2):
+            wait_for(lambda: not pool.process_ids() or None, "the end of all workers")
+            monkeypatch.setattr("etcray_storage.query.pool.IDLE_SECONDS", 600)
+            assert rows_of(pool.run(Query("query", "SELECT 1"), snapshot, empty_sides())) == [(1,)]
+            assert len(pool.process_ids()) == 1
+            monkeypatch.setattr("etcray_storage.query.pool.IDLE_SECONDS", 0)
+        snapshot.release()
 
 
 def test_an_idle_worker_that_dies_is_replaced_before_anyone_notices(served: Served) -> None:
