@@ -30,7 +30,7 @@ BEHIND_SOURCE: Final = "this copy may lack recent changes of its source: see `et
 """The warning of a query under `--follow`. An export looks for it."""
 
 
-class Ancestor(msgspec.Struct, frozen=True):
+class Ancestor(msgspec.Struct, frozen=True, omit_defaults=True):
     """A cluster from which this one was restored, directly or not."""
 
     cluster_id: str
@@ -40,6 +40,8 @@ class Ancestor(msgspec.Struct, frozen=True):
     known_ms: int
     """The ancestor's state between this time and `restored_ms` is unknown."""
     restored_ms: int
+    bump: int = 0
+    """The restore added this much to `revision`, so the revisions in between were only the ancestor's."""
 
 
 class UnknownTime(NamedTuple):
@@ -65,10 +67,14 @@ class Lineage(msgspec.Struct, frozen=True):
         own, others = self._revisions(), other._revisions()
         return max((min(own[one], others[one]) for one in own if one and one in others), default=0)
 
-    def restored(self, revision: int, known_ms: int, restored_ms: int) -> tuple[Ancestor, ...]:
+    def restored(self, revision: int, known_ms: int, restored_ms: int, bump: int = 0) -> tuple[Ancestor, ...]:
         """The ancestors of a cluster that continues this one from a revision."""
-        cut = (msgspec.structs.replace(one, revision=min(one.revision, revision)) for one in self.ancestors)
-        return (*cut, Ancestor(self.cluster_id, revision, known_ms, restored_ms))[-ANCESTORS_MAX:]
+        cut = (_cut(one, revision) for one in self.ancestors)
+        return (*cut, Ancestor(self.cluster_id, revision, known_ms, restored_ms, bump))[-ANCESTORS_MAX:]
+
+    def skipping(self, revision: int) -> Ancestor | None:
+        """The ancestor whose restore skipped this revision; None if the cluster has had it, or may yet."""
+        return next((one for one in self.ancestors if 0 < revision - one.revision < one.bump), None)
 
     def unknown_times(self) -> list[UnknownTime]:
         return [
@@ -79,6 +85,11 @@ class Lineage(msgspec.Struct, frozen=True):
 
     def _revisions(self) -> dict[str, int]:
         return {**{one.cluster_id: one.revision for one in self.ancestors}, self.cluster_id: ALL_REVISIONS}
+
+
+def _cut(ancestor: Ancestor, revision: int) -> Ancestor:
+    bump = max(0, min(ancestor.bump, revision - ancestor.revision))
+    return msgspec.structs.replace(ancestor, revision=min(ancestor.revision, revision), bump=bump)
 
 
 def _reason(ancestor: Ancestor) -> str:

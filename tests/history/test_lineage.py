@@ -45,6 +45,28 @@ def test_an_open_feed_goes_on_after_a_restore_unless_it_returned_an_undone_chang
         assert changed.value.shared_revision == shared
 
 
+@pytest.mark.parametrize("seed", range(20))
+def test_a_feed_resumes_only_at_revisions_that_the_cluster_has_had(seed):
+    choose, lineage, had = random.Random(seed), Lineage("0"), [1]
+    for number in range(1, 4):
+        had += range(had[-1] + 1, had[-1] + 1 + choose.randrange(5))
+        had = had[: choose.randrange(len(had)) + 1]
+        bump = choose.choice((0, 1, 6))
+        lineage = Lineage(str(number), lineage.restored(had[-1], 0, 0, bump))
+        had += [had[-1] + bump] * (bump > 0)
+    for since in range(1, had[-1] + 1):
+        cursor = ChangeCursor(b"", since)
+        if since not in had:
+            with pytest.raises(HistoryChangedError) as changed:
+                cursor.move_to(lineage)
+            assert changed.value.shared_revision == max(one for one in had if one < since)
+            continue
+        assert cursor.move_to(lineage)
+        cursor._span = 2
+        cursor.add([], 0, had[-1])
+        assert cursor.revision in had
+
+
 @pytest.mark.slow
 def test_an_import_is_a_gap_in_the_tail_in_parts_and_after_retention_cuts_it(tmp_path):
     model, store = Model(), open_store(tmp_path)

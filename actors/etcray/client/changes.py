@@ -139,6 +139,10 @@ class ChangeCursor:
         HistoryChangedError if changes after that revision have been taken."""
         if not lineage.cluster_id:  # an earlier etcray
             return True
+        if not self.lineage.cluster_id and (ancestor := lineage.skipping(self._relied_on)):
+            raise _changed_error(
+                ancestor.cluster_id or "from before a restore", lineage.cluster_id, ancestor.revision
+            )
         shared = self.lineage.shared_with(lineage) if self.lineage.cluster_id else _REVISION_MAX
         if self._relied_on > max(shared, _FIRST_CHANGE - 1):
             raise _changed_error(self.lineage.cluster_id, lineage.cluster_id, shared)
@@ -194,6 +198,8 @@ class ChangeCursor:
 
     def _advance(self) -> None:
         self.revision = (self._ready[0].revision if self._ready else self._next[0]) - 1
+        if ancestor := self.lineage.skipping(self.revision):  # a feed could not resume there
+            self.revision = ancestor.revision + ancestor.bump
 
 
 def _place(row: dict[str, Any]) -> tuple[int, bytes]:

@@ -2,7 +2,8 @@
 
 A restored or new cluster writes its first backup before it serves. That backup takes over the location (see
 `etcray_storage.backup.generations`) and records the cluster's first revision, so the next restore starts at a
-higher revision even if the cluster is lost immediately.
+higher revision even if the cluster is lost immediately. A copy (`--follow`) keeps its revision instead:
+its source issues the revisions, so none gets a second meaning.
 
 Storage modules are imported inside the functions, because they load DuckDB and Arrow.
 """
@@ -208,8 +209,8 @@ def _restore_here(spec: ClusterSpec, directory: Path, accept_data_loss: bool, te
         generations = Generations(open_directory(location, staging / restoring.DOWNLOADS))
         tell(f"verifying the newest backup in {generations.root}")
         found = find(generations.root, Point(), show_time, accept_data_loss=accept_data_loss)
-        bump = generations.next_revision() - found.revision
-        options = RestoreOptions(bump, True, accept_data_loss)
+        bump = 0 if spec.source.endpoints else generations.next_revision() - found.revision
+        options = RestoreOptions(bump, bump > 0, accept_data_loss)
         spec = restoring.restore(BackupMoment(location), spec, directory, tell, options, found)
         spec = _take_over(generations, spec, staging / HISTORY_NAME, found)
         later = [

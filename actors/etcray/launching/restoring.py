@@ -163,7 +163,7 @@ def _fill_from_snapshot(
     notes += [f"restored revision {restored.revision:,}", *_bump_note(restored.revision, options)]
     if restored.has_authentication:
         notes += ["authentication is enabled, with the snapshot's users and roles; clients must log in again"]
-    return Lineage().restored(restored.revision, -NO_TIME_MS, now), notes
+    return Lineage().restored(restored.revision, -NO_TIME_MS, now, options.bump_revision), notes
 
 
 def _snapshot_file(location: str, downloads: Path) -> Path:
@@ -201,7 +201,7 @@ def _fill_from_backup(
     if options.history:
         cluster_id = f"{new.cluster_id:x}"
         restoring.restore_history(found, history, cluster_id, now, tell, bump_revision=bump)
-    ancestors = found.backup.lineage.restored(found.revision, found.time_ms, now)
+    ancestors = found.backup.lineage.restored(found.revision, found.time_ms, now, bump)
     return ancestors, list(_notes_of_backup(found, leases, new, options))
 
 
@@ -228,7 +228,7 @@ def _notes_of_backup(
                 f"warning: the original cluster redacted {prefix}, but this one keeps new values under it. "
                 f"To prevent that, run `etcray config set --name {new.name} history-redact={prefix}`"
             )
-    if found.revision + bump < found.newest.revision:
+    if found.revision + bump < found.newest.revision and not new.source.endpoints:
         yield (
             f"warning: the original cluster reached revision {found.newest.revision:,}. If its clients will "
             "connect to this one, restore with --bump-revision and --mark-compacted to go beyond that"

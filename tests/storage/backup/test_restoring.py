@@ -110,6 +110,7 @@ def test_sql_continues_from_the_compacted_past(store, model, tmp_path, options) 
     back_up(store, tmp_path / "b", model.time_ms + 9)
     spec, _ = restore(BackupMoment(str(tmp_path / "b")), tmp_path / "here", options)
     assert [(one.cluster_id, one.revision) for one in spec.ancestors] == [("cafe", 61)]
+    assert spec.ancestors[0].bump == options.bump_revision
     revision = 61 + options.bump_revision
     with tables_of(spec) as stored:
         state = state_of(stored, 20)
