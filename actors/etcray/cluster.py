@@ -32,7 +32,7 @@ from etcray.health.supervised import with_conditions
 from etcray.launching import environments, finding, ray_client
 from etcray.launching import launch as launching
 from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_of, places
-from etcray.launching.readiness import Waiting
+from etcray.launching.readiness import Waiting, notes_of_copy
 from etcray.maps import calls
 from etcray.maps.calls import Programs
 from etcray.operations.backing_up import (
@@ -428,8 +428,8 @@ class Cluster(Membership, Programs):
             watch(status)
             if waiting.is_over(status, clock()):
                 assert status is not None, "no answer, and yet it serves"
-                if waiting.warning:
-                    tell(waiting.warning)
+                for line in filter(None, (waiting.warning, *notes_of_copy(status))):
+                    tell(line)
                 self.announce(status)
                 return status
             time.sleep(0.05)

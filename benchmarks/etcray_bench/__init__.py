@@ -46,6 +46,7 @@ These run with `python -m etcray_bench.NAME`:
 
     first_minutes         the time from a fresh clone to the first put
     follow_lag            how far `etcray up --follow` is behind etcd
+    follow_cost           what a copy costs its source and its machine
     idle                  CPU time and memory of a cluster without clients
     kubernetes_decoding   Kubernetes objects decoded per second in SQL
     log_cost              CPU time of the log per entry

@@ -27,6 +27,7 @@ from tests.cli.parsing import parse
 from tests.config.test_configuration import options
 
 SAMPLES = {"DURATION": "90s", "FIRST-LAST": "2380-2389", "NAME=VALUE": "append_bytes=9"}
+SAMPLES["[auto|snapshot|skip|watch]"] = "skip"
 STORED = {
     "replicas": "2",
     "replace-after": "90s",

@@ -194,6 +194,11 @@ def source(state, is_late):
     return SourceStatus(**fields, state=state, is_late=is_late)
 
 
+def serve_secrets(cluster):
+    cluster.report(History, follow=replace(source("following", False), readable_secrets="/registry/secrets/"))
+    cluster.report(Member, is_auth_disabled=True)
+
+
 def nothing(_cluster):
     """The cluster's actors do not notice this failure."""
 
@@ -289,6 +294,7 @@ FAILURES = (
     Failure("", "audit records", reports(Gateway, audit_problem="has dropped 3"), 3, "AuditLogFailing"),
     Failure("", "source is away", reports(History, follow=source("retrying", True)), 33, "FollowBehind"),
     Failure("", "source differs", reports(History, follow=source("diverged", True)), 3, "FollowDiverged"),
+    Failure("", "Secrets", serve_secrets, 3, "SecretsExposed"),
     Failure("", "compaction", reports(Member, compaction_due=9), 63, "CompactionOverdue"),
     Failure("", "certificate", reports(Gateway, tls_warnings=("it expired",)), 3, "TlsFilesNeedRenewal"),
     Failure("", "settings", without_settings, 35, "SettingsNotApplied"),

@@ -53,6 +53,7 @@ class LaunchKeywords(TypedDict, total=False):
     follow_user: object
     follow_password_file: object
     follow_drop_values: object
+    follow_catch_up: object
     sql_memory_bytes: object
     sql_spill_bytes: object
     sql_threads: object

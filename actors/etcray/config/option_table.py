@@ -189,7 +189,10 @@ class LaunchOptions:
     )
     dashboard: bool = option(SWITCH, "Start Ray's dashboard.", unset=False)
     nodes: int | None = option(
-        integer(), "Number of voting members: 1, 3, 5 or 7.", NODES_DEFAULT, stored=True
+        integer(),
+        "Number of voting members: 1, 3, 5 or 7. With --follow on a Ray of its own, the default is 1.",
+        NODES_DEFAULT,
+        stored=True,
     )
     replicas: int | None = option(
         integer(),
@@ -500,6 +503,13 @@ class LaunchOptions:
         unset=(),
         setting="source.drop_values",
         listed_after="follow-password-file",
+    )
+    follow_catch_up: str | None = option(
+        types.CATCH_UP,
+        "How to take a long backlog of that etcd. snapshot: from its snapshot. skip: leave a gap. auto: "
+        "snapshot, or else skip. watch: by a watch, which can block its writes.",
+        setting="source.catch_up",
+        listed_after="follow-drop-values",
     )
 
     @property

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from etcray.config.tuning_options import parse_numbers
 from etcray.errors import OptionsError
-from etcray.protocol.spec import DEFAULT_UPKEEP, Transport
+from etcray.protocol.spec import DEFAULT_UPKEEP, CatchUp, Transport
 from etcray.support.quantities import (
     OFF,
     parse_bytes,
@@ -174,6 +174,13 @@ def _transport(_stored: Transport, given: str) -> Transport:
         raise OptionsError(f"--transport must be ray or direct, not {given!r}") from None
 
 
+def _catch_up(text: str) -> CatchUp:
+    try:
+        return CatchUp(text)
+    except ValueError:
+        raise OptionsError(f"{text!r} is not one of {', '.join(CatchUp)}") from None
+
+
 def nonempty_text(metavar: str) -> Type:
     """A string type for which an empty string keeps the stored value."""
     return Type(metavar, str, merge=lambda stored, given: given or stored)
@@ -215,6 +222,7 @@ PREFIX_SIZES: Final = Type(
 NODES: Final = Type("NODE,...", str, lambda words: ",".join(words) or ANY_NODE, merge=_nodes)
 CLUSTER_ID: Final = Type("ID", _cluster_id)
 TRANSPORT: Final = Type("[ray|direct]", str, merge=_transport)
+CATCH_UP: Final = Type(f"[{'|'.join(CatchUp)}]", _catch_up)
 AUTH_TOKEN: Final = Type(
     "simple|jwt,...", str, merge=lambda stored, given: _with_absolute_paths(given) or stored
 )

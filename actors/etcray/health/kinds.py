@@ -288,6 +288,12 @@ FOLLOW_BEHIND: Final = Kind(
     (),
     30,
 )
+SECRETS_EXPOSED: Final = Kind(
+    "SecretsExposed",
+    WARNING,
+    "the copy of --follow serves Kubernetes Secrets without authentication",
+    "Enable authentication, or make a new copy with --follow-drop-values",
+)
 TLS_FILES: Final = Kind(
     "TlsFilesNeedRenewal",
     WARNING,

@@ -26,6 +26,7 @@ def of_answers(members: Sequence[MemberStatus], copies: Mapping[str, HistoryStat
     yield from of_clocks(members)
     for directory, status in copies.items():
         yield from of_copy(directory.rpartition("/")[2], status)
+    yield from of_secrets(members, [one.follow for one in copies.values() if one.follow is not None])
 
 
 def of_quorum(running: int, voters: int, *, has_leader: bool) -> Iterator[Condition]:
@@ -106,6 +107,16 @@ def of_source(source: SourceStatus | None, host: str = "") -> Iterator[Condition
         yield kinds.FOLLOW_DIVERGED.found(source.text, host=host)
     elif source is not None and (source.is_late or source.state != "following"):
         yield kinds.FOLLOW_BEHIND.found(source.text, host=host)
+
+
+def of_secrets(members: Sequence[MemberStatus], sources: Sequence[SourceStatus]) -> Iterator[Condition]:
+    prefix = max((source.readable_secrets for source in sources), default="")
+    newest = max(members, key=lambda one: one.applied_index, default=None)
+    if prefix and newest is not None and newest.is_auth_disabled:
+        yield kinds.SECRETS_EXPOSED.found(
+            f"this copy serves the Kubernetes Secrets under {prefix} without authentication",
+            advice=f"Enable authentication, or make a new copy with --follow-drop-values {prefix}",
+        )
 
 
 def without_history() -> Condition:

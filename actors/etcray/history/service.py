@@ -180,7 +180,7 @@ class HistoryService:
             follows = active_from is not None and bool(self._cluster.source.endpoints)
             if opened is not None and follows and self._source is None:
                 self._source = SourceThread(
-                    self._cluster.source, self._reads, self._role, self.fail, opened.log.note
+                    self._cluster, self._reads, self._role, self.fail, opened.log.note
                 )
             elif (opened is None or not follows) and self._source is not None:
                 self._source.stop()

@@ -15,6 +15,7 @@ import msgspec
 
 from etcray.client import Client, KeyValue
 from etcray.client.results import key_value
+from etcray.client.values import prefix_end
 from etcray.history.active_role import NO_LEASE, ActiveRole
 from etcray.history.cluster_reads import ClusterReads
 from etcray.history.links import NoAnswerError
@@ -22,7 +23,7 @@ from etcray.history.threads import Threads
 from etcray.mirror.follower import CopyUnavailableError, Follower
 from etcray.mirror.store import ALL, next_page_limit
 from etcray.protocol.history import SourceStatus
-from etcray.protocol.spec import SourceSpec
+from etcray.protocol.spec import ClusterSpec, SourceSpec
 from etcray.support.event_log import Note
 from etcray_storage.commands import (
     CommandKind,
@@ -59,8 +60,8 @@ class MemberCopy:
     def get(self, key: bytes) -> KeyValue | None:
         return next(map(key_value, self._range(RangeRequest(key=key)).kvs), None)
 
-    def pairs(self) -> Iterator[KeyValue]:
-        request = RangeRequest(key=ALL, range_end=ALL, limit=1)
+    def pairs(self, prefix: bytes = b"") -> Iterator[KeyValue]:
+        request = RangeRequest(key=prefix or ALL, range_end=prefix_end(prefix), limit=1)
         while True:
             response = self._range(request)
             page = list(map(key_value, response.kvs))
@@ -95,26 +96,28 @@ class SourceThread:
 
     def __init__(
         self,
-        source: SourceSpec,
+        cluster: ClusterSpec,
         reads: ClusterReads,
         role: ActiveRole,
         on_failure: Callable[[BaseException], None],
         note: Note,
     ) -> None:
         self._note = note
+        self._asks_for_certificates = bool(cluster.client_tls and cluster.client_tls.asks_for_certificates)
         self._threads = Threads(on_failure)
         copy = MemberCopy(reads, role, self._threads.is_stopping)
-        dropped = tuple(prefix.encode() for prefix in source.drop_values)
-        self._follower = Follower(source.endpoints, partial(connect, source), copy, self._report, dropped)
+        self._follower = Follower(cluster.source, partial(connect, cluster.source), copy, self._report)
         self._threads.start("source", self._follower.run)
 
     def status(self) -> SourceStatus:
-        return self._follower.status()
+        status = self._follower.status()
+        return msgspec.structs.replace(status, readable_secrets="") if self._asks_for_certificates else status
 
     def stop(self) -> None:
         """Does not wait for a call to the source: the thread uses none of the history's files."""
         self._threads.stop(self._follower.stop, 0.0)
 
     def _report(self, status: SourceStatus) -> None:
-        reason = {"reason": status.problem} if status.problem else {}
-        self._note(f"source_{status.state}", revision=status.revision, **reason)
+        details = {"reason": status.problem, "catch_up": status.catch_up if status.state == "copying" else ""}
+        given = {name: text for name, text in details.items() if text}
+        self._note(f"source_{status.state}", revision=status.revision, **given)

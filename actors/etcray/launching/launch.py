@@ -450,7 +450,9 @@ def _check_empty_start(
 
 def _new_spec(options: LaunchOptions, directory: Path) -> ClusterSpec:
     token = secrets.token_hex(16)
-    pins = [None] * (options.nodes or NODES_DEFAULT)
+    # On one machine, more members would not protect a copy, and its source has the data anyway.
+    is_lone_copy = options.follow and not options.address and not ray_connection.is_connected()
+    pins = [None] * (options.nodes or (1 if is_lone_copy else NODES_DEFAULT))
     new = ClusterSpec(
         name=options.name,
         token=token,

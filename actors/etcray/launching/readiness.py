@@ -8,11 +8,14 @@ is elected. Only a new high-water mark counts as progress, so crash loops and en
 from __future__ import annotations
 
 import shlex
+from collections.abc import Iterator
 from math import inf
 from pathlib import Path
 from typing import Final
 
 from etcray.errors import NotReadyError
+from etcray.health import kinds
+from etcray.protocol.history import SKIPPED
 from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
 from etcray.supervisor.supervision import Phase
 
@@ -97,6 +100,15 @@ class Waiting:
         }
         self._furthest |= further
         return bool(further)
+
+
+def notes_of_copy(status: ClusterStatus) -> Iterator[str]:
+    """What the start of a cluster with `--follow` has to say, once it serves."""
+    follow = status.history.follow if status.history is not None else None
+    if follow is not None and follow.catch_up:
+        yield f"warning: {follow.catch_up}" if follow.catch_up.startswith(SKIPPED) else follow.catch_up
+    for exposed in kinds.SECRETS_EXPOSED.among(status.conditions):
+        yield f"warning: {exposed.message}. {exposed.advice}"
 
 
 def _is_about_to_serve(member: MemberReport) -> bool:

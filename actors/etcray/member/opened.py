@@ -298,6 +298,7 @@ class OpenMember:
             cluster_version=machine.cluster_version,
             supported_version=versions.NEWEST,
             host=os.uname().nodename,
+            is_auth_disabled=machine.is_open,
             wall_ms=wall_ms(),
             replicated_ms=machine.time_ms,
             compaction_due=self.replica.compactor.target,

@@ -2,9 +2,11 @@
 
 Guarantees of a follower
 ------------------------
-- It only reads the source: ranges and watches.
+- It only reads the source, in time linear in the source's data, unless the user chooses `CatchUp.WATCH`.
 - The copy has the source's revisions and versions. Each state of the copy is one that the source had at that
   revision, except while the key `plan.MARKER` exists. The history reports those revisions as a gap.
+- Dropped values are replaced where `store` and `snapshot` decode them. Before that they are only in memory,
+  or in a `spool.PrivateFile`.
 - It keeps no state of its own, and each command names the revision that it continues. So it may be killed at
   any time, and two followers of one copy do no harm.
 - A source whose past differs from the copy's is never followed. That finding is replicated, because a later
@@ -17,10 +19,21 @@ replays the last revisions to compare them with the copy, and then turns the wat
 (`etcray_storage.machine.source`). If the source has compacted revisions that the copy lacks, the session
 first compares all keys and writes the differences, each at its own revision.
 
+For each 1,000 revisions that etcd sends to a watch that is behind, it decodes all later ones, and no write is
+applied meanwhile. So a watch never starts more than `BACKLOG_REVISIONS_MAX` back, and never falls behind at
+the source: it is opened before any slow step, and its events wait here. A longer backlog is taken from the
+source's snapshot, or skipped.
+
     plan       differences between two stores, and their division into transactions or commands (pure)
     store      an etcd behind a client: retries, paged reads, one watch connection
-    spool      the temporary file that sorts changes by revision
+    snapshot   the keys and events in a snapshot of the source
+    spool      temporary files
     follower   the sessions, and the lag
 
 The active history actor runs the follower (`etcray.history.source`).
 """
+
+from typing import Final
+
+BACKLOG_REVISIONS_MAX: Final = 5_000
+"""With values of 7 kB, a watch from this far back holds up the source's writes for about 0.3 s."""

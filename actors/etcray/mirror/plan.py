@@ -4,13 +4,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from itertools import chain, groupby
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from etcray.client.results import KeyValue
+from etcray.client.results import KeyValue, key_value
 from etcray_storage.limits import KIB, MIB, REQUEST_BYTES_MAX
-from etcray_storage.lineage import IMPORT_MARKER
+from etcray_storage.lineage import DROPPED_VALUE, IMPORT_MARKER
+from etcray_storage.proto.kv_pb2 import Event
 
 MARKER: Final = IMPORT_MARKER
 """Exists at the target during a copy. A migration stores in it the revision that wrote it."""
@@ -25,6 +27,10 @@ LOST_DELETION_BYTES_MAX: Final = 8 * MIB
 """A follower records the deletions that it missed at the revision after the gap, as the history does. A
 revision is one log entry, so those beyond this size go to the revisions just before it."""
 _FRAMING_BYTES: Final = 48
+
+SECRETS: Final = (b"/registry/secrets/", b"/kubernetes.io/secrets/")
+"""Where Kubernetes and OpenShift keep Secrets."""
+_ENCRYPTED: Final = b"k8s:enc:"
 
 Pair = tuple[KeyValue | None, KeyValue | None]
 """One key at the target and at the source."""
@@ -186,12 +192,40 @@ def exact(pair: KeyValue) -> Change:
     )
 
 
+def change_of(event: Event) -> Change:
+    pair = event.kv
+    return Change(pair.mod_revision, pair.key) if event.type == Event.DELETE else exact(key_value(pair))
+
+
+def drop_value(event: Event, prefixes: tuple[bytes, ...]) -> Event:
+    """Replaces the event's value if its key has one of the prefixes."""
+    if event.type == Event.PUT and event.kv.key.startswith(prefixes):
+        event.kv.value = DROPPED_VALUE
+    return event
+
+
+def is_same_version(old: KeyValue | None, new: KeyValue | None) -> bool:
+    """Whether they are equal as far as is known: a copy that was restored from a backup may drop other values
+    than the original did."""
+    if old is not None and new is not None and DROPPED_VALUE in (old.value, new.value):
+        return replace(old, value=new.value) == new
+    return old == new
+
+
+def secrets_prefix(key: bytes, value: bytes | None) -> str:
+    """The prefix of the Kubernetes Secret that this is; empty for anything else, and if the Secret is dropped
+    or encrypted."""
+    if not key.startswith(SECRETS) or not value or value.startswith((DROPPED_VALUE, _ENCRYPTED)):
+        return ""
+    return next(prefix for prefix in SECRETS if key.startswith(prefix)).decode()
+
+
 def exact_changes(pairs: Iterable[Pair], start: int, goal: int) -> Iterator[Change]:
     """Like `changes_for`, for a target that takes revisions and versions as given. Raises DivergedError for a
     difference that no revision after `start` explains."""
     deleted_bytes = 0
     for old, new in pairs:
-        if old == new or (old is not None and old.key == MARKER):
+        if is_same_version(old, new) or (old is not None and old.key == MARKER):
             continue
         if new is not None and new.mod_revision > start:
             yield exact(new)

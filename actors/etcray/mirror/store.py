@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
+import msgspec
+
 from etcray.client import Client, GrantedLease, KeyValue, TimeToLiveResult
 from etcray.client.core import watching
+from etcray.client.core.http2 import Metadata
 from etcray.client.errors import (
     CallError,
     CompactedError,
@@ -22,7 +27,10 @@ from etcray.client.errors import (
 )
 from etcray.client.sync.channels import Stream
 from etcray.errors import CommandFailedError
-from etcray.support.quantities import show_key
+from etcray.mirror import BACKLOG_REVISIONS_MAX
+from etcray.mirror.plan import drop_value
+from etcray.mirror.spool import PrivateFile
+from etcray.support.quantities import show_bytes, show_key
 from etcray_storage.errors import COMPACTED, Code
 from etcray_storage.limits import MIB
 from etcray_storage.lineage import DROPPED_VALUE
@@ -38,6 +46,7 @@ PAGE_KEYS_MAX: Final = 128
 PAGE_BYTES: Final = 4 * MIB
 """Pages shrink towards this size. The API has no limit in bytes, so a single page can be larger."""
 WATCH_BYTES: Final = 4 * MIB
+SPOOL_BYTES_MAX: Final = 1_024 * MIB
 KEY_SHOWN_BYTES_MAX: Final = 512
 ALL: Final = b"\0"
 """As a key and as a range end: all keys."""
@@ -61,20 +70,26 @@ def next_page_limit(limit: int, page: Sequence[KeyValue]) -> int:
     return max(1, min(4 * limit, PAGE_KEYS_MAX, PAGE_BYTES // largest))
 
 
-def without_value(key: bytes, value: bytes, dropped: tuple[bytes, ...]) -> bytes:
-    return DROPPED_VALUE if key.startswith(dropped) else value
+class WatchEndedError(CommandFailedError):
+    """The watch has lost its connection, or was too far behind. Another one may work."""
 
 
 class Events:
-    """One watch. A thread reads ahead up to `WATCH_BYTES`, and then flow control stops the server."""
+    """One watch, which the source never sees as slow: a thread reads all that arrives, and keeps what exceeds
+    `WATCH_BYTES` in a temporary file. If the watch is far behind at the source nonetheless, as after a pause
+    of this process, the thread ends it."""
 
-    def __init__(self, stream: Stream, option: str, dropped: tuple[bytes, ...]) -> None:
-        self._dropped = dropped
+    def __init__(self, stream: Stream, option: str, dropped: tuple[bytes, ...], behind_max: float) -> None:
         self._stream = stream
         self._option = option
+        self._dropped = dropped
+        self._behind_max = behind_max
         self._changed = threading.Condition()
         self._messages: list[bytes] = []
         self._bytes = 0
+        self._file = PrivateFile()
+        self._spooled: deque[int] = deque()
+        """The sizes of the lists of messages at the end of the file. They precede `_messages`."""
         self._end = ""
         self._reader = threading.Thread(target=self._read, name="etcray-source-watch", daemon=True)
         self._early: list[Event] = []
@@ -87,26 +102,26 @@ class Events:
         self._reader.start()
         self._early = self.take(seconds)
         if not self.cluster_id:
-            raise CommandFailedError(f"{self._option}: it does not answer a watch")
+            raise WatchEndedError(f"{self._option}: it does not answer a watch")
 
     @property
     def has_backlog(self) -> bool:
-        return self._bytes >= WATCH_BYTES
+        return bool(self._spooled)
 
     def take(self, seconds: float) -> list[Event]:
-        """The events that have arrived, in whole revisions; none after `seconds`. Once all are taken, raises
+        """The next events, in whole revisions; none after `seconds`. Once all are taken, raises
         CompactedError or CommandFailedError if the watch has ended."""
         events, self._early = self._early, []
         with self._changed:
             if not events and self._refusal is None:
-                self._changed.wait_for(lambda: self._messages or self._end, seconds)
-            messages, self._messages, self._bytes, end = self._messages, [], 0, self._end
-            self._changed.notify_all()
+                self._changed.wait_for(lambda: self._spooled or self._messages or self._end, seconds)
+            if self._spooled:
+                messages, end = self._unspool(), ""
+            else:
+                messages, self._messages, self._bytes, end = self._messages, [], 0, self._end
         for response in map(WatchResponse.FromString, messages):
             self.cluster_id = self.cluster_id or response.header.cluster_id
-            for event in response.events:
-                event.kv.value = without_value(event.kv.key, event.kv.value, self._dropped)
-            events += response.events
+            events += (drop_value(event, self._dropped) for event in response.events)
             if response.compact_revision:
                 self._refusal = CompactedError(
                     COMPACTED.code, COMPACTED.message, compact_revision=response.compact_revision
@@ -114,32 +129,60 @@ class Events:
             elif response.canceled:
                 self._refusal = CommandFailedError(f"{self._option}: no watch: {response.cancel_reason}")
         if not events and (self._refusal or end):
-            raise self._refusal or CommandFailedError(f"{self._option}: {end}")
+            raise self._refusal or WatchEndedError(f"{self._option}: {end}")
         return events
 
     def close(self) -> None:
-        self._finish("the watch was closed")
         self._stream.cancel()
         if self._reader.is_alive():
             self._reader.join()
+        self._file.close()
 
     def _read(self) -> None:
+        reason = "the watch has ended"
         try:
             for message in self._stream:
                 with self._changed:
                     self._messages.append(message)
                     self._bytes += len(message)
                     self._changed.notify_all()
-                    self._changed.wait_for(lambda: not self.has_backlog or self._end)
+                    problem = self._spool() if self._bytes >= WATCH_BYTES else ""
+                if problem := problem or self._too_far_behind(message):
+                    reason = f"the watch was ended, because {problem}"
+                    break
         except CallError as error:
-            self._finish(error.message)
+            reason = error.message
+        except OSError as error:
+            reason = f"the watch's temporary file cannot be written: {error}"
         finally:
-            self._finish("the watch has ended")
+            self._stream.cancel()
+            with self._changed:
+                self._end = reason
+                self._changed.notify_all()
 
-    def _finish(self, reason: str) -> None:
-        with self._changed:
-            self._end = self._end or reason
-            self._changed.notify_all()
+    def _too_far_behind(self, message: bytes) -> str:
+        response = WatchResponse.FromString(message)
+        behind = response.header.revision - response.events[-1].kv.mod_revision if response.events else 0
+        return f"it was {behind:,} revisions behind" if behind > self._behind_max else ""
+
+    def _spool(self) -> str:
+        """Moves the messages to the file, or returns why not."""
+        if self._file.size >= SPOOL_BYTES_MAX:
+            return f"the copy did not keep up for {show_bytes(SPOOL_BYTES_MAX)} of changes"
+        if problem := self._file.lack_of_space(self._bytes):
+            return problem
+        data = msgspec.msgpack.encode(self._messages)
+        self._file.append(data)
+        self._spooled.append(len(data))
+        self._messages, self._bytes = [], 0
+        return ""
+
+    def _unspool(self) -> list[bytes]:
+        messages = msgspec.msgpack.decode(self._file.read(self._spooled.popleft()), type=list[bytes])
+        if not self._spooled:
+            self._file.close()
+            self._file = PrivateFile()
+        return messages
 
 
 class Store:
@@ -152,9 +195,14 @@ class Store:
         option: str,
         tell: Callable[[str], None] = lambda _: None,
         outage_seconds: float | None = None,
+        *,
         dropped: tuple[bytes, ...] = (),
+        replays_all: bool = False,
     ) -> None:
-        self._dropped = dropped
+        """`pairs` and `events` drop the values under the prefixes `dropped`. With `replays_all`, a watch may
+        be any number of revisions behind."""
+        self.dropped: Final = dropped
+        self.backlog_max: Final = math.inf if replays_all else BACKLOG_REVISIONS_MAX
         self._outage_seconds = OUTAGE_SECONDS_MAX if outage_seconds is None else outage_seconds
         self.client = client
         self._name = name
@@ -213,17 +261,21 @@ class Store:
         """A watch of all keys that ends with its connection. The client's own watch would reconnect, possibly
         to a server that was restored meanwhile."""
         self.revision()  # chooses an endpoint that answers, and renews the token
-        endpoint = self.client._rotation.current
         try:
-            stream = self.client._channels.stream(endpoint, watching.METHOD, watching.METADATA)
+            stream = self.stream(watching.METHOD, watching.METADATA)
         except CallError as error:
-            raise CommandFailedError(f"{self._option}: {error.message}") from error
-        events = Events(stream, self._option, self._dropped)
+            raise WatchEndedError(f"{self._option}: {error.message}") from error
+        # The source moves on between the check of a backlog and the watch's first response.
+        events = Events(stream, self._option, self.dropped, 2 * self.backlog_max)
         try:
             events.start(start_revision, self.client.timeout)
             yield events
         finally:
             events.close()
+
+    def stream(self, method: str, metadata: Metadata = ()) -> Stream:
+        """A call to the endpoint that answered last. Raises CallError."""
+        return self.client._channels.stream(self.client._rotation.current, method, metadata)
 
     def get(self, key: bytes, revision: int = 0) -> KeyValue | None:
         return self.call(lambda: self.client.get(key, revision=revision))
@@ -242,12 +294,17 @@ class Store:
             end = section.kvs[-1].key + b"\0"
             while start < end:
                 page = self.call(partial(read, start, end, limit=limit))
-                for pair in page:
-                    yield replace(pair, value=DROPPED_VALUE) if pair.key.startswith(self._dropped) else pair
+                yield from map(self._as_kept, page)
                 start = page.kvs[-1].key + b"\0" if page.more else end
                 limit = next_page_limit(limit, page.kvs)
             if not section.more:
                 return
+
+    def first_pairs(self, prefix: bytes, count: int) -> list[KeyValue]:
+        return list(map(self._as_kept, self.call(lambda: self.client.get_prefix(prefix, limit=count))))
+
+    def _as_kept(self, pair: KeyValue) -> KeyValue:
+        return replace(pair, value=DROPPED_VALUE) if pair.key.startswith(self.dropped) else pair
 
     def lease_ids(self) -> set[int]:
         self.revision()  # etcd lists leases from the local state of a member, which this brings up to date

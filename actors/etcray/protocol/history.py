@@ -147,6 +147,10 @@ class SyncReply(msgspec.Struct, frozen=True, kw_only=True):
     """`set_aside` and `files_in_use` mean the same as in `EraseReply`."""
 
 
+SKIPPED: Final = "skipped"
+"""The first word of `SourceStatus.catch_up` if the follower has left a gap."""
+
+
 class SourceStatus(msgspec.Struct, frozen=True, kw_only=True):
     """How far a cluster that was started with `--follow` is behind its source."""
 
@@ -162,11 +166,16 @@ class SourceStatus(msgspec.Struct, frozen=True, kw_only=True):
     is_late: bool
     """The lag is unknown, or above `LATE_SECONDS`."""
     problem: str = ""
+    catch_up: str = ""
+    """What the follower did with the backlog when it last copied; empty unless that was a long one."""
+    readable_secrets: str = ""
+    """The prefix of Kubernetes Secrets whose values the copy serves to clients without a certificate."""
 
     @property
     def text(self) -> str:
         lag = f"{self.lag_seconds:.1f} s and {self.lag_revisions} revisions behind"
-        return f"copy of {self.endpoints}, {lag}, {self.state}{': ' if self.problem else ''}{self.problem}"
+        state = f"{self.state}: {self.problem}" if self.problem else self.state
+        return f"copy of {self.endpoints}, {lag}, {state}" + (f"; {self.catch_up}" if self.catch_up else "")
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -499,6 +499,7 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The replicated clock, which dates revisions."""
     compaction_due: int = 0
     """The last revision to which an automatic compaction was due; 0 if none was."""
+    is_auth_disabled: bool = False
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -209,6 +209,16 @@ class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):
     """The number of copies to keep, at most one per node that has a member."""
 
 
+class CatchUp(StrEnum):
+    """How a copy takes a long backlog of its source's revisions."""
+
+    AUTO = "auto"
+    """From a snapshot if it can get one; otherwise it skips them."""
+    SNAPSHOT = "snapshot"
+    SKIP = "skip"
+    WATCH = "watch"
+
+
 class SourceSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The etcd of which this cluster is a read-only copy. Files are absolute paths on the history's nodes."""
 
@@ -221,8 +231,7 @@ class SourceSpec(msgspec.Struct, frozen=True, kw_only=True):
     password_file: str = ""
     drop_values: tuple[str, ...] = ()
     """Values under these prefixes are dropped on arrival."""
-    catch_up: str = "auto"
-    """How a long backlog is taken: see `etcray.mirror`."""
+    catch_up: CatchUp = CatchUp.AUTO
 
 
 class HistoryCopy(msgspec.Struct, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
+from io import RawIOBase
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
@@ -47,10 +48,10 @@ _READ_BYTES: Final = 1024 * 1024
 class Database:
     """An open bbolt file. Every method raises ForeignFileError for damage, and OSError for a failed read."""
 
-    def __init__(self, path: Path) -> None:
-        """Open the file and check that it is complete. For a snapshot with a checksum, that reads
-        all of it."""
-        self._file = path.open("rb", buffering=0)
+    def __init__(self, file: Path | RawIOBase) -> None:
+        """Open the file, or take it over, and check that it is complete. For a snapshot with a checksum, that
+        reads all of it."""
+        self._file = file.open("rb", buffering=0) if isinstance(file, Path) else file
         try:
             size = self._file.seek(0, 2)
             self.has_checksum = size % _SECTOR_BYTES == _SHA256_BYTES

@@ -40,7 +40,6 @@ HISTORY_ROW_GROUP_BYTES: Final = 4 * MIB
 """Large rows end a row group early, because a reader holds one group of each part in memory."""
 
 
-COLUMNS: Final = ", ".join(ROWS_SCHEMA.names)
 KEY_TEXT: Final = "try(decode(key)) AS key_text"
 _DAMAGE: Final = re.compile(
     "Failed to read file|No magic bytes|TProtocol|invalid TType|[Cc]orrupt|deserialize"

@@ -64,7 +64,7 @@ def until(served, state, revision=0):
         is_current = state != "following" or not status.is_late
         return status if status.state == state and status.revision >= revision and is_current else None
 
-    return wait_for(reached, f"state {state} at revision {revision}")
+    return wait_for(reached, lambda: f"{state} at {revision}, not {served.service.status().follow}")
 
 
 def catch_up(served, source):

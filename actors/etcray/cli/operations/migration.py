@@ -104,6 +104,7 @@ def run(
     as_json: bool,
     allow_lower_revision: bool = False,
     max_revision_gap: int = REVISION_GAP_MAX,
+    replays_all: bool = False,
 ) -> None:
     """Migrate until Ctrl-C, or with `once` until the first verification. Raises CommandFailedError."""
     display = Display(", ".join(target.endpoints), once=once, as_json=as_json)
@@ -113,6 +114,7 @@ def run(
         display.tell,
         keep_revisions=not allow_lower_revision,
         revision_gap_max=max_revision_gap,
+        replays_all=replays_all,
     )
     with until_interrupted(), source, target, migration:
         if migration.source_has_users():

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import typer
 
 from etcray.cli.client_options import PatientAt, client_of, login_of
+from etcray.mirror import BACKLOG_REVISIONS_MAX
 from etcray.operations.migration import REVISION_GAP_MAX
 
 
@@ -47,6 +48,14 @@ def migrate(
             help="Copy in bulk and do not raise the target's revision. Not safe for Kubernetes.",
         ),
     ] = False,
+    catch_up: Annotated[
+        Literal["skip", "watch"],
+        typer.Option(
+            "--catch-up",
+            help=f"How to take a backlog above {BACKLOG_REVISIONS_MAX:,} revisions. skip: copy the keys that "
+            "differ. watch: replay every revision, which can block the source's writes.",
+        ),
+    ] = "skip",
     *,
     at: PatientAt,
 ) -> None:
@@ -66,4 +75,5 @@ def migrate(
         as_json=at.json,
         allow_lower_revision=allow_lower_revision,
         max_revision_gap=max_revision_gap,
+        replays_all=catch_up == "watch",
     )

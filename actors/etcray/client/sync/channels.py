@@ -258,6 +258,10 @@ class Stream:
     def cancel(self) -> None:
         self._connection.cancel(self._call)
 
+    def receive(self, seconds: float) -> bytes | None:
+        """The next message; None at the end of the stream. Raises `CallError`, also after `seconds`."""
+        return self._connection.next_message(self._call, min(self._until, time.monotonic() + seconds))
+
     def __iter__(self) -> Iterator[bytes]:
         """Yield messages until the server ends the stream. Raises `CallError`."""
         while (message := self._connection.next_message(self._call, self._until)) is not None:

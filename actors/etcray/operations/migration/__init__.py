@@ -18,7 +18,8 @@ Both sides are used through the etcd API only, so the target needs no special co
    temporary file, and are then written in the order of their revisions, each at its original revision.
    Revisions in between are filled with writes to a marker key, which the last transaction deletes.
 2. Follow. Each revision from a watch on the source becomes one transaction at the target. If the source has
-   compacted the next revision, step 1 runs again.
+   compacted the next revision, or a new watch would be too far behind (see `etcray.mirror`),
+   step 1 runs again.
 3. Verify: once at the start, then whenever the source has changed and become idle.
 
 No state is kept between runs: a new run finds out by comparison where to continue.

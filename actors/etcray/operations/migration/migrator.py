@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import groupby
 from typing import Final, NamedTuple, Self
 
-from etcray.client import Client, KeyValue, Watch, WatchEvent
+from etcray.client import Client, KeyValue
 from etcray.client.errors import (
     AccessDeniedError,
     CompactedError,
-    EtcrayError,
     FutureRevisionError,
     InvalidRequestError,
 )
@@ -20,11 +19,13 @@ from etcray.errors import CommandFailedError
 from etcray.mirror import plan
 from etcray.mirror.plan import Change, Pair
 from etcray.mirror.spool import sorted_by_revision
-from etcray.mirror.store import Store, quoted
+from etcray.mirror.store import Events, Store, WatchEndedError, quoted
 from etcray.operations.migration import REVISION_GAP_MAX
 from etcray.operations.migration.leases import Leases
 from etcray.operations.migration.writer import OPERATIONS_MAX, CopyNeededError, Writer, is_too_large
 from etcray_storage.limits import REQUEST_BYTES_MAX
+from etcray_storage.lineage import DROPPED_VALUE
+from etcray_storage.proto.kv_pb2 import Event
 
 POLL_SECONDS: Final = 1.0
 """The interval between checks of the source's revision and leases."""
@@ -33,6 +34,8 @@ STALL_SECONDS_MAX: Final = 30.0
 """A watch that is behind and delivers nothing for so long is replaced by a copy."""
 READS_MAX: Final = 10
 """Attempts to read all keys before the source compacts the revision that is being read."""
+WATCHES_MAX: Final = 30
+"""Consecutive watches that may end at once, without an event."""
 REPAIRS_MAX: Final = 3
 """Consecutive verifications that may find a difference."""
 
@@ -73,8 +76,12 @@ class Migration:
         *,
         keep_revisions: bool = True,
         revision_gap_max: int = REVISION_GAP_MAX,
+        replays_all: bool = False,
     ) -> None:
-        self._source = Store(source, "source", "--from", tell)
+        self._source = Store(source, "source", "--from", tell, replays_all=replays_all)
+        self._watching = ExitStack()
+        self._events: Events | None = None
+        """The changes after `revision`, or after the revision that is being copied."""
         self._target = Store(target, "target", "--endpoints", tell)
         self._leases = Leases(self._source, self._target)
         self._writer = Writer(self._target, self._leases)
@@ -85,7 +92,7 @@ class Migration:
         """The source revision up to which the target has everything."""
         self._verified: Verified | None = None
         self._verify_after = 0.0
-        self._repairs = self._compacted_reads = 0
+        self._repairs = self._compacted_reads = self._ended_watches = 0
         self._progress_at = time.monotonic() + PROGRESS_SECONDS
 
     def __enter__(self) -> Self:
@@ -96,7 +103,17 @@ class Migration:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._end_watch()
         self._leases.stop()
+
+    def _watch(self, after: int) -> Events:
+        self._end_watch()
+        self._events = self._watching.enter_context(self._source.events(after + 1))
+        return self._events
+
+    def _end_watch(self) -> None:
+        self._events = None
+        self._watching.close()
 
     def source_has_users(self) -> bool:
         auth = self._source.client.auth
@@ -136,6 +153,8 @@ class Migration:
             self._leases.some_were_lost = False
             self._writer.reset()
             goal = self._source.revision()
+            with suppress(WatchEndedError, CompactedError):  # following starts another
+                self._watch(goal)  # a watch that starts after the copy would be far behind
             try:
                 self._copy_revision(goal, overwrite)
             except CompactedError:
@@ -222,43 +241,59 @@ class Migration:
             try:
                 self._follow(report)
                 return
+            except WatchEndedError:
+                self._ended_watches += 1
+                if self._ended_watches == WATCHES_MAX:
+                    raise
+                time.sleep(POLL_SECONDS)
+                continue
             except CompactedError:
                 reason = f"the source has compacted revision {self.revision}"
             except CopyNeededError as error:
                 reason = str(error)
+            finally:
+                self._end_watch()
             self._tell(f"{reason}: copying what differs")
             with suppress(CopyNeededError):
                 self._writer.check()
             self._copy(overwrite=True)
 
     def _follow(self, report: Callable[[Status], bool]) -> None:
-        client, start = self._source.client, self.revision + 1
-        with self._source.call(lambda: client.watch("", prefix=True, start_revision=start)) as watch:
-            previous: tuple[int, frozenset[int]] | None = None
-            while True:
-                self._catch_up(watch)
-                self._writer.check()
-                leases = self._leases.synchronize()
-                is_idle, previous = previous == (self.revision, leases), (self.revision, leases)
-                if not self._is_verified(leases):
-                    if report(self._status(leases)):
-                        return
-                    if self._verified is None or (is_idle and time.monotonic() >= self._verify_after):
-                        self._verify(leases)
-                if self._is_verified(leases) and report(self._status(leases)):
+        backlog = self._source_revision() - self.revision
+        if self._events is None and backlog > self._source.backlog_max:
+            raise CopyNeededError(
+                f"skipping {backlog:,} revisions, whose watch could block the source's writes"
+            )
+        watch = self._events or self._watch(self.revision)
+        previous: tuple[int, frozenset[int]] | None = None
+        while True:
+            self._catch_up(watch)
+            self._writer.check()
+            leases = self._leases.synchronize()
+            is_idle, previous = previous == (self.revision, leases), (self.revision, leases)
+            if not self._is_verified(leases):
+                if report(self._status(leases)):
                     return
-                deadline = time.monotonic() + POLL_SECONDS
-                while (seconds := deadline - time.monotonic()) > 0:
-                    self._take(watch, seconds)
+                if self._verified is None or (is_idle and time.monotonic() >= self._verify_after):
+                    self._verify(leases)
+            if self._is_verified(leases) and report(self._status(leases)):
+                return
+            deadline = time.monotonic() + POLL_SECONDS
+            while (seconds := deadline - time.monotonic()) > 0:
+                self._take(watch, seconds)
+            self._ended_watches = 0
 
-    def _catch_up(self, watch: Watch) -> None:
+    def _catch_up(self, watch: Events) -> None:
         """Apply events until the target has reached the source's current revision."""
         goal = self._source_revision()
         deadline = time.monotonic() + STALL_SECONDS_MAX
         while self.revision < goal:
             if self._take(watch, POLL_SECONDS):
                 deadline = time.monotonic() + STALL_SECONDS_MAX
-                self._progress(f"catching up: at revision {self.revision} of {goal}")
+                # Following takes a commit for each revision, so a copy is faster.
+                is_far = goal - self.revision > self._source.backlog_max
+                if is_far and self._source.has_compacted(self.revision):
+                    raise CopyNeededError(f"the source has compacted revision {self.revision}")
                 continue
             goal = min(goal, self._source_revision())
             # A watch from exactly the compacted revision gets no error, and older etcds lose its deletions.
@@ -276,17 +311,10 @@ class Migration:
             )
         return revision
 
-    def _take(self, watch: Watch, seconds: float) -> bool:
+    def _take(self, watch: Events, seconds: float) -> bool:
         """Apply the next events. False if none arrive in time."""
-        try:
-            batch = watch.next_batch(seconds)
-        except CompactedError:
-            raise
-        except EtcrayError as error:  # a watch reconnects by itself, so this is a refusal
-            raise CommandFailedError(f"--from: the watch has ended: {error}") from error
-        if batch is None or not batch.events:
-            return False
-        for revision, events in groupby(batch.events, lambda event: event.revision):
+        taken, began_at = watch.take(seconds), time.monotonic()
+        for revision, events in groupby(taken, lambda event: event.kv.mod_revision):
             if revision != self.revision + 1:
                 raise CopyNeededError(f"the source sent no events for revision {self.revision + 1}")
             transactions = list(plan.transactions(self._changes(events), 0, 0))
@@ -294,16 +322,18 @@ class Migration:
                 self._writer.commit(transactions[0])
             else:  # with the marker, because the source never had the states in between
                 self._writer.commit_all(iter(transactions), lambda: None)
-            self.revision = revision
-        return True
+            self.revision, self._ended_watches = revision, 0
+            if time.monotonic() > began_at + POLL_SECONDS:
+                self._progress(f"catching up: at revision {revision}")
+        return bool(taken)
 
-    def _changes(self, events: Iterable[WatchEvent]) -> Sequence[Change]:
+    def _changes(self, events: Iterable[Event]) -> Sequence[Change]:
         """The changes of one revision. etcd can change a key twice in it; readers see only the last
         change."""
-        last = {event.key: event for event in events}.values()
-        changes = [Change(0, one.key, None if one.is_delete else one.value, one.kv.lease) for one in last]
+        last = {event.kv.key: plan.change_of(event) for event in events}.values()
+        changes = [Change(0, one.key, one.value, one.lease) for one in last]
         for change in changes:
-            if change.key == plan.MARKER or is_too_large(change):
+            if change.key == plan.MARKER or change.value == DROPPED_VALUE or is_too_large(change):
                 # The copy succeeds if the key has been changed or deleted since.
                 raise CopyNeededError(f"the target cannot store {quoted(change.key)}")
         if len(changes) > OPERATIONS_MAX and all(change.value is None for change in changes):
@@ -374,6 +404,10 @@ def _check_copyable(pair: KeyValue) -> None:
     if pair.key == plan.MARKER:
         raise CommandFailedError(
             "the source is itself the target of an unfinished migration: finish that first"
+        )
+    if pair.value == DROPPED_VALUE:
+        raise CommandFailedError(
+            f"the source is a copy that has dropped the value of {quoted(pair.key)}: migrate from its source"
         )
     if is_too_large(Change(0, pair.key, pair.value, pair.lease)):
         raise CommandFailedError(
