@@ -30,8 +30,8 @@ from etcray import Cluster
 from etcray.config.options import LaunchOptions
 from etcray.launching.launch import history_class
 from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
 from etcray.protocol.spec import RAY_NAMESPACE, member_actor_name
-from etcray.support.waiters import run
 from etcray_bench.systems.hosted import answer_lines, own_stdout, send_response
 from etcray_storage.commands import ReadKind
 from etcray_storage.compiled import is_compiled
@@ -136,7 +136,7 @@ def _ask(handle: Any, call: str, request: msgspec.Struct) -> bytes:
 def answered_by_member(actor: Any, call: str, request: bytes) -> bytes:
     """Runs inside its actor."""
     member = actor._member
-    return api.encode(run(member.read_later(request)) if call == "read" else member.history(request))
+    return api.encode(member.call(Kind.READ if call == "read" else Kind.HISTORY, request))
 
 
 def _dump(handle: Any, first: int, last: int) -> str:

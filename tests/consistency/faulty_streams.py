@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from etcray.member.consensus.peer_links import PeerLinks, PeerSender
+from etcray.member.consensus.peers import Peer, Peers
 from etcray.protocol.methods import Kind
 from etcray.transport.calls import AsyncCallLink
 from etcray.transport.direct.async_link import AsyncDirectLink
@@ -27,23 +27,23 @@ from tests.consistency.fault_files import (
 def make_member_streams_faulty(faults: Path, member: int) -> None:
     """What this member sends to its peers, or returns to their calls."""
     here = member_place(member)
-    send, release, call = PeerSender._send, PeerSender._release, PeerLinks.call
+    send, release, call = Peer._send, Peer.release, Peers.call
 
-    def is_cut(sender: PeerSender) -> bool:
-        return os.path.exists(cut_file(faults, here, member_place(sender.peer.member)))
+    def is_cut(sender: Peer) -> bool:
+        return os.path.exists(cut_file(faults, here, member_place(sender.member)))
 
-    def _send(self: PeerSender) -> None:
+    def _send(self: Peer) -> None:
         if is_cut(self):
-            self.peer.take_now()
+            self.take_now()
             self.lost()
         else:
             send(self)
 
-    def _release(self: PeerSender) -> bytes:
+    def _release(self: Peer) -> bytes:
         envelope = release(self)
         return b"" if is_cut(self) else envelope
 
-    def call_through_cuts(self: PeerLinks, peer: int, kind: Kind, request: bytes, seconds: float) -> bytes:
+    def call_through_cuts(self: Peers, peer: int, kind: Kind, request: bytes, seconds: float) -> bytes:
         _look(cut_file(faults, here, member_place(peer)))
         answer = call(self, peer, kind, request, seconds)
         if kind == Kind.STREAM_CHUNK:
@@ -52,7 +52,7 @@ def make_member_streams_faulty(faults: Path, member: int) -> None:
         _look(cut_file(faults, member_place(peer), here))
         return answer
 
-    PeerSender._send, PeerSender._release, PeerLinks.call = _send, _release, call_through_cuts
+    Peer._send, Peer.release, Peers.call = _send, _release, call_through_cuts
 
 
 def make_gateway_streams_faulty(faults: Path, gateway: int) -> None:

@@ -7,10 +7,10 @@ import threading
 import time
 from collections.abc import Awaitable, Sequence
 
+from etcray.member.consensus.calls import renewal_errors
 from etcray.member.consensus.reconfiguration import LeaderView, check_change
 from etcray.member.feeds.event_ring import NO_EVENTS, EventRing, columns_of
 from etcray.member.feeds.history import read_history
-from etcray.member.leases.renewals import renewal_errors
 from etcray.member.leases.token_table import TokenTable
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind

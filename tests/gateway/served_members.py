@@ -40,7 +40,7 @@ class Served:
         return max(self.sizes[-len(self.calls) :])
 
     def held(self):
-        return self.leader()._require_open().replica.calls.held
+        return self.leader()._require_open().calls.held
 
     def followers(self):
         return [member for member in self.board.members if member != self.leader().spec.id]

@@ -265,7 +265,7 @@ def test_a_range_continues_at_another_member_and_a_transaction_fails_clearly(clu
         status, message = reader.finish()
         assert other.finish()[0] == grpc.StatusCode.UNAVAILABLE.value[0]
     assert (status, headless(rpc.RangeResponse.FromString(message))) == (0, expected)
-    held = old._require_open().replica.calls.held
+    held = old._require_open().calls.held
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(held_answers, "HELD_SECONDS", 0.0)
         wait_for(lambda: held.count == 0)

@@ -117,7 +117,7 @@ def test_a_member_keeps_what_the_copy_has_not_read_for_a_while_and_if_there_is_r
         )
         member.defragment()
         assert opened.storage.tables.complete_from == 70
-        opened.replica.free_bytes = 0
+        opened.storage.free_bytes = 0
         assert opened.storage.read_by_history == NOTHING_UNREAD
 
 

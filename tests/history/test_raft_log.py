@@ -11,7 +11,7 @@ import pytest
 
 from etcray.history import member_logs
 from etcray.history.member_logs import LogFetch
-from etcray.member.feeds.log_reads import log_entries
+from etcray.member.opened import OpenMember
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Upkeep
 from etcray.transport.link import MemberUnreachableError
@@ -146,7 +146,9 @@ def test_pieces_are_of_one_state_of_the_log(tmp_path, monkeypatch: pytest.Monkey
     }
 
     def call(_member: int, _kind: Kind, request: bytes, _seconds: float) -> bytes:
-        reply = msgspec.msgpack.encode(log_entries(log, 5, request))
+        applier = SimpleNamespace(machine=SimpleNamespace(revision=5))
+        member = SimpleNamespace(storage=SimpleNamespace(log=log), applier=applier)
+        reply = msgspec.msgpack.encode(OpenMember.log_entries(member, request))
         changes.pop(change, lambda: None)()
         return reply
 

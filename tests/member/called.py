@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+from functools import partialmethod
+
 from etcray.member.member import Member
-from etcray.protocol.member import KeepAliveReply, ProposeReply, ReadReply, WatchEvents
-from etcray.support.waiters import run
+from etcray.protocol.methods import Kind
 
 
 class BlockingMember(Member):
-    """Answers what gateways ask on the thread that asks, which waits."""
+    """Has a method for each call, which blocks the calling thread."""
 
-    def read(self, encoded_request: bytes) -> ReadReply:
-        return run(self.read_later(encoded_request))
+    propose = partialmethod(Member.call, Kind.PROPOSE)
+    read = partialmethod(Member.call, Kind.READ)
+    keep_alive = partialmethod(Member.call, Kind.KEEP_ALIVE)
+    relay = partialmethod(Member.call, Kind.RELAY)
+    watch = partialmethod(Member.call, Kind.WATCH)
+    history = partialmethod(Member.call, Kind.HISTORY)
+    history_rows = partialmethod(Member.call, Kind.HISTORY_ROWS)
+    piece = partialmethod(Member.call, Kind.PIECE)
+    hash_kv = partialmethod(Member.call, Kind.HASH_KV)
+    backup = partialmethod(Member.call, Kind.BACKUP)
+    transfer_leadership = partialmethod(Member.call, Kind.TRANSFER_LEADERSHIP)
 
-    def keep_alive(self, encoded_request: bytes) -> KeepAliveReply:
-        return run(self._require_open().replica.calls.keep_alive(encoded_request))
-
-    def relay(self, encoded_request: bytes) -> ProposeReply | ReadReply | KeepAliveReply:
-        return run(self.relay_later(encoded_request))
-
-    def watch(self, encoded_poll: bytes) -> WatchEvents:
-        return run(self._require_open().watching.watch(encoded_poll))
+    def defragment(self, request: bytes = b""):
+        return self.call(Kind.DEFRAGMENT, request)

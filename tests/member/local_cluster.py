@@ -194,7 +194,7 @@ class LocalCluster:
         wait_for(are_trimmed, "trimmed logs")
         away = [m.id for m in self.spec.members if m.id not in self.board.members or self._is_isolated(m.id)]
         for opened in reachable():
-            for peer in filter(None, map(opened.replica.peers.peer, away)):
+            for peer in filter(None, map(opened.peers.peer, away)):
                 peer.take_now()
 
     def _is_isolated(self, member: MemberId) -> bool:

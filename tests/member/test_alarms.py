@@ -161,7 +161,7 @@ def test_an_alarm_that_was_raised_by_hand_is_only_taken_back_by_hand(
         cluster.room[member] = DISK_FREE_ENOUGH_BYTES
         wait_for(lambda: not cluster.board.members[member].status().low_on_space or None, "room")
         for _ in range(30):  # three seconds of looks in a hurry
-            opened(cluster, cluster.leader().spec.id).replica.alarms.do_round()
+            opened(cluster, cluster.leader().spec.id).alarms.do_round()
         assert puts.put() == NO_SPACE.number
         puts.alarm(AlarmRequest.DEACTIVATE, member)
         wait_for_alarms(cluster)
@@ -218,12 +218,10 @@ def test_an_alarm_that_is_taken_back_by_hand_stays_away_while_there_is_some_room
         wait_for_alarms(cluster, (member, NOSPACE))
         cluster.room[member] = DISK_FREE_LOW_BYTES
         leader = opened(cluster, cluster.leader().spec.id)
-        wait_for(
-            lambda: leader.replica.alarms._known_free_bytes(member) == DISK_FREE_LOW_BYTES or None, "a look"
-        )
+        wait_for(lambda: leader.alarms._known_free_bytes(member) == DISK_FREE_LOW_BYTES or None, "a look")
         puts.alarm(AlarmRequest.DEACTIVATE, member)
         for _ in range(30):  # three seconds of looks in a hurry
-            leader.replica.alarms.do_round()
+            leader.alarms.do_round()
         assert puts.put() == 0
         wait_for_alarms(cluster)
 

@@ -72,6 +72,6 @@ def test_a_member_does_not_vote_in_terms_that_a_clone_may_have_seen_and_ignores_
         member.fence({peer.id: 4})
         member.fence({peer.id: 2})
         letters = [Envelope(cluster.spec.cluster_id, peer.id, start, spec.id, []) for start in (3, 4)]
-        assert [opened.replica.fence.admits(letter) for letter in letters] == [False, True]
+        assert [opened.fence.admits(letter) for letter in letters] == [False, True]
     finally:
         member.close()

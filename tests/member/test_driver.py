@@ -7,14 +7,13 @@ when the test says so.
 from __future__ import annotations
 
 import random
-import threading
 from collections import deque
 from collections.abc import Callable
 
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.fence import Fence, SelfReport
-from etcray.member.consensus.peers import Peer, Peers
+from etcray.member.consensus.peers import LinkEvents, Peers
 from etcray.raft.config import RaftConfig
 from etcray.raft.messages import AppendRequest, AppendResponse, Message, VoteRequest, VoteResponse
 from etcray.raft.raft import Raft
@@ -76,17 +75,16 @@ class HeldWriter:
         on_durable()
 
 
-class NoStreams:
-    """Nothing leaves: the test looks into the outbox."""
+class NoLinks:
+    """A transport whose links are never ready: the test looks into the outbox."""
 
-    def __init__(self) -> None:
-        self.mutex = threading.Lock()
+    is_ready = False
 
-    def start(self, peers: Peers, peer: Peer) -> NoStreams:
-        return self
-
-    def close(self) -> None:
+    def introduced(self, _addresses) -> None:
         pass
+
+    def link(self, *_) -> NoLinks:
+        return self
 
 
 class Bench:
@@ -101,7 +99,9 @@ class Bench:
         )
         config = RaftConfig(member=ME, election_s=election_s, heartbeat_s=0.1)
         raft = Raft(config, self.disk, HardState(), Membership(voters), Index(0), random.Random(1), 0.0)
-        streams = NoStreams()
+        fence = Fence(ClusterId(1), ME, Incarnation(1), lambda _: False, lambda: SelfReport(Index(0), 0, 0))
+        self.peers = Peers(NoLinks(), fence, LinkEvents(*[no_failure] * 4))
+        self.peers.connect({OTHER: None})
         self.driver = Driver(
             raft,
             self.writer,
@@ -112,12 +112,9 @@ class Bench:
             lambda _: None,
             no_failure,
             lambda *_: None,
-            streams.mutex,
+            self.peers,
         )
-        fence = Fence(ClusterId(1), ME, Incarnation(1), lambda _: False, lambda: SelfReport(Index(0), 0, 0))
-        self.peers = Peers(fence, lambda _: None, lambda _: None, no_failure, streams)
-        self.peers.connect(OTHER)
-        self.driver.begin(self.peers)
+        self.driver.begin()
 
     def sent(self) -> list[Message]:
         """What has left since the last call."""

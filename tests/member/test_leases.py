@@ -126,7 +126,7 @@ class SteppedCluster(LocalCluster):
 
     def introduce(self) -> None:
         for member in self.board.members.values():  # before any of them can lead
-            opened(member).replica.leases._clock = lambda: self.seconds
+            opened(member).leases._clock = lambda: self.seconds
         super().introduce()
 
     def pass_time(self, seconds: float) -> None:
@@ -134,7 +134,7 @@ class SteppedCluster(LocalCluster):
         end = self.seconds + seconds
         while self.seconds < end:
             self.seconds = min(self.seconds + LEASE_ROUND_SECONDS, end)
-            opened(self.leader()).replica.leases.do_round()
+            opened(self.leader()).leases.do_round()
 
 
 @pytest.mark.slow
@@ -194,7 +194,7 @@ def test_a_lease_is_reported_as_ended_only_once_its_keys_are_deleted(tmp_path, m
             reply = cluster.leader().keep_alive(request)
         else:
             relayed = encode(RelayRequest(Kind.KEEP_ALIVE, 1, request))
-            reply = run(relay_of(cluster).relay_later(relayed))
+            reply = run(relay_of(cluster).waiting_calls[Kind.RELAY](relayed))
         assert reply.ttls == [600 if ttls.get(lease) == 600 else 0 for lease in asked]
         assert reply.revision == cluster.leader().status().revision
         left = {key for key, lease in keys.items() if ttls[lease] == 600 or lease not in asked}
@@ -290,7 +290,7 @@ def test_an_isolated_leader_does_not_end_a_lease_that_is_renewed_at_the_new_one(
         old = cluster.leader()
         before = old.status()
         cluster.isolate(old.spec.id)
-        opened(old).replica.leases._clock = lambda: time.monotonic() + 1_000
+        opened(old).leases._clock = lambda: time.monotonic() + 1_000
         wait_for(
             lambda: old.status().last_index > before.last_index or None, "the end in the old leader's log"
         )

@@ -62,7 +62,7 @@ def test_what_was_accepted_goes_through_every_operation(tmp_path, monkeypatch, w
         leader.defragment()
         joined = cluster.board.members[cluster.add("m2")]
         wait_for(lambda: joined.status().revision == revision or None, "the snapshot")
-        assert writer.opened.replica.peers.peer(joined.spec.id).snapshots_sent
+        assert writer.opened.peers.peer(joined.spec.id).snapshots_sent
         assert hash_of(joined, revision) == expected
         assert writer.command(CommandKind.COMPACT, CompactionRequest(revision=revision)) == 0
         leader.defragment()

@@ -79,7 +79,7 @@ def test_a_gateway_is_not_told_of_an_expired_session_after_an_attempt_that_it_do
         assert relay.relay(request).answer.errors == [SESSION_EXPIRED.number]
         before = cluster.leader().status().applied_index
         cluster.board.deaf.add((relay.spec.id, cluster.leader().spec.id))
-        steps = relay.relay_later(request)
+        steps = relay.waiting_calls[Kind.RELAY](request)
         wait = next(steps)
         wait_for(lambda: cluster.leader().status().applied_index > before + 1 or None, "a second attempt")
         cluster.heal()

@@ -15,7 +15,6 @@ from etcray.member.snapshots import installer as snapshot_installer
 from etcray.protocol.envelope import (
     StreamChunk,
     StreamChunkReply,
-    decode_stream_chunk_reply,
     encode,
 )
 from etcray.protocol.spec import Upkeep
@@ -72,10 +71,7 @@ def test_a_newer_snapshot_does_not_take_the_place_of_one_that_was_accepted(
         cluster.put(SESSION, 101, b"last", b"one")
         leading = opened(cluster, cluster.leader().spec.id)
         assert leading.applier.machine.applied_index > accepted.index
-        reply = cluster.board.members[lagging].receive_stream_chunk(
-            encode(newest_stream(leading, lagging)[0])
-        )
-        assert not decode_stream_chunk_reply(reply).is_taken
+        assert not installer.receive_stream(encode(newest_stream(leading, lagging)[0])).is_taken
 
         may_install.set()
         assert cluster.wait_until_equal() == expected | {b"last": b"one"}
@@ -128,12 +124,12 @@ class Pair(NamedTuple):
     follower: OpenMember
 
     def stream(self) -> list[StreamChunk]:
-        return newest_stream(self.leader, self.follower.replica.member)
+        return newest_stream(self.leader, self.follower.member)
 
     def send(self, *chunks: StreamChunk) -> StreamChunkReply:
         """The reply to the last one."""
         replies = [self.follower.installer.receive_stream(encode(chunk)) for chunk in chunks]
-        return decode_stream_chunk_reply(replies[-1])
+        return replies[-1]
 
     def building(self) -> list[Path]:
         return list(self.follower.directory.path.glob("tables/mvcc-stream.*"))

@@ -18,6 +18,7 @@ from etcray.gateway.watch.hub import WatchHub
 from etcray.gateway.watch.stream import WatchStream
 from etcray.member.member import Member
 from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
 from etcray.protocol.spec import GatewaySpec
 from etcray.support.waiters import run
 from etcray_storage.commands import Batch, CommandKind
@@ -293,7 +294,8 @@ def test_as_many_gateways_as_a_cluster_may_have_wait_at_one_member(tmp_path: Pat
         member = next((one for one in members if one is not cluster.leader()), cluster.leader())
         wait_for(lambda: member.status().leader or None, "word of the leader")
         polls = [
-            member.watch_later(api.encode(api.WatchPoll(1, False, 1000, 5.0))) for _ in range(GATEWAYS_MAX)
+            member.waiting_calls[Kind.WATCH](api.encode(api.WatchPoll(1, False, 1000, 5.0)))
+            for _ in range(GATEWAYS_MAX)
         ]
         waits = [next(poll) for poll in polls]
         cluster.put(SESSION, 1, b"k", b"v")

@@ -16,7 +16,6 @@ from etcray.gateway.dispatch.proposals import Proposals, Settled
 from etcray.gateway.dispatch.reads import Reads
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
-from etcray.support.waiters import run
 from etcray_storage.commands import OWN, BatchAnswer, CommandKind, ReadKind, command_by, read_by
 from etcray_storage.types import MemberId
 from tests.simulation.hosts import Hosts, open_member
@@ -136,18 +135,7 @@ class Gateway:
         self._hosts.on_call(host, send.kind)
 
         def work() -> Any:
-            member = open_member(process)
-            if send.kind is Kind.RELAY:
-                return member.relay(send.data)
-            if send.kind is Kind.TERM:
-                return member.term()
-            if send.kind is Kind.CHECKED_READ:
-                return run(member.checked_read_later(send.data))
-            if send.lane is Lane.KEEP_ALIVE:
-                return member.keep_alive(send.data)
-            if send.lane is Lane.PROPOSE:
-                return member.propose(send.data)
-            return member.read(send.data)
+            return open_member(process).call(send.kind, send.data)
 
         self._network.cast(self.name, host.name, process, work, lambda reply: self._replied(send, reply))
 

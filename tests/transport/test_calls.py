@@ -53,7 +53,7 @@ def put_some(cluster):
 
 
 def test_an_ack_is_the_return_value_of_its_append(tmp_path, monkeypatch, acks):
-    monkeypatch.setattr(calls, "WRITE_SECONDS_MAX", 60.0)
+    monkeypatch.setattr("etcray.member.consensus.exchange.WRITE_SECONDS_MAX", 60.0)
     with LocalCluster(tmp_path, timing=PATIENT) as cluster:
         put_some(cluster)
         assert acks.count("return value") >= 20
@@ -61,7 +61,7 @@ def test_an_ack_is_the_return_value_of_its_append(tmp_path, monkeypatch, acks):
 
 
 def test_with_a_slow_disk_the_ack_follows_in_a_call_of_its_own(tmp_path, monkeypatch, acks):
-    monkeypatch.setattr(calls, "WRITE_SECONDS_MAX", 1e-9)
+    monkeypatch.setattr("etcray.member.consensus.exchange.WRITE_SECONDS_MAX", 1e-9)
     with LocalCluster(tmp_path, timing=PATIENT) as cluster:
         put_some(cluster)
         assert "call" in acks

@@ -14,8 +14,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from etcray.member.opened import PROPOSAL_WRITE_SECONDS_MAX
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
+from etcray.protocol.spec import Transport
 from etcray.transport.direct.frames import header
 from etcray.transport.direct.handshake import Credentials, credentials_of
 from etcray.transport.direct.sockets import dial, listen_unix, socket_path
@@ -96,7 +98,7 @@ def _log_base(cluster: LocalCluster, member: MemberId) -> int:
 
 @pytest.mark.parametrize(("seconds_max", "thread"), [(math.inf, "stream-read"), (1e-9, "log-writer")])
 def test_a_gateways_thread_writes_its_batch_only_to_a_quick_disk(tmp_path, monkeypatch, seconds_max, thread):
-    monkeypatch.setattr("etcray.transport.direct.server.GATEWAY_WRITE_SECONDS_MAX", seconds_max)
+    monkeypatch.setitem(PROPOSAL_WRITE_SECONDS_MAX, Transport.DIRECT, seconds_max)
     with StreamCluster(tmp_path, nodes=1) as cluster:
         cluster.open_session(1)
         member = cluster.leader()
@@ -150,7 +152,7 @@ def test_leases_are_renewed_by_the_leader_alone(tmp_path: Path) -> None:
         cluster.propose(Batch(1, 1, 0, bytes([CommandKind.LEASE_GRANT]) * 2, grants))
         leader = cluster.leader()
         assert leader._opened is not None
-        leader._opened.replica.leases._lessor._held[6].lowered = 1
+        leader._opened.leases._lessor._held[6].lowered = 1
         request = api.encode(api.KeepAliveRequest([5, 6, 7]))
         for member in cluster.board.members:
             with closing(calls_of(cluster.spec, member)) as calls:

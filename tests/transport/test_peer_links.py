@@ -11,8 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from etcray.member.consensus.fence import Fence, SelfReport
-from etcray.member.consensus.peer_links import PeerLinks
-from etcray.member.consensus.peers import Peers
+from etcray.member.consensus.peers import LinkEvents, Peers
 from etcray.protocol.envelope import decode_envelope
 from etcray.protocol.member import StreamAddress
 from etcray.protocol.methods import Kind
@@ -39,16 +38,15 @@ def ends(monkeypatch: pytest.MonkeyPatch, tmp_path) -> Iterator[Ends]:
     ours, theirs = socket.socketpair()
     theirs.settimeout(30.0)
     monkeypatch.setattr("etcray.transport.direct.link.dial", lambda *_: ours)
-    streams = PeerLinks(DirectTransport(make_stream_spec(tmp_path)), lambda _: None)
-    streams.set_addresses({OTHER: StreamAddress(hostname="", unix_path="")})
     fence = Fence(ClusterId(1), ME, Incarnation(1), lambda _: False, lambda: SelfReport(Index(0), 0, 0))
     failures: list[BaseException] = []
-    peers = Peers(fence, lambda _: None, lambda _: None, failures.append, streams)
-    peers.connect(OTHER)
+    events = LinkEvents(lambda _: None, lambda _: None, lambda _: None, failures.append)
+    peers = Peers(DirectTransport(make_stream_spec(tmp_path)), fence, events)
+    peers.connect({OTHER: StreamAddress(hostname="", unix_path="")})
     theirs.recv(1, socket.MSG_PEEK)  # its first question
 
     def send(message: Message) -> None:
-        with streams.mutex:
+        with peers.mutex:
             peers.send(message)
 
     def arriving() -> Iterator[Message]:

@@ -52,7 +52,7 @@ def test_the_version_rises_only_when_every_member_supports_it_and_then_stays(tmp
             cluster.change_leader()
         cluster.put(1, 1, b"key", b"value")
         cluster.wait_until_equal()
-        cluster.leader()._require_open().replica.poll()
+        cluster.leader()._require_open().duties.poll()
         cluster.put(1, 2, b"key", b"behind whatever that look has proposed")
         assert versions_of(cluster) == {1}
         old_names.clear()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -34,7 +34,7 @@ class HistoryCalls:
         self._results = LargeReplies(piece_bytes=RESULT_PIECE_BYTES)
         self.member = copy_id
         self.waiting_calls: dict[int, Callable[[bytes], Steps[Any]]] = {}
-        self.calls: dict[int, Callable[[bytes], bytes]] = {
+        self.calls: dict[int, Callable[[bytes], object]] = {
             Kind.QUERY: self._query,
             Kind.PIECE: lambda request: self._results.rest(*decode_piece_request(request)),
             Kind.CANCEL_QUERY: lambda query_id: api.encode(service.cancel(query_id.decode())),
@@ -56,14 +56,8 @@ class HistoryCalls:
         self._service.note_requests(api.decode_requests_note(note))
         return b""
 
-    def hear(self, envelope: bytes) -> bytes | None:
+    def receive(self, envelopes: Sequence[bytes], reply_to: MemberId) -> tuple[bytes, bool]:
         raise FrameError("the history takes no Raft messages")
-
-    def hold(self, peer: MemberId) -> Callable[[], bytes]:
-        raise FrameError("the history takes no Raft messages")
-
-    def settle(self, write_seconds_max: float) -> None:
-        """The history has no Raft log to write."""
 
     def fail(self, error: BaseException) -> None:
         self._service.fail(error)

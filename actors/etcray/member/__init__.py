@@ -10,15 +10,14 @@ Guarantees:
 - Any other error in a call fails that call, and is logged as `request_failed`.
 - Messages from a removed member are ignored, and it is told of its removal when it next sends one.
 
-From the outside in: `actor` is the Ray shell, `member` has the methods that transports call, and `opened`
-creates the parts and their threads. The two main parts are `replica` (consensus and state, without I/O) and
-`storage` (tables, log and disk space), which `recovery` opens. `counts` and `event_notes` report on them.
+`actor` is the Ray shell. `member` has the table that routes each kind of call to the part that answers it.
+`opened` creates those parts and their threads, on the tables and the log (`storage`) that `recovery` opens.
 
     consensus/    the path of a put, from the gateway's call to its answer; start here
     relay/        merges the calls of many gateways into few calls to the leader
     reads/        responses whose values are on disk, or too large for one reply
     leases/       lease expiry and renewal; auth token lifetimes
-    feeds/        events for watchers; revisions and log entries for the history
+    feeds/        events for watchers; revisions for the history
     snapshots/    snapshots for lagging members, and in etcd's format for clients
     maintenance/  the background threads; alarms and auto-compaction
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 import ray
 
 from etcray.protocol import member as api
+from etcray.protocol.methods import Kind
 from etcray.protocol.spec import decode_spec
 from etcray.support.processes import avoid_oom_killer, raise_open_files_limit
 from etcray.support.release import VERSION
@@ -116,10 +117,10 @@ class MemberActor:
         self._member.member_died(MemberId(member))
 
     def propose(self, batch: bytes) -> bytes:
-        return api.encode(self._member.propose(batch))
+        return api.encode(self._member.call(Kind.PROPOSE, batch))
 
     def transfer_leadership(self, request: bytes) -> bytes:
-        return api.encode(self._member.transfer_leadership(request))
+        return api.encode(self._member.call(Kind.TRANSFER_LEADERSHIP, request))
 
     def status(self, after_seconds: float = 0.0) -> bytes:
         """With `after_seconds` this is a long poll: Ray fails it immediately if the process dies

@@ -1,4 +1,4 @@
-"""`Member`: the methods that a member serves, on any transport and without Ray.
+"""`Member`: the table of a member's calls, on any transport and without Ray.
 
 A `Member` exists before it is opened and after it is closed. In between, an `OpenMember` holds its files and
 threads.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -17,32 +17,17 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray.member.consensus.peer_links import PeerLinks
-from etcray.member.feeds.log_reads import log_entries
 from etcray.member.opened import OpenMember
-from etcray.protocol import member as api
-from etcray.protocol.log_entries import LogEntriesReply
 from etcray.protocol.member import (
-    BackupPiece,
-    DefragmentReply,
-    HashKVReply,
-    HistoryReply,
-    HistoryRowsReply,
     MemberStatus,
-    Outcome,
-    ProposeReply,
-    ReadReply,
-    TransferReply,
-    decode_backup_request,
-    decode_hash_kv_request,
 )
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import ClusterSpec
 from etcray.support.waiters import Steps, run
-from etcray.transport.calls import WRITE_SECONDS_MAX, CallServer
+from etcray.transport.calls import CallServer
 from etcray.transport.link import Address, Listener, MemberUnreachableError
 from etcray.transport.selection import transport_of
-from etcray_storage.errors import STORAGE_FAILURES, DataDirectoryError, EtcdError, StorageFullError
+from etcray_storage.errors import STORAGE_FAILURES, DataDirectoryError
 from etcray_storage.files.disk_space import free_bytes
 from etcray_storage.mvcc.rows import TablesClosedError
 from etcray_storage.progress import Job
@@ -55,6 +40,9 @@ SWITCH_INTERVAL_SECONDS: Final = 0.0005
 class Member:
     """One Raft member, and the `link.Service` of its transport. Any thread may call it."""
 
+    receive: Callable[[Sequence[bytes], MemberId], tuple[bytes, bool]]
+    fail: Callable[[BaseException], None]
+
     def __init__(
         self,
         cluster: ClusterSpec,
@@ -66,7 +54,7 @@ class Member:
         self.cluster = cluster
         self.spec = next(member for member in cluster.members if member.name == name)
         self.member = self.spec.id
-        self.calls: dict[int, Callable[[bytes], bytes]] = {}
+        self.calls: dict[int, Callable[[bytes], object]] = {}
         self.waiting_calls: dict[int, Callable[[bytes], Steps[Any]]] = {}
         self._ray_node = ray_node
         self._measure_free = measure_free
@@ -76,8 +64,6 @@ class Member:
         self._server: Listener | None = None
         """Set while the member is open."""
         self._opening = threading.Lock()
-        self._hashing = threading.Lock()
-        self._defragmenting = threading.Lock()
 
     # --- lifecycle ----------------------------------------------------------------------------
 
@@ -91,45 +77,43 @@ class Member:
                 sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
                 self._job = opening = Job()
                 opening.begin("locks its data directory")
-                links = PeerLinks(transport_of(self.cluster, self.spec), self._receive)
+                transport = transport_of(self.cluster, self.spec)
                 opened = OpenMember(
-                    self.cluster, self.spec, self._ray_node, self._measure_free, opening, links
+                    self.cluster, self.spec, self._ray_node, self._measure_free, opening, transport
                 )
                 self._opened = opened
                 self._route(opened)
-                self._server = links.carrier.listen(self)
+                self._server = transport.listen(self)
 
     def _route(self, opened: OpenMember) -> None:
-        """Fill the tables of member methods, for this opening."""
-        self.calls = {
-            Kind.STREAM_CHUNK: self.receive_stream_chunk,
-            Kind.HISTORY: _encoded(self.history),
-            Kind.STATUS: lambda _empty: api.encode(self.status()),
-            Kind.TERM: lambda _empty: api.encode(self.term()),
-            Kind.TRANSFER_LEADERSHIP: _encoded(self.transfer_leadership),
-            Kind.HASH_KV: _encoded(self.hash_kv),
-            Kind.DEFRAGMENT: _encoded(self.defragment),
-            Kind.BACKUP: _encoded(self.backup),
-            Kind.HISTORY_ROWS: _encoded(self.history_rows),
-            Kind.LOG_ENTRIES: _encoded(self.log_entries),
-            Kind.PIECE: _encoded(self.piece),
+        """Route each kind of call to the part that answers it. The routes outlast `close`, for the
+        transport's calls that are still in flight then."""
+        self.receive, self.fail = opened.exchange.receive, opened.fail
+        waiting: dict[int, Callable[[bytes], Steps[Any]]] = {
+            Kind.PROPOSE: opened.calls.propose,
+            Kind.PROPOSE_MERGED: opened.calls.propose_merged,
+            Kind.READ: opened.calls.read,
+            Kind.CHECKED_READ: opened.calls.checked_read,
+            Kind.READ_INDEX: opened.calls.read_index,
+            Kind.KEEP_ALIVE: opened.calls.keep_alive,
+            Kind.RELAY: opened.relay.serve,
+            Kind.WATCH: opened.watching.watch,
         }
-        calls = opened.replica.calls
-        self.waiting_calls = {
-            Kind.PROPOSE: partial(self._later, partial(calls.propose, settles=True)),
-            Kind.READ: self.read_later,
-            Kind.CHECKED_READ: self.checked_read_later,
-            Kind.KEEP_ALIVE: self.keep_alive_later,
-            Kind.WATCH: self.watch_later,
-            Kind.RELAY: self.relay_later,
-            Kind.PROPOSE_MERGED: partial(self._later, calls.propose_merged),
-            Kind.READ_INDEX: partial(self._later, calls.read_index),
+        blocking: dict[int, Callable[[bytes], object]] = {
+            Kind.STATUS: lambda _empty: self.status(),
+            Kind.TERM: lambda _empty: opened.driver.term(),
+            Kind.TRANSFER_LEADERSHIP: lambda request: run(opened.calls.transfer_leadership(request)),
+            Kind.PIECE: opened.calls.piece,
+            Kind.HISTORY: opened.watching.history,
+            Kind.HISTORY_ROWS: opened.row_feed.rows,
+            Kind.STREAM_CHUNK: opened.installer.receive_stream,
+            Kind.BACKUP: opened.backups.answer,
+            Kind.HASH_KV: opened.hash_kv,
+            Kind.DEFRAGMENT: opened.defragment,
+            Kind.LOG_ENTRIES: opened.log_entries,
         }
-        self._last_opened = opened
-        """Outlasts `close`, for the transport's calls that are still in flight then."""
-
-    def fail(self, error: BaseException) -> None:
-        self._last_opened.fail(error)
+        self.waiting_calls = {kind: partial(self._guarded_steps, call) for kind, call in waiting.items()}
+        self.calls = {kind: partial(self._guarded, call) for kind, call in blocking.items()}
 
     def configure(self, newer: ClusterSpec) -> None:
         """Apply the quota and compaction settings of a newer spec."""
@@ -140,16 +124,13 @@ class Member:
     def connect(self, addresses: Mapping[int, Address]) -> None:
         """Set the addresses of the peers, including future members. Call again whenever one restarts."""
         opened = self._require_open()
-        opened.links.set_addresses(addresses)
-        opened.links.carrier.introduced(addresses)
-        for member in addresses:
-            opened.replica.peers.connect(MemberId(member))
+        opened.peers.connect(addresses)
         opened.driver.peers_found()
 
     def fence(self, incarnations: Mapping[int, int]) -> None:
         """Ignore messages from earlier incarnations of these members."""
         for member, incarnation in incarnations.items():
-            self._require_open().replica.fence.expect(MemberId(member), Incarnation(incarnation))
+            self._require_open().fence.expect(MemberId(member), Incarnation(incarnation))
 
     def member_died(self, member: MemberId) -> None:
         """A peer's process has ended; if it led, campaign without waiting for the timeout. This is only a
@@ -174,13 +155,15 @@ class Member:
             raise RuntimeError(f"member {self.spec.name} is not open")
         return opened
 
+    # --- calls --------------------------------------------------------------------------------
+
     @contextmanager
-    def _in_use(self) -> Generator[OpenMember]:
-        """The open member, for one call. Damaged storage, or a failed write to it, ends the process. Any
-        other error fails only this call, and is logged."""
+    def _handling_errors(self) -> Generator[None]:
+        """Damaged storage, or a failed write to it, ends the process. Any other error fails only this call,
+        and is logged."""
         opened = self._require_open()
         try:
-            yield opened
+            yield
         except (*STORAGE_FAILURES, DataDirectoryError) as e:
             opened.fail(e)
             raise
@@ -191,10 +174,22 @@ class Member:
                 opened.request_failed(e)
             raise
 
-    def _later(self, call: Callable[[bytes], Steps[Any]], request: bytes) -> Steps[Any]:
-        """Run a waiting call with the error handling of `_in_use`."""
-        with self._in_use():
+    def _guarded(self, call: Callable[[bytes], object], request: bytes) -> object:
+        with self._handling_errors():
+            return call(request)
+
+    def _guarded_steps(self, call: Callable[[bytes], Steps[Any]], request: bytes) -> Steps[Any]:
+        with self._handling_errors():
             return (yield from call(request))
+
+    def call(self, kind: Kind, request: bytes) -> Any:
+        """Serve a call on the calling thread, whatever the transport. The reply is not encoded."""
+        self._require_open()
+        return (
+            run(self.waiting_calls[kind](request))
+            if kind in self.waiting_calls
+            else self.calls[kind](request)
+        )
 
     def answer(self, kind: int, request: bytes) -> bytes:
         """Serve a call that arrived through Ray, on the calling thread. Raises MemberUnreachableError."""
@@ -203,138 +198,13 @@ class Member:
             raise MemberUnreachableError(f"member {self.spec.name} is not open for calls")
         return server.answer(kind, request)
 
-    # --- calls of peers -----------------------------------------------------------------------
-
-    def hear(self, envelope: bytes) -> bytes | None:
-        """Handle a peer's envelope; see `Exchange.take` for the result. Responses go out on this member's own
-        links. Call `settle` after the last envelope of a batch."""
-        opened = self._opened
-        return None if opened is None else opened.replica.exchange.take(envelope)
-
-    def settle(self, write_seconds_max: float) -> None:
-        opened = self._opened
-        if opened is not None:
-            opened.replica.settle(write_seconds_max)
-
-    def hold(self, peer: MemberId) -> Callable[[], bytes]:
-        return self._last_opened.links.hold(peer)
-
-    def _receive(self, envelope: bytes) -> None:
-        """Handle a peer's reply that arrived on this member's link."""
-        self.hear(envelope)
-        self.settle(WRITE_SECONDS_MAX)
-
-    def receive_stream_chunk(self, payload: bytes) -> bytes:
-        with self._in_use() as opened:
-            return opened.installer.receive_stream(payload)
-
-    # --- calls of gateways --------------------------------------------------------------------
-
-    def propose(self, encoded_batch: bytes) -> ProposeReply:
-        """Replicate a batch and return its answers once it is applied here; see `Calls.propose`."""
-        return run(self._require_open().replica.calls.propose(encoded_batch))
-
-    def read_later(self, encoded_request: bytes) -> Steps[ReadReply]:
-        """Answer reads from the state machine, after a ReadIndex round if they ask for it."""
-        with self._in_use() as opened:
-            return (yield from opened.replica.calls.read(encoded_request))
-
-    def checked_read_later(self, encoded_read: bytes) -> Steps[ReadReply]:
-        """Answer reads whose gateway confirms the leadership; see `api.CheckedRead`."""
-        with self._in_use() as opened:
-            return (yield from opened.replica.calls.checked_read(encoded_read))
-
-    def term(self) -> int:
-        return self._require_open().driver.term()
-
-    def watch_later(self, encoded_poll: bytes) -> Steps[api.WatchEvents]:
-        """Wait for the next events; see `watching`."""
-        with self._in_use() as opened:
-            return (yield from opened.watching.watch(encoded_poll))
-
-    def keep_alive_later(self, encoded_request: bytes) -> Steps[api.KeepAliveReply]:
-        """Renew leases and auth tokens."""
-        with self._in_use() as opened:
-            return (yield from opened.replica.calls.keep_alive(encoded_request))
-
-    def relay_later(self, encoded_request: bytes) -> Steps[ProposeReply | ReadReply | api.KeepAliveReply]:
-        """Merge a gateway's call with those of others, and answer it; see `relay`."""
-        with self._in_use() as opened:
-            return (yield from opened.relay.serve(encoded_request))
-
-    def piece(self, encoded_request: bytes) -> api.PieceReply:
-        """Return a piece of a large answer; see `held_answers`."""
-        with self._in_use() as opened:
-            return opened.replica.calls.piece(encoded_request)
-
-    def history(self, encoded_request: bytes) -> HistoryReply:
-        """Read past events; see `history`."""
-        with self._in_use() as opened:
-            return opened.watching.history(encoded_request)
-
-    def transfer_leadership(self, encoded_request: bytes) -> TransferReply:
-        """Transfer the leadership to another voter. Returns once it leads, or the transfer has failed."""
-        return run(self._require_open().replica.calls.transfer_leadership(encoded_request))
-
-    def hash_kv(self, encoded_request: bytes) -> HashKVReply:
-        """Hash this member's stored keys at a revision. Takes about a second for a million rows."""
-        request = decode_hash_kv_request(encoded_request)
-        with self._in_use() as opened:
-            term, machine = opened.driver.soft_state.term, opened.applier.machine
-            if not self._hashing.acquire(blocking=False):
-                return HashKVReply(Outcome.BUSY, self.spec.id, term, 0, 0, 0, 0, 0)
-            try:
-                opened.storage.flush()
-                found = opened.storage.tables.hash_kv(request.revision)
-            except EtcdError as e:
-                about = (machine.revision, machine.compact_revision, 0, 0, e.number)
-                return HashKVReply(Outcome.ANSWERED, self.spec.id, term, *about)
-            finally:
-                self._hashing.release()
-            if found is None:  # a snapshot is being installed
-                return HashKVReply(Outcome.NOT_LEADER, self.spec.id, term, 0, 0, 0, 0, 0)
-            about = (machine.revision, found.compact_revision, found.hash, found.revision, 0)
-            return HashKVReply(Outcome.ANSWERED, self.spec.id, term, *about)
-
-    def defragment(self, _request: bytes = b"") -> DefragmentReply:
-        """Reclaim the space of compacted revisions and old log files. The member keeps serving meanwhile."""
-        with self._in_use() as opened:
-            outcome, lack_of_room = Outcome.BUSY, ""
-            if self._defragmenting.acquire(blocking=False):
-                try:
-                    opened.storage.defragment()
-                    outcome = Outcome.ANSWERED
-                except StorageFullError as e:
-                    lack_of_room = f"{self.spec.name}: {e}"
-                finally:
-                    self._defragmenting.release()
-            term, revision = opened.driver.soft_state.term, opened.applier.machine.revision
-            return DefragmentReply(outcome, self.spec.id, term, revision, lack_of_room)
-
-    def backup(self, encoded_request: bytes) -> BackupPiece:
-        """Return this member's state as an etcd snapshot file; see `backups`."""
-        request = decode_backup_request(encoded_request)
-        with self._in_use() as opened:
-            return opened.backups.answer(request)
-
-    def history_rows(self, encoded_request: bytes) -> HistoryRowsReply:
-        """Return revisions to a copy of the history; see `row_feed`."""
-        with self._in_use() as opened:
-            return opened.row_feed.rows(encoded_request)
-
-    def log_entries(self, encoded_request: bytes) -> LogEntriesReply:
-        """See `log_reads`."""
-        with self._in_use() as opened:
-            return log_entries(opened.storage.log, opened.applier.machine.revision, encoded_request)
-
     def status(self) -> MemberStatus:
         """A copy of the member's state. Works before the member is open, too."""
         opened = self._opened
         if opened is None:
             return _closed_status(self)
-        status = opened.status()
         stream = None if self._server is None else self._server.address
-        return msgspec.structs.replace(status, stream=stream, working_on=tuple(opened.replica.calls.working))
+        return msgspec.structs.replace(opened.status(), stream=stream)
 
 
 def _closed_status(member: Member) -> MemberStatus:
@@ -359,7 +229,3 @@ def _closed_status(member: Member) -> MemberStatus:
         ready=False,
         opening=member._job.progress if member._job is not None else None,
     )
-
-
-def _encoded(call: Callable[[bytes], Any]) -> Callable[[bytes], bytes]:
-    return lambda request: api.encode(call(request))

@@ -5,47 +5,74 @@ from __future__ import annotations
 import os
 import random
 import sys
+import threading
 import time
 import traceback
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from etcray.member.consensus.applier import Applier
+from etcray.member.consensus.calls import Calls
 from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.exchange import Exchange
+from etcray.member.consensus.fence import Fence, SelfReport
+from etcray.member.consensus.internal_commands import InternalCommands
 from etcray.member.consensus.leader_log import LeaderLog
-from etcray.member.consensus.peer_links import PeerLinks
-from etcray.member.counts import count
+from etcray.member.consensus.peers import LinkEvents, Peers
 from etcray.member.event_notes import EventNotes
 from etcray.member.feeds.row_feed import RowFeed
 from etcray.member.feeds.watching import WatchServer
+from etcray.member.leases.expiry import LeaseManager
+from etcray.member.maintenance.alarms import AlarmMonitor
+from etcray.member.maintenance.duties import LeaderDuties
 from etcray.member.maintenance.flusher import Flusher, Maintainer
+from etcray.member.maintenance.reports import PeerReports, StateHashes
 from etcray.member.recovery import RecoveredMember, enforce_minimum, founders_of, open_directory, recover
 from etcray.member.relay.relay import Relay
-from etcray.member.replica import Dependencies, Replica
 from etcray.member.snapshots.backups import Backups
 from etcray.member.snapshots.installer import SnapshotInstaller
 from etcray.member.snapshots.sender import SnapshotSender
 from etcray.member.storage import MemberStorage
-from etcray.protocol.member import MemberStatus, PeerView
+from etcray.protocol.counts import MemberCounts, PeerCounts, durations
+from etcray.protocol.envelope import Envelope
+from etcray.protocol.log_entries import LogEntriesReply, LogEntriesRequest
+from etcray.protocol.member import (
+    DefragmentReply,
+    HashKVReply,
+    MemberStatus,
+    Outcome,
+    PeerView,
+    decode_hash_kv_request,
+)
 from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport, waiting_polls_max
 from etcray.raft.config import RaftConfig
+from etcray.raft.raft import Raft
 from etcray.raft.ready import SoftState
+from etcray.support.process_usage import own_usage
 from etcray.support.tick_clock import TickClock, wall_ms
 from etcray.support.waiters import Waiter, run
+from etcray.transport.link import PeerTransport
 from etcray_storage import versions
-from etcray_storage.errors import OperatingError, StorageCorruptError
-from etcray_storage.limits import (
-    DISK_FREE_LOW_BYTES,
-)
+from etcray_storage.errors import EtcdError, OperatingError, StorageCorruptError, StorageFullError
+from etcray_storage.limits import DISK_FREE_LOW_BYTES
 from etcray_storage.log import LogWriter
+from etcray_storage.log.table import read_piece
+from etcray_storage.machine.machine import StateMachine
 from etcray_storage.progress import Job
 from etcray_storage.proto.rpc_pb2 import CORRUPT
-from etcray_storage.types import MemberId
+from etcray_storage.types import Entry, Index, MemberId, Membership
 
 APPEND_DELAY_SECONDS: Final = {Transport.DIRECT: 0.025, Transport.RAY: 0.075}
 """`RaftConfig.append_delay_s` for each transport. After a late response, every entry goes to all followers
 for a second. On `ray` that doubles the leader's calls, and a busy follower often takes 25 ms."""
+
+PROPOSAL_WRITE_SECONDS_MAX: Final = {Transport.DIRECT: 0.001, Transport.RAY: 0.02}
+"""A proposal's own thread writes the log while a write takes no longer than this. On `direct` that thread
+also reads the gateway's next calls."""
 
 CATCH_UP_SECONDS_MAX: Final = 10.0
 """How long a start waits for unflushed entries to be applied. Half a second is usual after heavy load."""
@@ -54,7 +81,10 @@ EXIT_FATAL: Final = 70
 
 
 class OpenMember:
-    """One incarnation of a member. Creates its parts, connects them, and starts and stops their threads."""
+    """One incarnation of a member. Creates its parts, connects them, and starts and stops their threads.
+
+    Each part is given the earlier parts that it uses. It reaches a later part only through a lambda, which is
+    not called before `__init__` starts the threads."""
 
     def __init__(
         self,
@@ -63,11 +93,15 @@ class OpenMember:
         ray_node: str,
         measure_free: Callable[[Path], int],
         opening: Job,
-        links: PeerLinks,
+        transport: PeerTransport,
     ) -> None:
         """Recover from disk and join consensus, reporting the progress to `opening`."""
         begun = time.monotonic()
         self._spec = spec
+        self.member = spec.id
+        self._rng = random.Random(os.urandom(16))
+        self._hashing = threading.Lock()
+        self._defragmenting = threading.Lock()
         self._ray_node = ray_node
         self._opening = opening
         self.directory = open_directory(cluster, spec)
@@ -84,54 +118,151 @@ class OpenMember:
         self._notes = EventNotes(
             self.directory.path, spec.name, recovered.machine, recovered.commit_index, self._name_of
         )
-        self.links = links
-        self._create_parts(cluster, recovered, measure_free)
+        self._create_consensus(cluster, recovered, transport)
+        self._create_leader_parts(cluster)
+        self._create_services(cluster, recovered, measure_free)
 
         self.applier.start()
         self.flusher.start()
         self.maintainer.start()
-        self.replica.begin()
+        self.driver.begin()
         self.driver.start_timer(self.clock.tick_seconds / 2)
-        self.replica.leases.start()
+        self.leases.start()
         self._catch_up()
         self._notes.opened(time.monotonic() - begun)
 
-    def _create_parts(
-        self, cluster: ClusterSpec, recovered: RecoveredMember, measure_free: Callable[[Path], int]
+    def _create_consensus(
+        self, cluster: ClusterSpec, recovered: RecoveredMember, transport: PeerTransport
     ) -> None:
-        """Each part is given the earlier parts that it uses. It reaches a later part only through a lambda,
-        which is not called before `__init__` starts the threads."""
+        machine, log = recovered.machine, recovered.log
         self.writer = LogWriter(
-            recovered.log,
+            log,
             self.fail,
             self.directory.check_owned,
             lambda: self.storage.disk_is_full(),
             self._notes.slow_write,
         )
-        self.replica: Replica = self._make_replica(cluster, recovered)
-        member, replica, applier, driver = self._spec.id, self.replica, self.applier, self.driver
+        self.hashes = StateHashes()
+        self.hashes.applied(machine.applied_index, machine.state_hash)
+        self.reports = PeerReports(self.hashes)
+        self.applier: Applier = Applier(
+            machine,
+            self._applied,
+            self._membership_applied,
+            self.fail,
+            self._notes.slow_apply,
+            lambda: self.storage.flush_if_behind(),
+        )
+        self.fence = Fence(
+            cluster.cluster_id,
+            self.member,
+            self.directory.incarnation,
+            lambda member: self.applier.machine.is_removed(member),
+            lambda: SelfReport(*self.hashes.newest, self.storage.free_bytes),
+        )
+        events = LinkEvents(
+            received=lambda envelope: self.exchange.receive([envelope]),
+            rejected=lambda envelope: self.exchange.rejected(envelope),
+            lost=lambda member: self.driver.peer_unreachable(member),
+            failed=self.fail,
+        )
+        self.peers = Peers(transport, self.fence, events)
+        config = RaftConfig(
+            member=self.member,
+            election_s=cluster.timing.election_seconds,
+            heartbeat_s=cluster.timing.heartbeat_seconds,
+            append_delay_s=APPEND_DELAY_SECONDS[cluster.transport],
+            append_bytes_max=cluster.tuning.append_bytes,
+            appends_in_flight_max=cluster.tuning.appends_in_flight,
+        )
+        membership, applied = recovered.tables.membership, machine.applied_index
+        self.driver: Driver = Driver(
+            Raft(config, log, log.hard_state, membership, applied, self._rng, self.clock()),
+            self.writer,
+            log.hard_state,
+            self.applier,
+            self.clock,
+            lambda wanted: self.sender.want(wanted),
+            lambda meta: self.installer.want(meta),
+            self.fail,
+            self._leader_changed,
+            self.peers,
+        )
+        self.exchange: Exchange = Exchange(
+            self.fence,
+            self.driver,
+            self.peers,
+            self._record_report,
+            lambda messages: self.installer.hold_back_unready(messages),
+        )
+
+    def _create_leader_parts(self, cluster: ClusterSpec) -> None:
+        member, applier, driver, clock = self.member, self.applier, self.driver, self.clock
+        election_seconds = cluster.timing.election_seconds
+        sequences = count(self._rng.getrandbits(56) + 1)
+        self.leases = LeaseManager(
+            applier,
+            driver,
+            clock,
+            wall_ms,
+            extend_seconds=election_seconds,
+            sequences=sequences,
+            on_failure=self.fail,
+        )
+        commands = InternalCommands(driver, clock, wall_ms, sequences)
+        self.alarms = AlarmMonitor(
+            applier,
+            commands,
+            self.reports,
+            member,
+            lambda: self.storage.free_bytes,
+            lambda: self.storage.tables.size_in_use_bytes,
+            cluster.upkeep.quota_bytes,
+            clock,
+        )
+        self.duties = LeaderDuties(member, applier, commands, self.alarms, cluster.upkeep, clock)
+        write_seconds_max = PROPOSAL_WRITE_SECONDS_MAX[cluster.transport]
+        self.calls = Calls(
+            member,
+            applier,
+            driver,
+            self.leases,
+            clock,
+            wall_ms,
+            election_seconds,
+            write_seconds_max,
+            self.request_failed,
+        )
+        self.relay = Relay(
+            member, applier, driver, self.peers, self.calls, clock, election_seconds, self.request_failed
+        )
+
+    def _create_services(
+        self, cluster: ClusterSpec, recovered: RecoveredMember, measure_free: Callable[[Path], int]
+    ) -> None:
+        member, applier, driver = self.member, self.applier, self.driver
         storage = MemberStorage(
             cluster,
             self.directory,
             recovered,
-            replica,
+            applier,
+            driver,
             measure_free=measure_free,
             limit_log_compaction=lambda through: self.sender.compactable(through, self.clock()),
             history_position=lambda: self.row_feed.progress.read_through,
             on_disk_full=self._notes.disk_is_full,
+            on_install=self._adopt,
         )
         self.storage: MemberStorage = storage
         self.maintainer = Maintainer(storage.maintain, self.fail)
         self.flusher = Flusher(storage.flush, storage.is_flush_due, self._poll, self.fail)
-        self.sender: SnapshotSender = SnapshotSender(storage, replica, self.links, self.maintainer)
+        self.sender: SnapshotSender = SnapshotSender(storage, self.fence, driver, self.peers, self.maintainer)
         self.installer: SnapshotInstaller = SnapshotInstaller(
-            storage, replica.fence, driver, self.maintainer, self._notes.snapshot_refused
+            storage, self.fence, driver, self.maintainer, self._notes.snapshot_refused
         )
         storage.measure_space()
-        election_seconds = cluster.timing.election_seconds
-        self.relay: Relay = Relay(replica, self.links, self.clock, election_seconds, self.request_failed)
         self.watching = WatchServer(
-            member, storage, applier, driver, replica.calls.held, waiting_polls_max(cluster)
+            member, storage, applier, driver, self.calls.held, waiting_polls_max(cluster)
         )
         self.row_feed: RowFeed = RowFeed(member, storage, applier, driver, self.clock)
         backups = self.directory.path / "backups"
@@ -151,62 +282,46 @@ class OpenMember:
         self.applier.when_applied(self.commit_at_start, caught_up)
         caught_up.wait(CATCH_UP_SECONDS_MAX)
 
-    def _make_replica(self, cluster: ClusterSpec, recovered: RecoveredMember) -> Replica:
-        config = RaftConfig(
-            member=self._spec.id,
-            election_s=cluster.timing.election_seconds,
-            heartbeat_s=cluster.timing.heartbeat_seconds,
-            append_delay_s=APPEND_DELAY_SECONDS[cluster.transport],
-            append_bytes_max=cluster.tuning.append_bytes,
-            appends_in_flight_max=cluster.tuning.appends_in_flight,
-        )
-        dependencies = Dependencies(
-            clock=self.clock,
-            time_ms=wall_ms,
-            rng=random.Random(os.urandom(16)),
-            writer=self.writer,
-            on_snapshot_wanted=lambda wanted: self.sender.want(wanted),
-            on_snapshot=lambda meta: self.installer.want(meta),
-            hold_back=lambda messages: self.installer.hold_back_unready(messages),
-            on_failure=self.fail,
-            on_request_failed=self.request_failed,
-            on_leader=self._leader_changed,
-            on_slow_apply=self._notes.slow_apply,
-            throttle=lambda: self.storage.flush_if_behind(),
-            on_state=self._notes.compare,
-            upkeep=cluster.upkeep,
-            live_bytes=lambda: self.storage.tables.size_in_use_bytes,
-            streams=self.links,
-        )
-        return Replica(
-            cluster.cluster_id,
-            self.directory.incarnation,
-            config,
-            recovered.log,
-            recovered.log.hard_state,
-            recovered.tables.membership,
-            recovered.machine,
-            dependencies,
-        )
+    # --- callbacks between the parts ------------------------------------------------------------
 
     def _leader_changed(self, before: SoftState, now: SoftState) -> None:
         self._leader_log.note(before, now)
         self.relay.leader_changed()
 
-    @property
-    def applier(self) -> Applier:
-        return self.replica.applier
+    def _applied(self, entry: Entry, machine: StateMachine) -> None:
+        self.hashes.applied(entry.index, machine.state_hash)
+        self.leases.applied(entry, machine)
+        self._notes.compare(machine)
 
-    @property
-    def driver(self) -> Driver:
-        return self.replica.driver
+    def _membership_applied(self, index: Index, membership: Membership) -> None:
+        """Tell the core first: it may send a last message to a removed member before its peer is dropped."""
+        self.driver.membership_applied(index, membership)
+        for member in self.applier.machine.removed_ids:
+            self.peers.remove(member)
+            self.reports.forget(member)
+            self.duties.versions.forget(member)
+
+    def _adopt(self, machine: StateMachine) -> None:
+        """Switch to the state machine of an installed snapshot. The caller holds `applier.state`."""
+        self.applier.replace(machine)
+        self._notes.compare(machine)
+        self.hashes.applied(machine.applied_index, machine.state_hash)
+        for member in machine.removed_ids:
+            self.peers.remove(member)
+
+    def _record_report(self, envelope: Envelope) -> None:
+        now = self.clock()
+        self.reports.heard_free_bytes(envelope.sender, envelope.free_bytes, now)
+        self.duties.versions.heard(envelope.sender, envelope.version, now)
+        if self.reports.heard(envelope.sender, envelope.applied, envelope.state_hash):
+            self.alarms.do_round()
 
     # --- background work ------------------------------------------------------------------------
 
     def configure(self, cluster: ClusterSpec) -> None:
         """Apply changed quota and compaction settings, from any thread."""
         self.storage.cluster = cluster
-        self.replica.set_upkeep(cluster.upkeep)
+        self.duties.set_upkeep(cluster.upkeep)
 
     def _poll(self) -> None:
         """The flusher's short periodic jobs. Ownership is checked first: if the directory was replaced, it
@@ -218,7 +333,8 @@ class OpenMember:
         self.backups.poll()
         self.installer.poll()
         self.storage.check_free_space()
-        self.replica.poll()
+        self.calls.held.expire()
+        self.duties.poll()
 
     def _name_of(self, member: MemberId) -> str:
         names = {one.id: one.name for one in self.storage.cluster.members}
@@ -248,6 +364,49 @@ class OpenMember:
             sys.stderr.flush()
             os._exit(EXIT_FATAL)
 
+    # --- calls that need only the storage -------------------------------------------------------
+
+    def hash_kv(self, encoded_request: bytes) -> HashKVReply:
+        """Hash this member's stored keys at a revision. Takes about a second for a million rows."""
+        request = decode_hash_kv_request(encoded_request)
+        term, machine = self.driver.soft_state.term, self.applier.machine
+        if not self._hashing.acquire(blocking=False):
+            return HashKVReply(Outcome.BUSY, self.member, term, 0, 0, 0, 0, 0)
+        try:
+            self.storage.flush()
+            found = self.storage.tables.hash_kv(request.revision)
+        except EtcdError as e:
+            about = (machine.revision, machine.compact_revision, 0, 0, e.number)
+            return HashKVReply(Outcome.ANSWERED, self.member, term, *about)
+        finally:
+            self._hashing.release()
+        if found is None:  # a snapshot is being installed
+            return HashKVReply(Outcome.NOT_LEADER, self.member, term, 0, 0, 0, 0, 0)
+        about = (machine.revision, found.compact_revision, found.hash, found.revision, 0)
+        return HashKVReply(Outcome.ANSWERED, self.member, term, *about)
+
+    def defragment(self, _request: bytes) -> DefragmentReply:
+        """Reclaim the space of compacted revisions and old log files. The member keeps serving meanwhile."""
+        outcome, lack_of_room = Outcome.BUSY, ""
+        if self._defragmenting.acquire(blocking=False):
+            try:
+                self.storage.defragment()
+                outcome = Outcome.ANSWERED
+            except StorageFullError as e:
+                lack_of_room = f"{self._spec.name}: {e}"
+            finally:
+                self._defragmenting.release()
+        term, revision = self.driver.soft_state.term, self.applier.machine.revision
+        return DefragmentReply(outcome, self.member, term, revision, lack_of_room)
+
+    def log_entries(self, encoded_request: bytes) -> LogEntriesReply:
+        """Return a piece of this member's log, for `raft_log()` in the history."""
+        request = msgspec.msgpack.decode(encoded_request, type=LogEntriesRequest)
+        if self.applier.machine.revision < request.revision:
+            return LogEntriesReply(None)
+        first, last = request.first_index, request.last_index
+        return LogEntriesReply(read_piece(self.storage.log, first, last, with_payload=request.with_payload))
+
     # --- status and shutdown --------------------------------------------------------------------
 
     def status(self) -> MemberStatus:
@@ -258,7 +417,7 @@ class OpenMember:
         now = self.clock()
         ready = applied_index >= self.commit_at_start
         return MemberStatus(
-            member=self._spec.id,
+            member=self.member,
             name=self._spec.name,
             role=str(self.driver.soft_state.role),
             term=raft.term,
@@ -272,17 +431,17 @@ class OpenMember:
             members=machine.members,
             removed_ids=tuple(sorted(machine.removed_ids)),
             alarms=machine.alarms,
-            is_learner=self._spec.id in machine.membership.learners,
-            removed=self.replica.is_removed,
-            corrupt=(self._spec.id, CORRUPT) in machine.alarms,
+            is_learner=self.member in machine.membership.learners,
+            removed=self.exchange.was_rejected or machine.is_removed(self.member),
+            corrupt=(self.member, CORRUPT) in machine.alarms,
             state_hash=state_hash,
             transfer_target=raft.transfer_target,
             peers=tuple(
                 PeerView(peer.member, peer.match_index, max(0.0, now - peer.heard_at), peer.is_learner)
                 for peer in raft.peers
             ),
-            free_bytes=self.replica.free_bytes,
-            low_on_space=self.replica.free_bytes < DISK_FREE_LOW_BYTES,
+            free_bytes=self.storage.free_bytes,
+            low_on_space=self.storage.free_bytes < DISK_FREE_LOW_BYTES,
             disk_use=self.storage.disk_use,
             incarnation=self.directory.incarnation,
             process_id=os.getpid(),
@@ -294,27 +453,73 @@ class OpenMember:
             prefix_quotas=machine.prefix_quotas,
             ready=ready,
             opening=None if ready else self._opening.progress,
-            counts=count(self.replica, self.storage, self.writer, self.links, self.row_feed.progress),
+            counts=self._counts(),
+            working_on=tuple(self.calls.working),
             cluster_version=machine.cluster_version,
             supported_version=versions.NEWEST,
             host=os.uname().nodename,
             is_auth_disabled=machine.is_open,
             wall_ms=wall_ms(),
             replicated_ms=machine.time_ms,
-            compaction_due=self.replica.compactor.target,
+            compaction_due=self.duties.compactor.target,
+        )
+
+    def _counts(self) -> MemberCounts:
+        with self.applier.state:
+            machine = self.applier.machine
+            puts, deletes = machine.writes
+            ranges, txns = machine.ranges, machine.txns
+            keys, leases = machine.key_count, len(machine.leases)
+            revision, waiting_rows = machine.revision, machine.unflushed_rows
+        has_history = self.storage.cluster.history is not None
+        received = self.exchange.received_bytes
+        return MemberCounts(
+            log_writes=durations(self.writer.writes),
+            log_bytes=self.writer.written_bytes,
+            table_writes=durations(self.storage.table_writes),
+            defragmentations=durations(self.storage.defragmentations),
+            leader_changes=self.driver.leader_changes,
+            failed_proposals=self.calls.failed_proposals,
+            puts=puts,
+            deletes=deletes,
+            ranges=ranges,
+            txns=txns,
+            keys=keys,
+            leases=leases,
+            waiting_rows=waiting_rows + self.storage.tables.staged_rows,
+            unread_revisions=max(0, revision - self.row_feed.progress.read_through) if has_history else 0,
+            peers=[
+                PeerCounts(
+                    peer.member,
+                    peer.is_reached,
+                    peer.sent_bytes,
+                    received.get(peer.member, 0),
+                    peer.failures,
+                    durations(peer.round_trips),
+                    peer.snapshots_sent,
+                    peer.snapshots_failed,
+                    peer.link.problem,
+                )
+                for peer in self.peers.all
+            ],
+            process=own_usage(),
+            cached_bytes=machine.cached_bytes,
+            uncached_values=machine.uncached_values,
+            cache_misses=self.applier.values.misses,
         )
 
     def hand_over(self) -> None:
         """If this member leads, transfer the leadership, so that clients need not wait for an election. Takes
         a bounded time, during which the member must still serve calls."""
-        run(self.replica.calls.hand_over())
+        run(self.calls.hand_over())
 
     def close(self) -> None:
         """Leave consensus, flush everything applied, and close all files."""
         self.backups.close()
         self.relay.close()
-        self.replica.leases.close()
-        self.replica.close()
+        self.leases.close()
+        self.driver.close()
+        self.peers.close()
         self.maintainer.close()  # a snapshot that is being installed still needs the writer
         self.installer.close()
         self.writer.close()

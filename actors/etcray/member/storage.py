@@ -13,9 +13,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from etcray.member.consensus.applier import Applier
+from etcray.member.consensus.driver import Driver
 from etcray.member.maintenance import disk_use
 from etcray.member.recovery import RecoveredMember, machine_of
-from etcray.member.replica import Replica
 from etcray.protocol.spec import ClusterSpec
 from etcray_storage.errors import StorageFullError
 from etcray_storage.files.data_directory import DataDirectory
@@ -30,6 +31,7 @@ from etcray_storage.limits import (
     MIB,
 )
 from etcray_storage.log import SEGMENT_FORMAT_COLUMNS
+from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables.space import NOTHING_UNREAD, QUOTA_TIGHT_SHARE
 from etcray_storage.mvcc.tables.tables import Tables
@@ -67,12 +69,14 @@ class MemberStorage:
         cluster: ClusterSpec,
         directory: DataDirectory,
         recovered: RecoveredMember,
-        replica: Replica,
+        applier: Applier,
+        driver: Driver,
         *,
         measure_free: Callable[[Path], int],
         limit_log_compaction: Callable[[Index], Index],
         history_position: Callable[[], int],
         on_disk_full: Callable[[], None],
+        on_install: Callable[[StateMachine], None],
     ) -> None:
         """`limit_log_compaction` lowers an index to keep the entries that snapshot recipients need.
         `history_position` returns the revision that the history has read."""
@@ -82,9 +86,10 @@ class MemberStorage:
         self.log: Final = recovered.log
         self.tables = recovered.tables
         """Replaced by `install`, together with the state machine. Read both under `Applier.state`."""
-        self._replica = replica
-        self._applier = replica.applier
-        self._driver = replica.driver
+        self.free_bytes = 0
+        self._on_install = on_install
+        self._applier = applier
+        self._driver = driver
         self._measure_free = measure_free
         self._limit_log_compaction = limit_log_compaction
         self._history_position = history_position
@@ -164,7 +169,7 @@ class MemberStorage:
         if retired > self.log.base_index:
             retired = min([retired, *(peer.match_index for peer in self._driver.status().peers)])
         through = Index(min(stored, max(stored - LOG_CATCH_UP_ENTRIES, by_bytes, retired)))
-        if self._replica.free_bytes < DISK_FREE_ENOUGH_BYTES:
+        if self.free_bytes < DISK_FREE_ENOUGH_BYTES:
             return through
         # A longer log than this costs more than another snapshot.
         longest = self.log.first_within(LOG_CATCH_UP_BYTES + self.tables.size_bytes) - 1
@@ -189,7 +194,7 @@ class MemberStorage:
     def disk_is_full(self) -> bool:
         """Called when a write found the disk full: report it to the peers, and release the ballast. Returns
         whether there was a ballast to release, in which case a retry may succeed."""
-        self._replica.free_bytes = 0
+        self.free_bytes = 0
         self._on_disk_full()
         return self._ballast.release()
 
@@ -197,7 +202,7 @@ class MemberStorage:
     def read_by_history(self) -> int:
         """The revision that the history has read; the tables keep later revisions for it. NOTHING_UNREAD if
         there is no history or disk space is low."""
-        if self.cluster.history is None or self._replica.free_bytes < DISK_FREE_LOW_BYTES:
+        if self.cluster.history is None or self.free_bytes < DISK_FREE_LOW_BYTES:
             return NOTHING_UNREAD
         return self._history_position()
 
@@ -240,7 +245,7 @@ class MemberStorage:
         free = self._measure_free(self.directory.path)
         if free < DISK_FREE_ENOUGH_BYTES and not self.disk_use:
             self.disk_use = disk_use.measure(self.directory.path, self.cluster, free)
-        self._replica.free_bytes = free
+        self.free_bytes = free
         return free
 
     # --- the maintainer thread ------------------------------------------------------------------
@@ -250,7 +255,7 @@ class MemberStorage:
         with self._flushing, self._applier.state:
             self.tables.close()
             self.tables = Tables.open_installed(self.directory.path / "tables", prepared)
-            self._replica.adopt(machine_of(self.tables, self.cluster))
+            self._on_install(machine_of(self.tables, self.cluster))
 
     def maintain(self) -> None:
         """The slow or deferrable work, run while the maintainer has no job. Scrubbing reads one piece at a
@@ -260,7 +265,7 @@ class MemberStorage:
             self.tables.count_space()
         if now >= self._measure_at:
             self._measure_at = now + disk_use.MEASURE_SECONDS
-            self.disk_use = disk_use.measure(self.directory.path, self.cluster, self._replica.free_bytes)
+            self.disk_use = disk_use.measure(self.directory.path, self.cluster, self.free_bytes)
         if now >= self._maintain_at:
             try:
                 self.tables.maintain(

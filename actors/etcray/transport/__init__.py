@@ -1,9 +1,9 @@
 """How members, gateways and the history exchange messages: one protocol, three transports.
 
-A member serves one table of methods (`link.Service`), each from bytes to bytes, and receives envelopes of
-Raft messages. A caller has a `link` to each member, which the transport creates. `selection` chooses the
-cluster's transport. A copy of the history serves its calls in the same way; `history_calls` finds its
-address.
+A member serves one table of methods (`link.Service`), each from a request's bytes to a reply, and receives
+envelopes of Raft messages. A caller has a `link` to each member, which the transport creates. `selection`
+chooses the cluster's transport. A copy of the history serves its calls in the same way; `history_calls` finds
+its address.
 
     ray       actor calls: the default. No port beside Ray's; Ray's TLS and token settings apply
     direct    sockets between the actors: a third of the latency, but ports of its own

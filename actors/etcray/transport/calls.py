@@ -17,22 +17,16 @@ import queue
 import struct
 import threading
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Mapping
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
-import msgspec
-
-from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.support.tick_clock import TickClock
-from etcray.support.waiters import Steps
-from etcray.transport.link import Address, MemberUnreachableError, Observer, Service, failed_call
+from etcray.support.waiters import run
+from etcray.transport.link import Address, MemberUnreachableError, Observer, Service, encoded, failed_call
 from etcray_storage.limits import MIB
 from etcray_storage.types import NOBODY, MemberId
-
-WRITE_SECONDS_MAX: Final = 0.02
-"""A call's own thread writes the log while a write takes no longer than this."""
 
 BYTES_PER_SECOND_MIN: Final = 4 * MIB
 """The timeout of a large envelope grows by its transfer time at this rate."""
@@ -290,44 +284,17 @@ class CallServer:
             if kind == Kind.MESSAGES:
                 return self._exchange(request)
             if (begin := service.waiting_calls.get(kind)) is not None:
-                return api.encode(self._run(begin(request), settles=kind == Kind.PROPOSE))
+                return encoded(run(begin(request)))
             if (call := service.calls.get(kind)) is not None:
-                return call(request)
+                return encoded(call(request))
         except Exception as error:
             raise MemberUnreachableError(f"{type(error).__name__}: {error}") from error
         raise MemberUnreachableError(f"member {service.member:x} knows no call of kind {kind}")
-
-    def _run(self, steps: Steps[Any], *, settles: bool) -> Any:
-        try:
-            wait = next(steps)
-            if settles:
-                self._or_fail(self._service.settle, WRITE_SECONDS_MAX)
-            while True:
-                wait.waiter.wait(wait.seconds)
-                wait = next(steps)
-        except StopIteration as end:
-            return end.value
 
     def _exchange(self, request: bytes) -> bytes:
         began = time.monotonic()
         (reply_to,) = _REQUEST.unpack_from(request)
         if len(request) == _REQUEST.size:
             return _REPLY.pack(0.0, False)
-        release = self._service.hold(reply_to)
-        try:
-            rejection = self._or_fail(self._service.hear, envelope_in_request(request))
-            self._or_fail(self._service.settle, WRITE_SECONDS_MAX)
-        finally:
-            messages = release()
-        return _REPLY.pack(time.monotonic() - began, rejection is not None) + (rejection or messages)
-
-    def _or_fail(self, step: Callable[[Any], bytes | None], argument: Any) -> bytes | None:
-        """An error inside consensus or the state machine ends the process."""
-        try:
-            return step(argument)
-        except msgspec.DecodeError:
-            raise  # not an envelope, so nothing was changed
-        except Exception as error:
-            if not self._is_closed:
-                self._service.fail(error)
-            raise
+        envelope, is_rejection = self._service.receive([envelope_in_request(request)], reply_to)
+        return _REPLY.pack(time.monotonic() - began, is_rejection) + envelope

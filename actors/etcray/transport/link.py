@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
-from etcray.protocol.member import StreamAddress
+from etcray.protocol.member import StreamAddress, encode
 from etcray.protocol.methods import Kind
 from etcray.support.waiters import Steps
 from etcray_storage.types import MemberId
@@ -103,26 +103,24 @@ class Service(Protocol):
     """The handlers to which a listener passes messages and calls."""
 
     member: MemberId
-    calls: dict[int, Callable[[bytes], bytes]]
-    """Handlers that may block, by `Kind`."""
+    calls: dict[int, Callable[[bytes], object]]
+    """Handlers that may block, by `Kind`. The listener passes their replies through `encoded`."""
     waiting_calls: dict[int, Callable[[bytes], Steps[Any]]]
     """Handlers that yield their waits instead of blocking, by `Kind`."""
 
-    def hear(self, envelope: bytes) -> bytes | None:
-        """Process a peer's messages. Returns a rejection envelope if that peer was removed."""
+    @property
+    def receive(self) -> Callable[[Sequence[bytes], MemberId], tuple[bytes, bool]]:
+        """Takes a peer's envelopes, and the member whose messages to return instead of sending them, or
+        NOBODY. Returns an envelope or nothing, and whether that rejects a removed sender. Raises
+        msgspec.DecodeError."""
 
-    def settle(self, write_seconds_max: float) -> None:
-        """Write and apply the entries from `hear` or a proposal. This thread does it if a log write takes at
-        most `write_seconds_max`.
-        """
+    @property
+    def fail(self) -> Callable[[BaseException], None]:
+        """Ends the process."""
 
-    def hold(self, peer: MemberId) -> Callable[[], bytes]:
-        """Hold back the messages for a peer. The returned function releases them as one envelope, which is
-        empty if there are none.
-        """
 
-    def fail(self, error: BaseException) -> None:
-        """End the process."""
+def encoded(reply: object) -> bytes:
+    return reply if isinstance(reply, bytes) else encode(reply)
 
 
 class Listener(Protocol):

@@ -5,11 +5,12 @@ A gateway's batch is one log entry, so consensus costs the same for one request 
 1. `calls.Calls.propose` checks the batch, registers for its answers, and calls the driver.
 2. `driver.Driver.propose` has the Raft core append an entry. It queues a record for the log writer, and
    appends in the followers' outboxes (`peers`).
-3. Releasing the driver's mutex sends the appends (`peer_links`), while the leader writes and syncs its log.
-4. On a follower, `exchange` passes the envelope through `fence` to `Driver.step`. `Driver._synced` sends the
-   ack once the record is durable.
+3. Releasing the driver's mutex sends the appends. Meanwhile the same thread writes and syncs the leader's
+   log, in `Driver.write_and_apply`.
+4. On a follower, `exchange.Exchange.receive` passes the envelope through `fence` to `Driver.step`, and calls
+   `write_and_apply`. `Driver._synced` sends the ack once the record is durable.
 5. The ack reaches the leader's `Driver.step` the same way. With a quorum, the core commits the entry.
-6. `applier.Applier` applies it to the state machine and wakes the call of step 1, which replies.
+6. `write_and_apply` has the `applier` apply it, which wakes the call of step 1. That call replies.
 
 `reconfiguration` checks membership changes, `cluster_version` knows which version all members support, and
 `refusals` keeps newer commands, and a superseded cluster's writes, out of the log. `internal_commands`

@@ -26,7 +26,6 @@ from etcray.member.consensus.applier import Applier, BatchId, BatchWaiter
 from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.reconfiguration import LeaderView, check_change, unwrap
 from etcray.member.leases.expiry import LeaseManager, Renewed
-from etcray.member.leases.renewals import renewal_errors
 from etcray.member.leases.token_table import TokenTable
 from etcray.member.reads.answers import Answers, Columns
 from etcray.protocol.member import (
@@ -59,12 +58,16 @@ from etcray_storage.commands import (
     Batch,
     BatchAnswer,
     Payload,
+    PermissionCheck,
     ReadKind,
+    Right,
     decode_batch,
+    encode_auth,
     encode_batch,
     encode_payload,
     inner_kinds,
     is_reconfiguration,
+    read_by,
 )
 from etcray_storage.types import NOBODY, EntryKind, Index, MemberId
 
@@ -104,6 +107,25 @@ def _stages(begun: float, logged: float, waiter: BatchWaiter) -> Stages | None:
     return {"log": logged - begun, "sync": committed - logged, "apply": now - committed}
 
 
+def renewal_errors(
+    request: KeepAliveRequest, read: Callable[[bytes, Sequence[bytes]], list[Answer]]
+) -> list[int]:
+    """Check the permissions of renewals, which bypass the state machine. Returns 0 or an error number for
+    each lease. Without credentials, one check covers all."""
+    leases = request.leases
+    if not leases:
+        return []
+    if not request.by:
+        anybody = read_by(("", 0, 0, 0), ReadKind.MAY, encode_auth(PermissionCheck(Right.SIGNED_IN)))
+        return [read(bytes([anybody[0]]), [anybody[1]])[0].error] * len(leases)
+    questions = [
+        read_by(by or ("", 0, 0, 0), ReadKind.MAY, encode_auth(PermissionCheck(Right.RENEW, lease=lease)))
+        for by, lease in zip(request.by, leases, strict=True)
+    ]
+    answers = read(bytes([kind for kind, _ in questions]), [question for _, question in questions])
+    return [answer.error for answer in answers]
+
+
 class Calls:
     """The calls that need consensus. Any thread may make any of them."""
 
@@ -116,9 +138,12 @@ class Calls:
         clock: Callable[[], float],
         time_ms: Callable[[], int],
         election_seconds: float,
+        write_seconds_max: float,
         on_request_failed: Callable[[Exception], None],
     ) -> None:
+        """A proposal's own thread writes the log while a write takes at most `write_seconds_max`."""
         self._member = member
+        self._write_seconds_max = write_seconds_max
         self._applier = applier
         self._driver = driver
         self._leases = leases
@@ -135,9 +160,8 @@ class Calls:
 
     # --- proposals ----------------------------------------------------------------------------
 
-    def propose(self, encoded_batch: bytes, settles: bool = False) -> Steps[ProposeReply]:
-        """Replicate a batch and return its answers once it is applied here. With `settles`, the caller calls
-        `Replica.settle` after the first step.
+    def propose(self, encoded_batch: bytes) -> Steps[ProposeReply]:
+        """Replicate a batch and return its answers once it is applied here.
 
         Raises msgspec.DecodeError for a malformed batch, which does not enter the log.
         """
@@ -148,18 +172,15 @@ class Calls:
         try:
             refused = self._refused(batch)
             if refused:
-                return (yield from self._propose_without(batch, refused, settles))
+                return (yield from self._propose_without(batch, refused))
             if len(batch.kinds) == 1 and is_reconfiguration(batch):
                 refusal = yield from self._examine(batch)
                 if refusal is not None:
                     return refusal
-                return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP, False))
-            if (yield from self._answers.fetch_ahead(batch)):
-                settles = False
+                return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP))
+            yield from self._answers.fetch_ahead(batch)
             del batch  # freeing it is cheapest while its requests are in the CPU cache
-            return (
-                yield from self._propose(batch_id, encoded_batch, EntryKind.COMMANDS, settles, takes_pieces)
-            )
+            return (yield from self._propose(batch_id, encoded_batch, EntryKind.COMMANDS, takes_pieces))
         finally:
             self.working.discard(call)
 
@@ -167,28 +188,23 @@ class Calls:
         machine = self._applier.machine
         return refusals.refused(batch, machine.cluster_version, machine.is_superseded)
 
-    def _propose_without(self, batch: Batch, refused: dict[int, int], settles: bool) -> Steps[ProposeReply]:
+    def _propose_without(self, batch: Batch, refused: dict[int, int]) -> Steps[ProposeReply]:
         """Propose the batch without the refused commands."""
         encoded = encode_batch(refusals.without(batch, refused))
         batch_id = (batch.session, batch.sequence)
-        reply = yield from self._propose(batch_id, encoded, EntryKind.COMMANDS, settles)
+        reply = yield from self._propose(batch_id, encoded, EntryKind.COMMANDS)
         if reply.answer is None:
             return reply
         return self._propose_reply(reply.outcome, answer=refusals.refusing(reply.answer, refused))
 
     def _propose(
-        self,
-        batch_id: BatchId,
-        encoded_batch: bytes,
-        kind: EntryKind,
-        settles: bool,
-        takes_pieces: bool = False,
+        self, batch_id: BatchId, encoded_batch: bytes, kind: EntryKind, takes_pieces: bool = False
     ) -> Steps[ProposeReply]:
         begun = time.monotonic()
         waiter = self._applier.expect(batch_id)
         payload = encode_payload(Payload(self._time_ms(), [encoded_batch]))
         try:
-            self._driver.propose(payload, kind=kind, settles=settles)
+            self._driver.propose(payload, kind=kind, inline=True)
         except NotLeaderError as e:
             self._applier.forget(batch_id, waiter)
             return self._propose_reply(Outcome.NOT_LEADER, leader=e.leader)
@@ -197,6 +213,7 @@ class Calls:
             self._applier.forget(batch_id, waiter)
             return self._propose_reply(Outcome.BUSY)
         logged = time.monotonic()
+        self._driver.write_and_apply(self._write_seconds_max)
         yield Wait(waiter, ANSWER_TIMEOUT_SECONDS)
         if waiter.value is None:
             self.failed_proposals += 1
@@ -424,7 +441,7 @@ class Calls:
         yield Wait(waiter, ANSWER_TIMEOUT_SECONDS, is_brief_then=True)
         if waiter.value is None:
             return self._keep_alive_reply(self._driver.soft_state.leader)
-        errors = renewal_errors(request, self._read_now)
+        errors = renewal_errors(request, self._applier.read)
         leases = [0 if error else lease for lease, error in zip(request.leases, errors, strict=True)]
         renewed = yield from self._leases.renew(
             leases if any(errors) else request.leases, ANSWER_TIMEOUT_SECONDS
@@ -432,9 +449,6 @@ class Calls:
         if renewed is not None and renewed.errors:
             errors = [renewed.errors.get(lease, error) for lease, error in zip(leases, errors, strict=True)]
         return self._keep_alive_reply(self._driver.soft_state.leader, renewed, errors if any(errors) else [])
-
-    def _read_now(self, kinds: bytes, requests: Sequence[bytes]) -> list[Answer]:
-        return self._applier.read(kinds, requests)
 
     def _keep_alive_reply(
         self, leader: MemberId, renewed: Renewed | None = None, errors: Sequence[int] = ()

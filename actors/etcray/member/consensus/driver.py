@@ -14,7 +14,7 @@ outbox or the applier. Nothing blocks under the mutex.
     the timer                                tick(now)
 
 Writing the log and applying do block, so they run after the mutex is released. A thread that delivers
-messages or a batch may do both inline (`settles`); otherwise the log writer and the applier are woken.
+messages or a batch does both inline (`write_and_apply`); otherwise the log writer and the applier are woken.
 
 A vote or an ack (`Ready.messages_after_sync`) is sent from the log writer's callback for the record that
 covers it, never earlier. Callbacks come in order of submission, so all earlier records are durable too.
@@ -39,7 +39,6 @@ import math
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
 from typing import Final, Protocol
 
 from etcray.member.consensus.applier import Applier
@@ -101,7 +100,7 @@ class Driver:
         on_snapshot: Callable[[SnapshotMeta], None],
         on_failure: Callable[[BaseException], None],
         on_leader: Callable[[SoftState, SoftState], None],
-        mutex: AbstractContextManager[bool],
+        peers: Peers,
     ) -> None:
         """`on_leader` is called under the mutex with the old and new state, whenever the leader changes."""
         self._raft = raft
@@ -113,8 +112,8 @@ class Driver:
         self._on_snapshot = on_snapshot
         self._on_failure = on_failure
         self._on_leader = on_leader
-        self._peers: Peers | None = None
-        self._mutex = mutex
+        self._peers = peers
+        self._mutex = peers.mutex
         self._unsynced: deque[list[Message]] = deque()
         """For each record being written, oldest first, the messages to send once it is durable."""
         self._reads: dict[int, ReadWaiter] = {}
@@ -136,10 +135,9 @@ class Driver:
         self._wake_timer = threading.Event()
         """Set when a deadline has moved to before `_timer_due`."""
 
-    def begin(self, peers: Peers) -> None:
+    def begin(self) -> None:
         """Start taking part in consensus. Entries that are already known to be committed are
         applied first."""
-        self._peers = peers
         with self._mutex:
             self._perform()
 
@@ -182,16 +180,30 @@ class Driver:
 
     # --- events -------------------------------------------------------------------------------
 
-    def step(self, messages: list[Message], *, settles: bool = False) -> None:
-        """Handle a peer's messages. With `settles`, the caller calls `LogWriter.write` and
-        `Applier.apply_here` next; otherwise their threads are woken."""
+    def step(self, messages: list[Message]) -> None:
+        """Handle a peer's messages. The caller calls `write_and_apply` next."""
         with self._mutex:
             if self._retired:
                 return
             now = self._clock()
             for message in messages:
                 self._raft.step(message, now)
-            self._perform(settles=settles)
+            self._perform(inline=True)
+
+    def write_and_apply(self, write_seconds_max: float) -> None:
+        """Write the queued records and apply the committed entries on this thread, which saves a wake-up
+        each. If writes take longer than `write_seconds_max`, they are left to the log's own thread."""
+        try:
+            self._writer.write(write_seconds_max)
+            self._applier.apply_here()
+        except Exception as error:
+            self.fail(error)
+            raise
+
+    def fail(self, error: BaseException) -> None:
+        """End the process after an error inside consensus or the state machine, unless it is closing."""
+        if not self._closed:
+            self._on_failure(error)
 
     def peer_unreachable(self, member: MemberId, *, is_dead: bool = False) -> None:
         why = "its process ended" if is_dead else "a call to it failed"
@@ -212,15 +224,15 @@ class Driver:
         term: Term | None = None,
         kind: EntryKind = EntryKind.COMMANDS,
         *,
-        settles: bool = False,
+        inline: bool = False,
     ) -> None:
         """Append one entry; if `term` is given, only in that term. Raises NotLeaderError or
-        ProposalDroppedError, without any effect. For `settles`, see `step`."""
+        ProposalDroppedError, without any effect. With `inline`, the caller calls `write_and_apply` next."""
         with self._mutex:
             if self._retired or (term is not None and term != self.soft_state.term):
                 raise NotLeaderError(self.soft_state.leader)
             self._raft.propose(data, self._clock(), kind)
-            self._perform(settles=settles)
+            self._perform(inline=inline)
 
     def want_commit(self, seconds: float) -> None:
         """As `Raft.want_commit`, for this long."""
@@ -366,21 +378,18 @@ class Driver:
 
     # --- effects, all under the mutex ---------------------------------------------------------
 
-    def _perform(self, *, settles: bool = False) -> None:
-        """Perform all pending effects. For `settles`, see `step`."""
+    def _perform(self, *, inline: bool = False) -> None:
+        """Perform all pending effects. Without `inline`, wake the threads that write and apply."""
         while self._raft.has_ready():
             self._perform_one(self._raft.ready())
-        if not settles:
+        if not inline:
             self._applier.wake()
             self._writer.wake()
         if self._raft.next_deadline() < self._timer_due:
             self._wake_timer.set()
 
     def _perform_one(self, ready: Ready) -> None:
-        peers = self._peers
-        assert peers is not None, "the core produced effects before begin()"
-        for message in ready.messages:
-            peers.send(message)
+        self._send_all(ready.messages)
         self._persist(ready.record, ready.messages_after_sync)
         if ready.snapshot is not None:
             self._on_snapshot(ready.snapshot)
@@ -432,7 +441,6 @@ class Driver:
             self._perform()
 
     def _send_all(self, messages: Sequence[Message]) -> None:
-        assert self._peers is not None
         for message in messages:
             self._peers.send(message)
 

@@ -1,16 +1,22 @@
 # etcray: compiled
-"""Receives the peers' envelopes, and passes their Raft messages to the driver."""
+"""Passes the peers' Raft messages to the driver, and writes and applies their entries on the same thread."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
+from typing import Final
 
 from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.fence import Fence
+from etcray.member.consensus.peers import Peers
 from etcray.protocol.envelope import Envelope, decode_envelope
 from etcray.raft.messages import InstallSnapshotRequest, Message
-from etcray_storage.types import MemberId
+from etcray_storage.types import NOBODY, MemberId
+
+WRITE_SECONDS_MAX: Final = 0.02
+"""The receiving thread writes the log while a write takes no longer than this: the peer's next messages wait
+meanwhile."""
 
 
 class Exchange:
@@ -20,34 +26,61 @@ class Exchange:
         self,
         fence: Fence,
         driver: Driver,
-        on_heard: Callable[[Envelope], None],
+        peers: Peers,
+        on_envelope: Callable[[Envelope], None],
         hold_back: Callable[[list[Message]], AbstractContextManager[list[Message]]],
     ) -> None:
+        """`hold_back` filters out install requests whose snapshot has not arrived, and keeps the snapshots of
+        the others while the core handles them."""
         self._fence = fence
         self._driver = driver
-        self._on_heard = on_heard
+        self._peers = peers
+        self._on_envelope = on_envelope
         self._hold_back = hold_back
-        """Filters out install requests whose snapshot is not ready."""
         self.received_bytes: dict[MemberId, int] = {}
         """Bytes received from each admitted peer."""
+        self.was_rejected = False
+        """A peer has said that this member was removed."""
 
-    def take(self, payload: bytes) -> bytes | None:
-        """Pass a peer's messages to the core; the caller then calls `Replica.settle`. If the sender was
-        removed, returns an envelope that tells it so. Raises msgspec.DecodeError for a malformed envelope."""
-        envelope = decode_envelope(payload)
-        if self._fence.admits(envelope):
-            received = self.received_bytes
-            received[envelope.sender] = received.get(envelope.sender, 0) + len(payload)
-            self._on_heard(envelope)
-            self._step(envelope.messages)
-        elif self._fence.is_removed(envelope.sender):
-            return self._fence.envelope(envelope.sender, [], removed=True)
-        return None
+    def receive(self, envelopes: Sequence[bytes], reply_to: MemberId = NOBODY) -> tuple[bytes, bool]:
+        """See `link.Service.receive`. All envelopes share one synced write."""
+        decoded = [(decode_envelope(payload), len(payload)) for payload in envelopes]
+        rejection = reply = b""
+        peer = self._peers.peer(reply_to)
+        if peer is not None:
+            peer.hold()
+        try:
+            for envelope, size in decoded:
+                rejection = self._step(envelope, size) or rejection
+            self._driver.write_and_apply(WRITE_SECONDS_MAX)
+        finally:
+            if peer is not None:
+                reply = peer.release()
+        return rejection or reply, bool(rejection)
 
-    def _step(self, messages: list[Message]) -> None:
-        for message in messages:
-            if isinstance(message, InstallSnapshotRequest):
+    def _step(self, envelope: Envelope, size: int) -> bytes:
+        """Returns the rejection for a sender that was removed, and otherwise nothing."""
+        if not self._fence.admits(envelope):
+            is_removed = self._fence.is_removed(envelope.sender)
+            return self._fence.envelope(envelope.sender, [], removed=True) if is_removed else b""
+        received, messages = self.received_bytes, envelope.messages
+        received[envelope.sender] = received.get(envelope.sender, 0) + size
+        try:
+            self._on_envelope(envelope)
+            if any(isinstance(message, InstallSnapshotRequest) for message in messages):
                 with self._hold_back(messages) as ready:
-                    self._driver.step(ready, settles=True)
-                return
-        self._driver.step(messages, settles=True)
+                    self._driver.step(ready)
+            else:
+                self._driver.step(messages)
+        except Exception as error:
+            self._driver.fail(error)
+            raise
+        return b""
+
+    def rejected(self, payload: bytes) -> None:
+        """Handle a peer's notice of this member's removal."""
+        envelope = decode_envelope(payload)
+        if envelope.removed and self._fence.admits(envelope) and not self.was_rejected:
+            self.was_rejected = True
+            if not self._fence.is_removed(self._fence.member):
+                self._driver.retire()

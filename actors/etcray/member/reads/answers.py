@@ -89,13 +89,12 @@ class Answers:
             raise error
         self._on_request_failed(error)
 
-    def fetch_ahead(self, batch: Batch) -> Steps[bool]:
+    def fetch_ahead(self, batch: Batch) -> Steps[None]:
         """As `Values.fetch_ahead`. If it fails, the batch is proposed anyway."""
         try:
-            return (yield from self._applier.values.fetch_ahead(batch))
+            yield from self._applier.values.fetch_ahead(batch)
         except Exception as error:
             self._report(error)
-            return True
 
     def piece(self, request: PieceRequest) -> PieceReply:
         """As `HeldAnswers.piece`."""

@@ -128,24 +128,23 @@ class Values:
             self._keep([whole[place] for place in _places(found)])
         return whole
 
-    def fetch_ahead(self, batch: Batch) -> Steps[bool]:
+    def fetch_ahead(self, batch: Batch) -> Steps[None]:
         """Cache the values that a batch will need, before it is proposed: then only this batch waits for the
-        disk. Returns whether it moved to another thread."""
+        disk."""
         machine = self._machine()
         ranges = machine.needs(batch) if machine.uncached_values else []
         if not ranges:
-            return False
+            return
         if self._state.acquire(blocking=False):
             try:
                 if not machine.uncached(ranges):
-                    return False
+                    return
             finally:
                 self._state.release()
         yield _other_thread()
         with self._state:
             missing = machine.uncached(ranges)
         self._keep(self.fill_or_none(missing) or [])
-        return True
 
     # --- for threads that may wait for the disk ---------------------------------------------------
 

@@ -9,10 +9,11 @@ from typing import Any, Final
 
 import msgspec
 
+from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.calls import Calls
-from etcray.member.consensus.peer_links import PeerLinks
+from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.peers import Peers
 from etcray.member.relay.merging import GatewayCall, Merged, MergeQueue
-from etcray.member.replica import Replica
 from etcray.protocol import member as api
 from etcray.protocol.member import KeepAliveReply, KeepAliveRequest, Outcome, ProposeReply, ReadReply
 from etcray.protocol.methods import Kind
@@ -50,15 +51,20 @@ class Relay:
 
     def __init__(
         self,
-        replica: Replica,
-        links: PeerLinks,
+        member: MemberId,
+        applier: Applier,
+        driver: Driver,
+        peers: Peers,
+        calls: Calls,
         clock: Callable[[], float],
         election_seconds: float,
         on_request_failed: Callable[[Exception], None],
     ) -> None:
-        self._replica = replica
-        self._calls: Calls = replica.calls
-        self._links = links
+        self._member = member
+        self._applier = applier
+        self._driver = driver
+        self._peers = peers
+        self._calls = calls
         self._clock = clock
         self._on_request_failed = on_request_failed
         self._wait_seconds = max(WAIT_SECONDS_MIN, WAIT_ELECTION_TIMEOUTS * election_seconds)
@@ -120,12 +126,12 @@ class Relay:
 
     def _refusal(self, outcome: Outcome | None) -> tuple[Outcome, MemberId, Any, MemberId]:
         """The first fields of a reply. `outcome` is None if the call has timed out."""
-        state = self._replica.driver.soft_state
-        return outcome or Outcome.NOT_LEADER, state.leader, state.term, self._replica.member
+        state = self._driver.soft_state
+        return outcome or Outcome.NOT_LEADER, state.leader, state.term, self._member
 
     def _enqueue(self, lane: _Lane, request: Any, size: int, waiter: Waiter[Any]) -> Outcome | None:
         """Queue a call. Returns None, or the outcome with which it is refused."""
-        if self._is_closed or self._replica.driver.is_retired:
+        if self._is_closed or self._driver.is_retired:
             return Outcome.NOT_LEADER
         now = self._clock()
         with lane.changed:
@@ -157,7 +163,7 @@ class Relay:
             with lane.changed:
                 if self._is_closed:
                     return None
-                leader = self._replica.driver.soft_state.leader
+                leader = self._driver.soft_state.leader
                 if leader != NOBODY and (merged := lane.queue.take(now)) is not None:
                     return leader, merged
                 due_at = None if leader == NOBODY else lane.queue.due_at()
@@ -181,9 +187,9 @@ class Relay:
         self, leader: MemberId, kind: Kind, request: object, own: Callable[[bytes], Steps[Any]]
     ) -> bytes:
         """Call the leader. `own` is the handler of this kind, for when this member leads."""
-        if leader == self._replica.member:
+        if leader == self._member:
             return api.encode(run(own(api.encode(request))))
-        return self._links.call(leader, kind, api.encode(request), self._wait_seconds)
+        return self._peers.call(leader, kind, api.encode(request), self._wait_seconds)
 
     # --- the calls to the leader --------------------------------------------------------------
 
@@ -205,7 +211,7 @@ class Relay:
                 call.waiter.resolve(reply)
 
     def _forward_reads(self, leader: MemberId, merged: Merged) -> Finish | None:
-        request = api.ReadIndexRequest(self._replica.member)
+        request = api.ReadIndexRequest(self._member)
         reply = api.decode_read_index_reply(
             self._call(leader, Kind.READ_INDEX, request, self._calls.read_index)
         )
@@ -213,7 +219,7 @@ class Relay:
 
     def _release_reads(self, merged: Merged, reply: api.ReadIndexReply) -> None:
         for call in merged:
-            self._replica.applier.when_applied(reply.index, call.waiter)
+            self._applier.when_applied(reply.index, call.waiter)
 
     def _forward_renewals(self, leader: MemberId, merged: Merged) -> Finish | None:
         requests: list[KeepAliveRequest] = [call.request for call in merged]

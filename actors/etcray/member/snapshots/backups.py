@@ -24,7 +24,7 @@ from typing import Final
 
 from etcray.member.consensus.driver import Driver
 from etcray.member.storage import MemberStorage
-from etcray.protocol.member import BackupPiece, BackupRequest, Outcome
+from etcray.protocol.member import BackupPiece, Outcome, decode_backup_request
 from etcray_storage.bbolt.saving import DATABASE, SaveFailedError, Saving
 from etcray_storage.errors import StorageFatalError, StorageFullError
 from etcray_storage.files.disk_space import check_free_space
@@ -89,8 +89,9 @@ class Backups:
         """The most recent conversion."""
         self._is_closed = False
 
-    def answer(self, request: BackupRequest) -> BackupPiece:
+    def answer(self, encoded_request: bytes) -> BackupPiece:
         """Create a file, read a piece of one, or release it."""
+        request = decode_backup_request(encoded_request)
         if request.number:
             return self._read(request.number, request.offset, request.bytes_max)
         if not self._making.acquire(blocking=False):

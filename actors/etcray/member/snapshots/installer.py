@@ -23,7 +23,6 @@ from etcray.protocol.envelope import (
     StreamChunk,
     StreamChunkReply,
     decode_stream_chunk,
-    encode,
 )
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray_storage.errors import StorageCorruptError, StorageFullError
@@ -124,17 +123,17 @@ class SnapshotInstaller:
 
     # --- receiving, which waits for the disk ---------------------------------------------------
 
-    def receive_stream(self, payload: bytes) -> bytes:
+    def receive_stream(self, payload: bytes) -> StreamChunkReply:
         chunk = decode_stream_chunk(payload)
         if not self._fence.admits(chunk):
-            return encode(_NOT_TAKEN)
+            return _NOT_TAKEN
         with self._lock:
             try:
-                return encode(self._add_chunk(chunk) if self._may_replace else _NOT_TAKEN)
+                return self._add_chunk(chunk) if self._may_replace else _NOT_TAKEN
             except (StorageCorruptError, StorageFullError) as error:  # the tables in use are not affected
                 self._on_refused(str(error))
                 self._discard()
-                return encode(_NOT_TAKEN)
+                return _NOT_TAKEN
 
     def _add_chunk(self, chunk: StreamChunk) -> StreamChunkReply:
         if chunk.number == 0:

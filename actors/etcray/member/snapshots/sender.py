@@ -24,9 +24,10 @@ from typing import Final
 
 from zlib_ng import zlib_ng as zlib
 
-from etcray.member.consensus.peer_links import PeerLinks
+from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.fence import Fence
+from etcray.member.consensus.peers import Peers
 from etcray.member.maintenance.flusher import Maintainer
-from etcray.member.replica import Replica
 from etcray.member.storage import MemberStorage
 from etcray.protocol.envelope import (
     StreamChunk,
@@ -57,13 +58,12 @@ class SnapshotSender:
     """Sends the newest state to peers whose entries are no longer in the log."""
 
     def __init__(
-        self, storage: MemberStorage, replica: Replica, links: PeerLinks, maintainer: Maintainer
+        self, storage: MemberStorage, fence: Fence, driver: Driver, peers: Peers, maintainer: Maintainer
     ) -> None:
         self._storage = storage
-        self._driver = replica.driver
-        self._fence = replica.fence
-        self._peers = replica.peers
-        self._links = links
+        self._driver = driver
+        self._fence = fence
+        self._peers = peers
         self._maintainer = maintainer
         self._lock = threading.Lock()
         self._sending: set[MemberId] = set()
@@ -129,7 +129,7 @@ class SnapshotSender:
         ):
             # Nothing is read ahead for a recipient that refuses the first part.
             for chunk in self._chunks(recipient, chain(islice(parts, 1), later)):
-                answer = self._links.call(recipient, Kind.STREAM_CHUNK, encode(chunk), CHUNK_SECONDS)
+                answer = self._peers.call(recipient, Kind.STREAM_CHUNK, encode(chunk), CHUNK_SECONDS)
                 reply = decode_stream_chunk_reply(answer)
                 if not reply.is_taken or reply.complete is not None:
                     return reply.complete

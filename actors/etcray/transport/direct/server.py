@@ -1,8 +1,7 @@
 """The listener of the transport `direct`.
 
-Each connection has a reader thread. It passes a peer's messages to the Raft core, and writes the resulting
-entries to the log in one batch. If the disk is slow, the log's own thread writes instead, so that the next
-envelope does not wait. A gateway's batch is proposed and written in the same way.
+Each connection has a reader thread. It passes all envelopes of one read to the member together, so that their
+entries share one write.
 
 Proposals, lease renewals and watches hold no thread while they wait. Each is a generator (`support.waiters`),
 kept in a table; the thread that resolves its waiter sends the reply. Other calls may block, and run on a
@@ -30,7 +29,6 @@ from typing import Any, Final, final
 
 import msgspec
 
-from etcray.protocol import member as api
 from etcray.protocol.member import StreamAddress
 from etcray.protocol.methods import Kind
 from etcray.support.waiters import ReadWaiter, Steps
@@ -39,9 +37,10 @@ from etcray.transport.direct.frames import Frame, FrameDecoder, FrameError, head
 from etcray.transport.direct.handshake import NONCE_BYTES, Credentials, HandshakeError, admit, challenge
 from etcray.transport.direct.sockets import listen_tcp, listen_unix, prepare, read_frame, secured
 from etcray.transport.direct.tls import TlsSocket, Wire, context_of
-from etcray.transport.link import Service
+from etcray.transport.link import Service, encoded
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.limits import GATEWAYS_MAX, STREAM_CALLS_MAX, STREAM_REQUEST_BYTES_MAX
+from etcray_storage.types import NOBODY
 
 STREAM_HANDSHAKE_SECONDS: Final = 2.0
 """How long a caller may take to prove that it belongs to the cluster."""
@@ -56,13 +55,6 @@ FAILURE_BYTES_MAX: Final = 1_024
 READ_BYTES: Final = 64 * 1024
 SWEEP_SECONDS: Final = 0.25
 """How often waiting calls are checked for timeouts, such as watch polls without events."""
-
-PEER_WRITE_SECONDS_MAX: Final = 0.02
-"""A peer's reader thread writes the log only while writes take no longer than this, because it cannot read
-meanwhile.
-"""
-GATEWAY_WRITE_SECONDS_MAX: Final = 0.001
-"""The same limit for a gateway's reader thread, whose reads would be delayed."""
 
 
 @final
@@ -84,10 +76,10 @@ class _Call:
         told = f"{type(error).__name__}: {error}".encode()[:FAILURE_BYTES_MAX]
         self._connection.answer(Kind.FAILED, self._number, told)
 
-    def work(self, call: Callable[[bytes], bytes], request: bytes) -> None:
+    def work(self, call: Callable[[bytes], object], request: bytes) -> None:
         """Run a blocking handler on a pool thread, and send its reply."""
         try:
-            reply = call(request)
+            reply = encoded(call(request))
         except Exception as error:
             self.fail(error)
         else:
@@ -95,7 +87,7 @@ class _Call:
 
     def answering(self, steps: Steps[Any]) -> Steps[None]:
         """Run the steps, then send their result."""
-        self.answer(api.encode((yield from steps)))
+        self.answer(encoded((yield from steps)))
 
 
 class _Suspension:
@@ -272,15 +264,8 @@ class StreamServer:
         connection.settimeout(None)
 
     def take(self, frame: Frame, connection: _Connection) -> None:
-        """Dispatch one frame. Raises FrameError if it is invalid."""
-        if frame.kind == Kind.MESSAGES:
-            try:
-                back = self._served.hear(frame.payload)
-            except msgspec.DecodeError as error:
-                raise FrameError(f"no envelope: {error}") from error
-            if back is not None:
-                connection.answer(Kind.MESSAGES, 0, back)
-        elif (begin := self._served.waiting_calls.get(frame.kind)) is not None:
+        """Dispatch one call. Raises FrameError if it is invalid."""
+        if (begin := self._served.waiting_calls.get(frame.kind)) is not None:
             call = _Call(connection, frame.number)
             self.suspension.go_on(call, call.answering(begin(frame.payload)))
         elif (work := self._served.calls.get(frame.kind)) is not None:
@@ -291,9 +276,12 @@ class StreamServer:
         else:
             raise FrameError(f"unexpected frame type {frame.kind}")
 
-    def settle(self, write_seconds_max: float) -> None:
-        if not self.is_closed:
-            self._served.settle(write_seconds_max)
+    def receive(self, envelopes: list[bytes]) -> bytes:
+        """Returns the rejection for a peer that was removed, if any. Raises FrameError."""
+        try:
+            return self._served.receive(envelopes, NOBODY)[0]
+        except msgspec.DecodeError as error:
+            raise FrameError(f"no envelope: {error}") from error
 
     def fail(self, error: BaseException) -> None:
         """Report an unexpected exception in a reader thread."""
@@ -360,20 +348,14 @@ class _Connection:
         return self._connection.recv(READ_BYTES)
 
     def _take_all(self, frames: list[Frame]) -> None:
-        """Dispatch the frames of one read, then write their log entries in one batch."""
-        write_seconds_max = 0.0
-        try:
-            for frame in frames:
-                if self._server.is_closed:
-                    raise FrameError("the member is being closed")
-                if frame.kind == Kind.MESSAGES:
-                    write_seconds_max = PEER_WRITE_SECONDS_MAX
-                elif frame.kind == Kind.PROPOSE:
-                    write_seconds_max = GATEWAY_WRITE_SECONDS_MAX
+        if self._server.is_closed:
+            raise FrameError("the member is being closed")
+        envelopes = [frame.payload for frame in frames if frame.kind == Kind.MESSAGES]
+        if envelopes and (rejection := self._server.receive(envelopes)):
+            self.answer(Kind.MESSAGES, 0, rejection)
+        for frame in frames:
+            if frame.kind != Kind.MESSAGES:
                 self._take(frame)
-        finally:
-            if write_seconds_max:
-                self._server.settle(write_seconds_max)
 
     def _take(self, frame: Frame) -> None:
         number = frame.number

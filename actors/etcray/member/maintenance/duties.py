@@ -1,0 +1,73 @@
+"""Proposes the commands that make the replicated state follow the settings: the cluster version, prefix
+quotas and auto-compaction."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from etcray.member.consensus.applier import Applier
+from etcray.member.consensus.cluster_version import PeerVersions
+from etcray.member.consensus.internal_commands import InternalCommands
+from etcray.member.maintenance.alarms import AlarmMonitor
+from etcray.member.maintenance.compactor import Compactor
+from etcray.protocol.spec import Upkeep
+from etcray_storage.commands import CommandKind, PrefixQuotas, encode_cluster_version, encode_prefix_quotas
+from etcray_storage.machine.machine import StateMachine
+from etcray_storage.proto.rpc_pb2 import CompactionRequest
+from etcray_storage.types import MemberId
+
+
+class LeaderDuties:
+    """Every member polls them, and only the leader proposes."""
+
+    def __init__(
+        self,
+        member: MemberId,
+        applier: Applier,
+        commands: InternalCommands,
+        alarms: AlarmMonitor,
+        upkeep: Upkeep,
+        clock: Callable[[], float],
+    ) -> None:
+        self.member = member
+        self.applier = applier
+        self.alarms = alarms
+        self.versions = PeerVersions()
+        self._commands = commands
+        self._clock = clock
+        self._upkeep = upkeep
+        self.compactor = Compactor(self._upkeep, clock())
+
+    def poll(self) -> None:
+        """Call often, from one thread."""
+        self.alarms.do_round()
+        machine = self.applier.machine
+        self._limit_prefixes(machine)
+        self._raise_version(machine)
+        at = self.compactor.due(self._clock(), machine.revision, machine.compact_revision)
+        if at is not None and self._commands.leads:
+            request = CompactionRequest(revision=at).SerializeToString()
+            self._commands.propose("compaction", CommandKind.COMPACT, request)
+
+    def set_upkeep(self, upkeep: Upkeep) -> None:
+        """Change the quota and compaction settings, from any thread. The next `poll` acts on them."""
+        before, self._upkeep = self._upkeep, upkeep
+        self.alarms.quota_bytes = upkeep.quota_bytes
+        if (upkeep.keep_seconds, upkeep.keep_revisions) != (before.keep_seconds, before.keep_revisions):
+            self.compactor = Compactor(upkeep, self._clock())
+
+    def _raise_version(self, machine: StateMachine) -> None:
+        if self._upkeep.cluster_version > machine.cluster_version and self._commands.leads:
+            peers = [member.id for member in machine.members if member.id != self.member]
+            version = min(self._upkeep.cluster_version, self.versions.supported(peers, self._clock()))
+            if version > machine.cluster_version:
+                self._commands.propose(
+                    "version", CommandKind.CLUSTER_VERSION, encode_cluster_version(version)
+                )
+
+    def _limit_prefixes(self, machine: StateMachine) -> None:
+        """Replicate the configured prefix quotas."""
+        quotas = tuple((prefix.encode(), size) for prefix, size in self._upkeep.prefix_quotas)
+        if quotas != tuple(one[::2] for one in machine.prefix_quotas) and self._commands.leads:
+            wanted = encode_prefix_quotas(PrefixQuotas(quotas))
+            self._commands.propose("prefix quotas", CommandKind.PREFIX_QUOTAS, wanted)
