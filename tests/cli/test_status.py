@@ -205,7 +205,7 @@ def test_tls_and_authentication_with_and_without_a_quorum(tmp_path):
     tls = ClientTls(cert_file=server.cert, key_file=server.key)
     with ServedCluster(tmp_path / "cluster", tls=tls) as cluster:
         wait_until_served(cluster)
-        cluster.server.dispatcher.delivery.request_seconds = 2.0
+        cluster.server.dispatcher.router.request_seconds = 2.0
         cluster.server.feed.supervisor = supervisor = PlanningSupervisor(cluster)
         with Client(cluster.address, ca=str(authority.cert), user="root", password="secret") as root:
             root.auth.add_role("root")

@@ -136,7 +136,7 @@ def _ask(handle: Any, call: str, request: msgspec.Struct) -> bytes:
 def answered_by_member(actor: Any, call: str, request: bytes) -> bytes:
     """Runs inside its actor."""
     member = actor._member
-    return api.encode(member.call(Kind.READ if call == "read" else Kind.HISTORY, request))
+    return api.encode(member.call(Kind.READ if call == "read" else Kind.PAST_EVENTS, request))
 
 
 def _dump(handle: Any, first: int, last: int) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Sequence
 from etcray.member.consensus.calls import renewal_errors
 from etcray.member.consensus.reconfiguration import LeaderView, check_change
 from etcray.member.feeds.event_ring import NO_EVENTS, EventRing, columns_of
-from etcray.member.feeds.history import read_history
+from etcray.member.feeds.past_events import read_past_events
 from etcray.member.leases.token_table import TokenTable
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
@@ -80,7 +80,7 @@ class RowsInMemory:
 
 
 class LocalPast:
-    """What `read_history` needs of a member."""
+    """What `read_past_events` needs of a member."""
 
     def __init__(self, machine: StateMachine, tables: RowsInMemory) -> None:
         self.machine = machine
@@ -250,7 +250,7 @@ class LocalMember:
 
     async def history(self, request: bytes) -> bytes:
         await self._arrive()
-        found = read_history(self.past, self.past, api.decode_history_request(request))
+        found = read_past_events(self.past, self.past, api.decode_history_request(request))
         assert found is not None, "the only member lags behind"
         return api.encode(
             api.HistoryReply(

@@ -10,9 +10,9 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from etcray.gateway.dispatch.delivery import Delivery, Lane, Send
-from etcray.gateway.dispatch.proposals import Proposals, Settled
+from etcray.gateway.dispatch.proposals import Proposals, Result
 from etcray.gateway.dispatch.reads import Reads
+from etcray.gateway.dispatch.routing import BatchRouter, BatchType, Send
 from etcray.protocol import member as api
 from etcray_storage.commands import BatchAnswer, CommandKind, ReadKind
 from etcray_storage.proto import rpc_pb2 as rpc
@@ -32,10 +32,10 @@ class SimulatedCluster:
         self.leader = MEMBERS[0]
         self.term = Term(1)
         self.dead: set[MemberId] = set()
-        self.delivery = Delivery(MEMBERS)
-        self.proposals = Proposals(self.delivery, rng)
-        self.reads = Reads(self.delivery, linearizable=True)
-        self.settled: dict[object, Settled] = {}
+        self.router = BatchRouter(MEMBERS)
+        self.proposals = Proposals(self.router, rng)
+        self.reads = Reads(self.router, linearizable=True)
+        self.settled: dict[object, Result] = {}
         self.on_the_way: list[Callable[[], None]] = []
         """Calls and replies under way, each to be delivered in any order, or lost."""
         self.sends: list[Send] = []
@@ -59,17 +59,17 @@ class SimulatedCluster:
         """What the shell does once a turn: send what is due, look around when something is stuck."""
         self.proposals.advance(self.now)
         self.reads.advance(self.now)
-        for send in self.delivery.sends(self.now):
+        for send in self.router.sends(self.now):
             self.sends.append(send)
             self.on_the_way.append(lambda send=send: self.arrive(send))  # type: ignore[misc]
-        if self.delivery.should_probe(self.now):
+        if self.router.should_probe(self.now):
             for member in MEMBERS:
                 if member not in self.dead:
                     self.on_the_way.append(lambda member=member: self._poll(member))  # type: ignore[misc]
 
     def pass_time(self, seconds: float) -> None:
         self.now += seconds
-        self.delivery.tick(self.now)
+        self.router.tick(self.now)
         self._record(self.proposals.tick(self.now))
         self._record(self.reads.tick(self.now))
 
@@ -83,20 +83,20 @@ class SimulatedCluster:
             for deliver in under_way:
                 deliver()
             self.pass_time(0.02)
-        raise AssertionError(f"{len(self.settled)} of {count} settled; leader known: {self.delivery.leader}")
+        raise AssertionError(f"{len(self.settled)} of {count} settled; leader known: {self.router.leader}")
 
     # --- the members ------------------------------------------------------------------------------
 
     def arrive(self, send: Send, *, lose_reply: bool = False) -> None:
         """A call reaches its member."""
         if send.member in self.dead:
-            self.on_the_way.append(lambda: self.delivery.unreachable(self.now, send))
+            self.on_the_way.append(lambda: self.router.unreachable(self.now, send))
             return
         if send.member != self.leader:
             leader, term = self.leader, self.term
-            self.on_the_way.append(lambda: self.delivery.refused(self.now, send, leader, term))
+            self.on_the_way.append(lambda: self.router.refused(self.now, send, leader, term))
             return
-        if send.lane is Lane.PROPOSE:
+        if send.type is BatchType.PROPOSE:
             answer = self.store.apply(send.data)
             self.applied_copies += 1
             if not lose_reply:
@@ -126,9 +126,9 @@ class SimulatedCluster:
     def _poll(self, member: MemberId) -> None:
         if member not in self.dead:
             known = self.leader if self.leader not in self.dead else NOBODY
-            self.delivery.heard(member, known, self.term)
+            self.router.observe_leader(member, known, self.term)
 
-    def _record(self, settled: list[Settled]) -> None:
+    def _record(self, settled: list[Result]) -> None:
         for one in settled:
             assert one.ticket not in self.settled, f"{one.ticket} was answered twice"
             self.settled[one.ticket] = one

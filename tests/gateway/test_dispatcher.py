@@ -48,10 +48,10 @@ def test_silent_leader_is_given_up_when_another_leads() -> None:
         silent.silent = True
         member.term = Term(8)
         dispatcher = Dispatcher({OTHER: silent, MEMBER_ID: member}, random.Random(1))
-        dispatcher.delivery.heard(OTHER, OTHER, Term(7))
+        dispatcher.router.observe_leader(OTHER, OTHER, Term(7))
         reply = await dispatcher.propose(CommandKind.PUT, PUT)
         assert (reply.revision, reply.member, reply.term) == (2, MEMBER_ID, 8)
-        assert dispatcher.delivery.resend_count >= 1
+        assert dispatcher.router.resend_count >= 1
         await dispatcher.stop()
 
     run(story())
@@ -59,14 +59,14 @@ def test_silent_leader_is_given_up_when_another_leads() -> None:
 
 def test_a_leader_that_is_told_dead_is_given_up_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("SILENCE_SECONDS", "RESEND_SECONDS"):
-        monkeypatch.setattr(f"etcray.gateway.dispatch.delivery.{name}", 1e9)
+        monkeypatch.setattr(f"etcray.gateway.dispatch.routing.{name}", 1e9)
 
     async def story() -> None:
         member, silent = LocalMember(), LocalMember()
         silent.silent = True
         member.term = Term(8)
         dispatcher = Dispatcher({OTHER: silent, MEMBER_ID: member}, random.Random(1))
-        dispatcher.delivery.heard(OTHER, OTHER, Term(7))
+        dispatcher.router.observe_leader(OTHER, OTHER, Term(7))
         waiting = dispatcher.propose(CommandKind.PUT, PUT)
         await asyncio.sleep(0)
         dispatcher.member_died(OTHER)
@@ -82,15 +82,15 @@ def test_nobody_reads_less_than_was_told_before_at_the_same_gateway() -> None:
     async def story() -> None:
         leader, follower = LocalMember(), LocalMember()
         dispatcher = Dispatcher({OTHER: follower, MEMBER_ID: leader}, random.Random(1))
-        dispatcher.delivery.heard(MEMBER_ID, MEMBER_ID, leader.term)
-        dispatcher.delivery.beside = frozenset({OTHER})
+        dispatcher.router.observe_leader(MEMBER_ID, MEMBER_ID, leader.term)
+        dispatcher.router.local_members = frozenset({OTHER})
         before = await dispatcher.read(ReadKind.RANGE, RANGE, serializable=True)
         assert before.revision == 1
-        assert dispatcher.delivery.resend_count == 0
+        assert dispatcher.router.resend_count == 0
         assert (await dispatcher.propose(CommandKind.PUT, PUT)).revision == 2
         after = await dispatcher.read(ReadKind.RANGE, RANGE, serializable=True)
         assert after.revision == 2
-        assert dispatcher.delivery.resend_count == 1
+        assert dispatcher.router.resend_count == 1
         await dispatcher.stop()
 
     run(story())
@@ -111,7 +111,7 @@ def test_a_request_outlives_a_standstill_of_the_machine() -> None:
 
     async def story() -> None:
         dispatcher = Dispatcher({MEMBER_ID: Member()}, random.Random(1))
-        dispatcher.delivery.request_seconds = 1.0
+        dispatcher.router.request_seconds = 1.0
         assert (await dispatcher.propose(CommandKind.PUT, PUT)).revision == 2
         await dispatcher.stop()
 

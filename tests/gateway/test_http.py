@@ -58,7 +58,7 @@ def test_health_is_red_while_linearizable_reads_hang(
     gateway: ServingGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """There is a leader, and it does not get anywhere."""
-    monkeypatch.setattr(gateway.server.dispatcher.delivery, "request_seconds", 0.3)
+    monkeypatch.setattr(gateway.server.dispatcher.router, "request_seconds", 0.3)
     answer = gateway.member.read
 
     async def stuck(request: bytes) -> bytes:
@@ -121,7 +121,7 @@ def test_probes_refuse_other_checks_and_methods(shared_gateway: ServingGateway) 
 def test_gateway_without_a_leader_is_alive_but_not_ready(
     gateway: ServingGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gateway.server.dispatcher.delivery, "request_seconds", 0.1)
+    monkeypatch.setattr(gateway.server.dispatcher.router, "request_seconds", 0.1)
     gateway.member.leaderless = True
     assert fetch(gateway, "GET", "/livez")[0] == 200
     status, text = fetch(gateway, "GET", "/readyz")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, Delivery, Lane
 from etcray.gateway.dispatch.keep_alives import (
     KEEP_ALIVE_BATCH_LEASES_MAX,
     KEEP_ALIVE_BATCHES_IN_FLIGHT_MAX,
     KEEP_ALIVES_PENDING_MAX,
     KeepAlives,
 )
+from etcray.gateway.dispatch.routing import REQUEST_SECONDS, BatchRouter, BatchType
 from etcray.protocol import member as api
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
@@ -19,10 +19,10 @@ from etcray_storage.types import NOBODY, MemberId, Term
 A, B = MemberId(1), MemberId(2)
 
 
-def led_by_a() -> tuple[Delivery, KeepAlives]:
-    delivery = Delivery([A, B])
-    delivery.heard(A, A, Term(1))
-    return delivery, KeepAlives(delivery)
+def led_by_a() -> tuple[BatchRouter, KeepAlives]:
+    router = BatchRouter([A, B])
+    router.observe_leader(A, A, Term(1))
+    return router, KeepAlives(router)
 
 
 def answer(member: MemberId, ttls: list[int], revision: int = 5) -> api.KeepAliveReply:
@@ -30,12 +30,12 @@ def answer(member: MemberId, ttls: list[int], revision: int = 5) -> api.KeepAliv
 
 
 def test_renewals_of_one_moment_travel_together_to_the_leader() -> None:
-    delivery, keep_alives = led_by_a()
+    router, keep_alives = led_by_a()
     for lease in (7, 8, 7):
         keep_alives.submit(0.0, lease, f"ticket {lease}")
     keep_alives.advance(0.0)
-    (send,) = delivery.sends(0.0)
-    assert (send.lane, send.member) == (Lane.KEEP_ALIVE, A)
+    (send,) = router.sends(0.0)
+    assert (send.type, send.member) == (BatchType.KEEP_ALIVE, A)
     assert api.decode_keep_alive_request(send.data).leases == [7, 8, 7]
     settled = keep_alives.answered(0.1, send.batch_id, answer(A, [60, 0, 60]))
     bodies = [rpc.LeaseKeepAliveResponse.FromString(one.body) for one in settled]
@@ -49,31 +49,31 @@ def test_renewals_of_one_moment_travel_together_to_the_leader() -> None:
 
 
 def test_second_answer_to_one_batch_changes_nothing() -> None:
-    delivery, keep_alives = led_by_a()
+    router, keep_alives = led_by_a()
     keep_alives.submit(0.0, 7, "ticket")
     keep_alives.advance(0.0)
-    (send,) = delivery.sends(0.0)
+    (send,) = router.sends(0.0)
     assert len(keep_alives.answered(0.1, send.batch_id, answer(A, [60]))) == 1
     assert keep_alives.answered(0.2, send.batch_id, answer(A, [60])) == []
 
 
 def test_renewals_go_to_the_next_leader() -> None:
-    delivery, keep_alives = led_by_a()
+    router, keep_alives = led_by_a()
     keep_alives.submit(0.0, 7, "ticket")
     keep_alives.advance(0.0)
-    (first,) = delivery.sends(0.0)
-    delivery.refused(0.1, first, NOBODY, Term(1))
-    assert delivery.sends(0.1) == []
-    delivery.heard(B, B, Term(2))
-    (second,) = delivery.sends(0.2)
+    (first,) = router.sends(0.0)
+    router.refused(0.1, first, NOBODY, Term(1))
+    assert router.sends(0.1) == []
+    router.observe_leader(B, B, Term(2))
+    (second,) = router.sends(0.2)
     assert (second.member, second.data) == (B, first.data)
 
 
 def test_renewal_that_nobody_answers_times_out() -> None:
-    delivery, keep_alives = led_by_a()
+    router, keep_alives = led_by_a()
     keep_alives.submit(0.0, 7, "sent")
     keep_alives.advance(0.0)
-    delivery.sends(0.0)
+    router.sends(0.0)
     keep_alives.submit(0.0, 8, "waiting")
     settled = keep_alives.tick(REQUEST_SECONDS)
     assert {one.ticket for one in settled} == {"sent", "waiting"}
@@ -84,12 +84,12 @@ def test_renewal_that_nobody_answers_times_out() -> None:
 
 
 def test_batches_and_what_waits_are_bounded() -> None:
-    delivery, keep_alives = led_by_a()
+    router, keep_alives = led_by_a()
     for number in range(KEEP_ALIVES_PENDING_MAX):
         keep_alives.submit(0.0, number, number)
     with pytest.raises(EtcdError, match="too many requests"):
         keep_alives.submit(0.0, 1, "one more")
     keep_alives.advance(0.0)
-    sends = delivery.sends(0.0)
+    sends = router.sends(0.0)
     assert len(sends) == KEEP_ALIVE_BATCHES_IN_FLIGHT_MAX
     assert len(api.decode_keep_alive_request(sends[0].data).leases) == KEEP_ALIVE_BATCH_LEASES_MAX

@@ -21,7 +21,7 @@ from httpunk._httpunk import H2FrameData, H2FrameHeaders, H2FrameRstStream
 
 from etcray.client import Client, Put
 from etcray.gateway.dispatch import large_answers
-from etcray.gateway.dispatch.delivery import RESEND_SECONDS
+from etcray.gateway.dispatch.routing import RESEND_SECONDS
 from etcray.gateway.grpc.framing import frame
 from etcray.gateway.watch import hub
 from etcray.member.feeds import event_ring, history, watching
@@ -359,7 +359,7 @@ def test_a_slow_read_is_sent_once_and_outlives_the_request_timeout(cluster, monk
         return (yield from of_reads(self, request))
 
     monkeypatch.setattr(answers.Answers, "of_reads", slowly)
-    monkeypatch.setattr(cluster.server.dispatcher.delivery, "request_seconds", RESEND_SECONDS)
+    monkeypatch.setattr(cluster.server.dispatcher.router, "request_seconds", RESEND_SECONDS)
     with ThreadPoolExecutor(1) as pool:
         reading = pool.submit(call, cluster, "Range", rpc.RangeRequest(**ALL, limit=1))
         time.sleep(RESEND_SECONDS + 0.5)

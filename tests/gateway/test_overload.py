@@ -8,9 +8,15 @@ import random
 import pytest
 
 from etcray.gateway.dispatch.budget import Budget
-from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, RESEND_SECONDS, SILENCE_SECONDS, Delivery, Lane
 from etcray.gateway.dispatch.proposals import QUICK_ROUND_SECONDS
 from etcray.gateway.dispatch.reads import Reads
+from etcray.gateway.dispatch.routing import (
+    REQUEST_SECONDS,
+    RESEND_SECONDS,
+    SILENCE_SECONDS,
+    BatchRouter,
+    BatchType,
+)
 from etcray.protocol import member as api
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray_storage import commands
@@ -23,74 +29,74 @@ from tests.gateway.test_proposals import opened
 LEADER = MEMBERS[0]
 
 
-@pytest.mark.parametrize("lane", Lane)
-def test_a_call_is_sent_again_only_once_its_member_no_longer_works_on_it(lane):
-    delivery = Delivery(MEMBERS)
-    delivery.heard(LEADER, LEADER, Term(1))
-    delivery.add(lane, b"", 17)
-    assert len(delivery.sends(0.0)) == 1
+@pytest.mark.parametrize("batch_type", BatchType)
+def test_a_call_is_sent_again_only_once_its_member_no_longer_works_on_it(batch_type):
+    router = BatchRouter(MEMBERS)
+    router.observe_leader(LEADER, LEADER, Term(1))
+    router.add(batch_type, b"", 17)
+    assert len(router.sends(0.0)) == 1
     for step in range(1, 300):
         now = step * SILENCE_SECONDS / 2
-        delivery.working(now, LEADER, (5, 17))
-        delivery.tick(now)
-        assert delivery.sends(now) == []
-        assert not delivery.should_probe(now)
+        router.working(now, LEADER, (5, 17))
+        router.tick(now)
+        assert router.sends(now) == []
+        assert not router.should_probe(now)
     now += RESEND_SECONDS
-    delivery.working(now, LEADER, (5,))
-    delivery.working(now, MEMBERS[1], (17,))
-    delivery.tick(now)
-    assert len(delivery.sends(now)) == 1
+    router.working(now, LEADER, (5,))
+    router.working(now, MEMBERS[1], (17,))
+    router.tick(now)
+    assert len(router.sends(now)) == 1
 
 
-def polls_during(delivery, begin, seconds):
-    return [now for step in range(int(seconds * 100)) if delivery.should_probe(now := begin + step / 100)]
+def polls_during(router, begin, seconds):
+    return [now for step in range(int(seconds * 100)) if router.should_probe(now := begin + step / 100)]
 
 
 def test_a_cluster_that_answers_slowly_is_not_polled_and_a_quick_one_soon_again():
-    delivery = Delivery(MEMBERS)
-    delivery.heard(LEADER, LEADER, Term(1))
+    router = BatchRouter(MEMBERS)
+    router.observe_leader(LEADER, LEADER, Term(1))
     now, polls = 0.0, []
     for seconds in [0.6] * 5 + [0.01] * 5 + [0.6]:
-        number = delivery.add(Lane.PROPOSE, b"")
-        delivery.sends(now)
-        polls.append(bool(polls_during(delivery, now, seconds)))
+        number = router.add(BatchType.PROPOSE, b"")
+        router.sends(now)
+        polls.append(bool(polls_during(router, now, seconds)))
         now += seconds
-        delivery.measure_round(now, number)
-        delivery.answered(number, LEADER, LEADER, Term(1))
+        router.measure_round(now, number)
+        router.answered(number, LEADER, LEADER, Term(1))
     assert polls == [True, *[False] * 9, True]
 
 
 def test_polls_become_rare_while_there_is_no_leader_and_are_quick_the_next_time():
-    delivery = Delivery(MEMBERS)
+    router = BatchRouter(MEMBERS)
     for begin in (0.0, 100.0):
-        number = delivery.add(Lane.PROPOSE, b"")
-        polls = polls_during(delivery, begin, 10)
+        number = router.add(BatchType.PROPOSE, b"")
+        polls = polls_during(router, begin, 10)
         assert sum(at < begin + 0.2 for at in polls) == 4
         assert len(polls) < 45
-        delivery.remove(number)
+        router.remove(number)
 
 
 def test_reads_wait_while_the_cluster_works_and_time_out_when_it_stops():
-    delivery = Delivery(MEMBERS)
-    delivery.heard(LEADER, LEADER, Term(1))
-    reads = Reads(delivery, linearizable=True)
+    router = BatchRouter(MEMBERS)
+    router.observe_leader(LEADER, LEADER, Term(1))
+    reads = Reads(router, linearizable=True)
     reads.submit(0.0, ReadKind.RANGE, b"", "sent")
     reads.advance(0.0)
-    (send,) = delivery.sends(0.0)
+    (send,) = router.sends(0.0)
     reads.submit(0.0, ReadKind.RANGE, b"", "queued")
-    delivery.working(60.0, LEADER, (api.decode_read_request(send.data).call,))
+    router.working(60.0, LEADER, (api.decode_read_request(send.data).call,))
     assert reads.tick(60.0) == []
     assert {one.ticket for one in reads.tick(60.0 + REQUEST_SECONDS)} == {"sent", "queued"}
 
 
 def test_reads_of_clients_that_have_left_are_not_sent():
-    delivery = Delivery(MEMBERS)
-    reads = Reads(delivery, linearizable=False)
+    router = BatchRouter(MEMBERS)
+    reads = Reads(router, linearizable=False)
     reads.is_over = lambda ticket: ticket != 7
     for number in range(5_000):
         reads.submit(0.0, ReadKind.RANGE, b"%d" % number, number)
     reads.advance(SILENCE_SECONDS)
-    assert [api.decode_read_request(send.data).requests for send in delivery.sends(1.0)] == [[b"7"]]
+    assert [api.decode_read_request(send.data).requests for send in router.sends(1.0)] == [[b"7"]]
     assert reads.pending_count == 1
 
 

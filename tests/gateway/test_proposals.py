@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, RESEND_SECONDS, SILENCE_SECONDS, Lane
-from etcray.gateway.dispatch.gathering import FURTHER_COMMANDS_MIN
+from etcray.gateway.dispatch.batch_policy import FURTHER_COMMANDS_MIN
+from etcray.gateway.dispatch.routing import REQUEST_SECONDS, RESEND_SECONDS, SILENCE_SECONDS, BatchType
 from etcray.protocol.tuning import BATCH_BYTES_MAX, BATCHES_IN_FLIGHT_MAX
 from etcray_storage import commands, limits
 from etcray_storage.commands import CommandKind
@@ -34,7 +34,7 @@ def opened() -> SimulatedCluster:
 
 def test_session_is_opened_before_the_first_batch() -> None:
     sim = cluster()
-    sim.delivery.heard(MEMBERS[0], MEMBERS[0], sim.term)
+    sim.router.observe_leader(MEMBERS[0], MEMBERS[0], sim.term)
     sim.put("a")
     sim.advance()
     assert len(sim.sends) == 1, "calls may overtake each other: the batch waits for the answer"
@@ -167,13 +167,13 @@ def test_dead_leader_is_replaced_without_an_error() -> None:
 
 def test_deposed_leader_that_still_claims_to_lead_is_not_believed() -> None:
     sim = opened()
-    sim.delivery.heard(MEMBERS[1], MEMBERS[1], sim.term)
-    assert sim.delivery.leader == MEMBERS[0], "two leaders in one term cannot be"
+    sim.router.observe_leader(MEMBERS[1], MEMBERS[1], sim.term)
+    assert sim.router.leader == MEMBERS[0], "two leaders in one term cannot be"
     sim.elect(MEMBERS[1])
-    sim.delivery.heard(MEMBERS[1], MEMBERS[1], sim.term)
-    assert sim.delivery.leader == MEMBERS[1]
-    sim.delivery.heard(MEMBERS[0], MEMBERS[0], sim.term - 1)  # type: ignore[arg-type]
-    assert sim.delivery.leader == MEMBERS[1]
+    sim.router.observe_leader(MEMBERS[1], MEMBERS[1], sim.term)
+    assert sim.router.leader == MEMBERS[1]
+    sim.router.observe_leader(MEMBERS[0], MEMBERS[0], sim.term - 1)  # type: ignore[arg-type]
+    assert sim.router.leader == MEMBERS[1]
 
 
 def test_busy_leader_is_asked_again_after_a_pause() -> None:
@@ -181,7 +181,7 @@ def test_busy_leader_is_asked_again_after_a_pause() -> None:
     sim.put("a")
     sim.advance()
     sim.on_the_way.clear()
-    sim.delivery.busy(sim.now, sim.sends[0])
+    sim.router.busy(sim.now, sim.sends[0])
     sim.advance()
     assert len(sim.sends) == 1
     sim.run_until_settled(2)
@@ -257,7 +257,7 @@ def test_every_command_is_applied_once_under_any_schedule(rng: random.Random) ->
         elif action == 5 and sim.on_the_way:
             sim.on_the_way.pop(rng.randrange(len(sim.on_the_way)))  # lost
         elif action == 6 and sim.sends:
-            proposals = [send for send in sim.sends if send.lane is Lane.PROPOSE]
+            proposals = [send for send in sim.sends if send.type is BatchType.PROPOSE]
             sim.apply_late(rng.choice(proposals))
         elif action == 7:
             sim.pass_time(rng.choice((0.01, 0.1, 0.3, 2.5)))

@@ -6,7 +6,9 @@ import random
 
 import pytest
 
-from etcray.gateway.dispatch.delivery import (
+from etcray.gateway.dispatch.batch_policy import HOLD_SECONDS_MAX
+from etcray.gateway.dispatch.reads import ANSWER_BYTES, Reads
+from etcray.gateway.dispatch.routing import (
     AWAY_SECONDS,
     BEHIND_SECONDS,
     CATCH_UP_SECONDS,
@@ -14,12 +16,10 @@ from etcray.gateway.dispatch.delivery import (
     REQUEST_SECONDS,
     SILENCE_SECONDS,
     UNCHECKED_SECONDS,
-    Delivery,
-    Lane,
+    BatchRouter,
+    BatchType,
     Send,
 )
-from etcray.gateway.dispatch.gathering import HOLD_SECONDS_MAX
-from etcray.gateway.dispatch.reads import ANSWER_BYTES, Reads
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray_storage import limits
@@ -38,7 +38,7 @@ def test_linearizable_reads_follow_the_leader() -> None:
     sim.elect(MEMBERS[1])
     sim.get("a", "two")
     sim.run_until_settled(3)
-    reads = [send for send in sim.sends if send.lane is Lane.READ_LINEARIZABLE]
+    reads = [send for send in sim.sends if send.type is BatchType.READ_LINEARIZABLE]
     assert [send.member for send in reads] == [MEMBERS[0], MEMBERS[0], MEMBERS[1]]
     assert all(api.decode_read_request(send.data).linearizable for send in reads)
     assert sim.settled["two"].error is None
@@ -53,11 +53,11 @@ def test_reads_of_one_moment_travel_together() -> None:
 
 
 def test_second_answer_to_one_batch_changes_nothing() -> None:
-    delivery = Delivery(MEMBERS)
-    reads = Reads(delivery, linearizable=False)
+    router = BatchRouter(MEMBERS)
+    reads = Reads(router, linearizable=False)
     reads.submit(0.0, ReadKind.RANGE, b"", "ticket")
     reads.advance(0.0)
-    (send,) = delivery.sends(0.0)
+    (send,) = router.sends(0.0)
     reply = api.ReadReply(api.Outcome.ANSWERED, MEMBERS[0], Term(1), send.member, [5], [0], [b"body"])
     assert [one.body for one in reads.answered(0.0, send.batch_id, reply)] == [b"body"]
     assert reads.answered(0.0, send.batch_id, reply) == []
@@ -65,74 +65,72 @@ def test_second_answer_to_one_batch_changes_nothing() -> None:
 
 
 def test_serializable_reads_stay_with_one_member_until_it_is_silent() -> None:
-    delivery = Delivery(MEMBERS)
-    reads = Reads(delivery, linearizable=False)
+    router = BatchRouter(MEMBERS)
+    reads = Reads(router, linearizable=False)
     reads.submit(0.0, ReadKind.RANGE, b"", "ticket")
     reads.advance(0.0)
-    (first,) = delivery.sends(0.0)
-    delivery.tick(SILENCE_SECONDS / 2)
-    assert delivery.sends(SILENCE_SECONDS / 2) == []
-    delivery.tick(SILENCE_SECONDS)
-    (second,) = delivery.sends(SILENCE_SECONDS)
+    (first,) = router.sends(0.0)
+    router.tick(SILENCE_SECONDS / 2)
+    assert router.sends(SILENCE_SECONDS / 2) == []
+    router.tick(SILENCE_SECONDS)
+    (second,) = router.sends(SILENCE_SECONDS)
     assert second.member != first.member
-    delivery.unreachable(SILENCE_SECONDS, second)
-    (third,) = delivery.sends(SILENCE_SECONDS)
+    router.unreachable(SILENCE_SECONDS, second)
+    (third,) = router.sends(SILENCE_SECONDS)
     assert third.member not in (first.member, second.member)
 
 
-def serializable_read_at(delivery: Delivery, now: float) -> Send:
+def serializable_read_at(router: BatchRouter, now: float) -> Send:
     """One more, as it leaves."""
-    delivery.add(Lane.READ_SERIALIZABLE, b"")
-    (send,) = delivery.sends(now)
+    router.add(BatchType.READ_SERIALIZABLE, b"")
+    (send,) = router.sends(now)
     return send
 
 
 def test_a_member_on_this_host_answers_serializable_reads_unless_it_is_behind_or_away() -> None:
     leader, here, _ = MEMBERS
-    delivery = Delivery(MEMBERS)
-    delivery.beside = frozenset({here})
-    delivery.heard(leader, leader, Term(1))
-    delivery.returned(5)
-    first = serializable_read_at(delivery, 0.0)
+    router = BatchRouter(MEMBERS)
+    router.local_members = frozenset({here})
+    router.observe_leader(leader, leader, Term(1))
+    router.returned(5)
+    first = serializable_read_at(router, 0.0)
     assert first.member == here
-    assert delivery.behind(0.0, first, 4)
-    (again,) = delivery.sends(0.0)
+    assert router.behind(0.0, first, 4)
+    (again,) = router.sends(0.0)
     assert (again.batch_id, again.member) == (first.batch_id, leader)
-    delivery.returned(6)
-    assert not delivery.behind(0.0, again, 5), "what was returned while the read was under way is no floor"
-    assert serializable_read_at(delivery, BEHIND_SECONDS / 2).member == leader
-    later = serializable_read_at(delivery, BEHIND_SECONDS)
+    router.returned(6)
+    assert not router.behind(0.0, again, 5), "what was returned while the read was under way is no floor"
+    assert serializable_read_at(router, BEHIND_SECONDS / 2).member == leader
+    later = serializable_read_at(router, BEHIND_SECONDS)
     assert later.member == here
-    delivery.unreachable(BEHIND_SECONDS, later)
-    (again,) = delivery.sends(BEHIND_SECONDS)
+    router.unreachable(BEHIND_SECONDS, later)
+    (again,) = router.sends(BEHIND_SECONDS)
     assert (again.batch_id, again.member) == (later.batch_id, leader)
-    assert serializable_read_at(delivery, 2 * BEHIND_SECONDS).member == leader
-    assert serializable_read_at(delivery, BEHIND_SECONDS + AWAY_SECONDS).member == here
+    assert serializable_read_at(router, 2 * BEHIND_SECONDS).member == leader
+    assert serializable_read_at(router, BEHIND_SECONDS + AWAY_SECONDS).member == here
 
 
 def test_without_a_leader_a_serializable_read_looks_for_a_member_that_is_not_behind() -> None:
-    delivery = Delivery(MEMBERS)
-    delivery.returned(5)
-    send, now, asked = serializable_read_at(delivery, 0.0), 0.0, set()
-    while delivery.behind(now, send, 4):
+    router = BatchRouter(MEMBERS)
+    router.returned(5)
+    send, now, asked = serializable_read_at(router, 0.0), 0.0, set()
+    while router.behind(now, send, 4):
         asked.add(send.member)
         now += 0.25
-        assert delivery.should_probe(now), "a new leader is not behind for long"
-        (send,) = delivery.sends(now)
+        assert router.should_probe(now), "a new leader is not behind for long"
+        (send,) = router.sends(now)
     assert (asked, now) == (set(MEMBERS), CATCH_UP_SECONDS)
-    assert not delivery.behind(now, serializable_read_at(delivery, now), 4), (
-        "the next one does not wait again"
-    )
-    assert not delivery.behind(now, serializable_read_at(delivery, now), 5)
-    assert not delivery.behind(now, serializable_read_at(delivery, now), 0), "a list of members has none"
-    assert delivery.behind(now, serializable_read_at(delivery, now), 4), "another outage"
+    assert not router.behind(now, serializable_read_at(router, now), 4), "the next one does not wait again"
+    assert not router.behind(now, serializable_read_at(router, now), 5)
+    assert not router.behind(now, serializable_read_at(router, now), 0), "a list of members has none"
+    assert router.behind(now, serializable_read_at(router, now), 4), "another outage"
 
 
 def test_a_leader_on_this_host_is_asked_itself() -> None:
-    delivery = Delivery(MEMBERS)
-    delivery.beside = frozenset(MEMBERS)
-    delivery.heard(MEMBERS[2], MEMBERS[2], Term(1))
-    assert serializable_read_at(delivery, 0.0).member == MEMBERS[2]
+    router = BatchRouter(MEMBERS)
+    router.local_members = frozenset(MEMBERS)
+    router.observe_leader(MEMBERS[2], MEMBERS[2], Term(1))
+    assert serializable_read_at(router, 0.0).member == MEMBERS[2]
 
 
 def test_read_that_nobody_answers_times_out() -> None:
@@ -148,7 +146,7 @@ def test_read_that_nobody_answers_times_out() -> None:
 
 
 def test_reads_over_the_limit_are_refused() -> None:
-    reads = Reads(Delivery(MEMBERS), linearizable=True)
+    reads = Reads(BatchRouter(MEMBERS), linearizable=True)
     for number in range(limits.READS_PENDING_MAX):
         reads.submit(0.0, ReadKind.RANGE, b"", number)
     with pytest.raises(EtcdError, match="too many requests"):
@@ -156,8 +154,8 @@ def test_reads_over_the_limit_are_refused() -> None:
 
 
 def test_a_batch_has_only_as_many_reads_as_have_room_in_one_answer() -> None:
-    delivery = Delivery(MEMBERS)
-    reads = Reads(delivery, linearizable=False)
+    router = BatchRouter(MEMBERS)
+    reads = Reads(router, linearizable=False)
 
     def ask(count: int) -> list[int]:
         """Reads in each batch that leaves."""
@@ -165,7 +163,7 @@ def test_a_batch_has_only_as_many_reads_as_have_room_in_one_answer() -> None:
             reads.submit(0.0, ReadKind.RANGE, b"", number)
         reads.advance(HOLD_SECONDS_MAX)
         sizes = []
-        for send in delivery.sends(0.0):
+        for send in router.sends(0.0):
             sizes.append(len(api.decode_read_request(send.data).requests))
             under_way.append((send, sizes[-1]))
         return sizes
@@ -192,51 +190,51 @@ def test_a_batch_has_only_as_many_reads_as_have_room_in_one_answer() -> None:
 
 
 def test_batches_of_a_removed_member_go_elsewhere() -> None:
-    delivery = Delivery(MEMBERS)
-    delivery.heard(MEMBERS[0], MEMBERS[0], Term(1))
-    delivery.add(Lane.READ_LINEARIZABLE, b"")
-    (first,) = delivery.sends(0.0)
-    delivery.set_members(MEMBERS[1:])
-    assert delivery.sends(0.0) == [], "nobody leads yet"
-    delivery.heard(MEMBERS[1], MEMBERS[1], Term(2))
-    (second,) = delivery.sends(0.0)
+    router = BatchRouter(MEMBERS)
+    router.observe_leader(MEMBERS[0], MEMBERS[0], Term(1))
+    router.add(BatchType.READ_LINEARIZABLE, b"")
+    (first,) = router.sends(0.0)
+    router.set_members(MEMBERS[1:])
+    assert router.sends(0.0) == [], "nobody leads yet"
+    router.observe_leader(MEMBERS[1], MEMBERS[1], Term(2))
+    (second,) = router.sends(0.0)
     assert (first.member, second.member) == (MEMBERS[0], MEMBERS[1])
 
 
 def checked_read(followers):
-    """A delivery whose leader is member 1 in term 4, the sends of one read, and the leader's reply."""
-    delivery = Delivery(range(1, 6))
-    delivery.heard(1, 1, 4)
-    delivery.quorum = followers
-    delivery.add(Lane.READ_LINEARIZABLE, b"reads")
-    return delivery, delivery.sends(0.0), api.ReadReply(api.Outcome.ANSWERED, 1, 4, 1, [7], [0], [b""])
+    """A router whose leader is member 1 in term 4, the sends of one read, and the leader's reply."""
+    router = BatchRouter(range(1, 6))
+    router.observe_leader(1, 1, 4)
+    router.quorum = followers
+    router.add(BatchType.READ_LINEARIZABLE, b"reads")
+    return router, router.sends(0.0), api.ReadReply(api.Outcome.ANSWERED, 1, 4, 1, [7], [0], [b""])
 
 
 @pytest.mark.parametrize("place", range(3))
 def test_a_checked_read_is_used_only_after_the_leader_and_all_followers_have_answered(place):
-    delivery, (read, *checks), reply = checked_read((2, 5))
+    router, (read, *checks), reply = checked_read((2, 5))
     assert api.decode_checked_read(read.data) == api.CheckedRead(4, (2, 5), b"reads")
     assert [(one.kind, one.member) for one in checks] == [(Kind.TERM, 2), (Kind.TERM, 5)]
-    steps = [lambda one=one: delivery.checked_term(0.0, one, 4) for one in checks]
-    steps.insert(place, lambda: delivery.checked_reply(0.0, read, reply))
+    steps = [lambda one=one: router.checked_term(0.0, one, 4) for one in checks]
+    steps.insert(place, lambda: router.checked_reply(0.0, read, reply))
     assert [step() for step in steps] == [None, None, (read, reply)]
 
 
 @pytest.mark.parametrize("follower", ["has a later term", "fails", "is silent"])
 def test_an_unconfirmed_read_is_resent_plain_and_so_are_the_next(follower):
-    delivery, (read, check), reply = checked_read((2,))
-    assert delivery.checked_reply(0.0, read, reply) is None
+    router, (read, check), reply = checked_read((2,))
+    assert router.checked_reply(0.0, read, reply) is None
     if follower == "has a later term":
-        assert delivery.checked_term(0.0, check, 5) is None
+        assert router.checked_term(0.0, check, 5) is None
     elif follower == "fails":
-        delivery.unreachable(0.0, check)
+        router.unreachable(0.0, check)
     else:
-        delivery.tick(CHECK_SECONDS)
-    delivery.add(Lane.READ_LINEARIZABLE, b"next")
-    assert [(one.kind, one.member, one.data) for one in delivery.sends(1.0)] == [
+        router.tick(CHECK_SECONDS)
+    router.add(BatchType.READ_LINEARIZABLE, b"next")
+    assert [(one.kind, one.member, one.data) for one in router.sends(1.0)] == [
         (Kind.READ, 1, b"reads"),
         (Kind.READ, 1, b"next"),
     ]
-    assert delivery.checked_term(1.0, check, 4) is None
-    delivery.add(Lane.READ_LINEARIZABLE, b"later")
-    assert [one.kind for one in delivery.sends(1.0 + UNCHECKED_SECONDS)] == [Kind.CHECKED_READ, Kind.TERM]
+    assert router.checked_term(1.0, check, 4) is None
+    router.add(BatchType.READ_LINEARIZABLE, b"later")
+    assert [one.kind for one in router.sends(1.0 + UNCHECKED_SECONDS)] == [Kind.CHECKED_READ, Kind.TERM]

@@ -75,7 +75,7 @@ class Gateways:
         return {kind: count for (member, kind), count in self.calls.items() if member == leader}
 
     def relay(self):
-        return self.servers[0].dispatcher.delivery.relay()
+        return self.servers[0].dispatcher.router.relay()
 
     def put_at_all(self, prefix):
         async def put():

@@ -67,7 +67,7 @@ def write_elsewhere(gateway: ServingGateway) -> None:
 def test_status_does_not_go_back_when_only_a_lagging_member_is_left(
     gateway: ServingGateway, monkeypatch: pytest.MonkeyPatch, told_by: str
 ) -> None:
-    monkeypatch.setattr("etcray.gateway.dispatch.delivery.CATCH_UP_SECONDS", 0.1)
+    monkeypatch.setattr("etcray.gateway.dispatch.routing.CATCH_UP_SECONDS", 0.1)
     if told_by == "put":
         assert put(gateway, "a").header.revision == 2
     elif told_by == "status":
@@ -121,7 +121,7 @@ def test_answers_with_data_wait_for_a_member_that_catches_up(
 def test_keep_alives_and_cancelled_watches_do_not_go_back(gateway: ServingGateway) -> None:
     with WatchConversation(gateway.address) as watch:
         watch_id = watch.created(b"a").watch_id
-        gateway.call(lambda: gateway.server.dispatcher.delivery.returned(9))
+        gateway.call(lambda: gateway.server.dispatcher.router.returned(9))
         watch.cancel(watch_id)
         assert watch.next().header.revision == 9
     assert (

@@ -108,7 +108,7 @@ def test_without_any_member_a_stale_query_sees_what_all_could_read(
     gateway: ServingGateway,
 ) -> None:
     """At once: the time for requests is never over here."""
-    gateway.server.dispatcher.delivery.request_seconds = 1_000
+    gateway.server.dispatcher.router.request_seconds = 1_000
     count = ask(gateway, "SELECT count(*) FROM history")["rows"]
     gateway.call(lambda: gateway.server.dispatcher.set_links({}))
     assert ask(gateway, "SELECT count(*) FROM history", stale=True)["rows"] == count

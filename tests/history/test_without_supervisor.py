@@ -42,7 +42,7 @@ def test_a_new_leader_only_renews_and_a_lease_moves_only_after_it_has_ended():
 
 def test_no_standby_takes_over_beside_a_running_copy_that_makes_no_claims():
     grants = LeaseGrants(2, 0.0)
-    grants.hear(0, 20.0)
+    grants.record(0, 20.0)
     assert decide(grants, 2, Rank.STANDBY, 21.0) is Verdict.TAKEN
     assert decide(grants, 2, Rank.STANDBY, 31.0) is Verdict.GRANTED
 

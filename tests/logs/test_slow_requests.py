@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from etcray.gateway.dispatch.dispatcher import Dispatcher
-from etcray.gateway.dispatch.slow_requests import SLOW_REQUEST_SECONDS, Oldest, look
+from etcray.gateway.dispatch.slow_requests import SLOW_REQUEST_SECONDS, OldestRequest, log_if_slow
 from etcray.protocol import member as api
 from etcray_storage.commands import OWN, CommandKind, ReadKind, command_by, read_by
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest
@@ -23,9 +23,9 @@ Noted = list[dict[str, Any]]
 
 def noted_of(now: float, attempts: int = 1, stages: api.Stages | None = None) -> Noted:
     noted: Noted = []
-    oldest = Oldest(CommandKind.PUT, PUT, submitted_at=10.0, first_sent_at=10.1, batch=7)
+    oldest = OldestRequest(CommandKind.PUT, PUT, submitted_at=10.0, first_sent_at=10.1, batch=7)
     sent_at = 10.1 if attempts == 1 else 10.3
-    look(
+    log_if_slow(
         lambda event, **fields: noted.append({"event": event, **fields}),
         now,
         oldest,
@@ -57,8 +57,8 @@ def test_a_users_request_is_shown_with_its_user() -> None:
         read_by(("ann", 1, 0, 0), ReadKind.KEY, RangeRequest(key=b"k").SerializeToString()),
         read_by((OWN, 0, 0, 0), ReadKind.ALARMS, b""),
     ):
-        oldest = Oldest(kind, request, submitted_at=10.0, first_sent_at=10.1, batch=1)
-        look(lambda _, **fields: noted.append(fields), 11.0, oldest, 10.1, 1, None)
+        oldest = OldestRequest(kind, request, submitted_at=10.0, first_sent_at=10.1, batch=1)
+        log_if_slow(lambda _, **fields: noted.append(fields), 11.0, oldest, 10.1, 1, None)
     seen = [(one["request"], one.get("user"), one.get("key")) for one in noted]
     assert seen == [("put", "ann", "/jobs/17\n"), ("key", "ann", "k"), ("alarms", None, None)]
 
@@ -85,7 +85,7 @@ def test_the_dispatcher_notes_slow_requests_and_those_without_an_answer() -> Non
     async def scenario() -> None:
         for member in (SlowMember(), SilentMember()):
             dispatcher = Dispatcher({MEMBER_ID: member}, random.Random(1))
-            dispatcher.delivery.request_seconds = 2.0
+            dispatcher.router.request_seconds = 2.0
             dispatcher.note = lambda event, **fields: noted.append({"event": event, **fields})
             await dispatcher.propose(CommandKind.PUT, PUT)
             if isinstance(member, SilentMember):

@@ -16,7 +16,7 @@ class BlockingMember(Member):
     keep_alive = partialmethod(Member.call, Kind.KEEP_ALIVE)
     relay = partialmethod(Member.call, Kind.RELAY)
     watch = partialmethod(Member.call, Kind.WATCH)
-    history = partialmethod(Member.call, Kind.HISTORY)
+    history = partialmethod(Member.call, Kind.PAST_EVENTS)
     history_rows = partialmethod(Member.call, Kind.HISTORY_ROWS)
     piece = partialmethod(Member.call, Kind.PIECE)
     hash_kv = partialmethod(Member.call, Kind.HASH_KV)

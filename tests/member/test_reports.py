@@ -30,64 +30,64 @@ def leader_at(last: int) -> tuple[StateHashes, PeerReports]:
 
 def test_equal_members_are_left_alone_whatever_their_pace() -> None:
     _, reports = leader_at(100)
-    assert not reports.heard(SECOND, Index(100), hash_of(100))
-    assert not reports.heard(THIRD, Index(3), hash_of(3))
+    assert not reports.record(SECOND, Index(100), hash_of(100))
+    assert not reports.record(THIRD, Index(3), hash_of(3))
     assert reports.diverged_members(LEADER, THREE) == frozenset()
 
 
 def test_the_first_report_that_differs_calls_for_a_look_at_once_and_names_its_sender() -> None:
     _, reports = leader_at(100)
-    reports.heard(SECOND, Index(97), hash_of(97))
-    assert reports.heard(THIRD, Index(95), hash_of(95, 1))
+    reports.record(SECOND, Index(97), hash_of(97))
+    assert reports.record(THIRD, Index(95), hash_of(95, 1))
     assert reports.diverged_members(LEADER, THREE) == {THIRD}
 
 
 def test_a_leader_that_differs_from_a_majority_names_itself() -> None:
     _, reports = leader_at(100)
     for member in (SECOND, THIRD):
-        reports.heard(member, Index(99), hash_of(99, 1))
+        reports.record(member, Index(99), hash_of(99, 1))
     assert reports.diverged_members(LEADER, THREE) == {LEADER}
 
 
 def test_of_two_members_nobody_can_tell_who_is_wrong() -> None:
     _, reports = leader_at(100)
-    reports.heard(SECOND, Index(99), hash_of(99, 1))
+    reports.record(SECOND, Index(99), hash_of(99, 1))
     assert reports.diverged_members(LEADER, (LEADER, SECOND)) == {NOBODY}
 
 
 def test_a_silent_member_is_waited_for_if_its_word_decides() -> None:
     _, reports = leader_at(100)
-    reports.heard(SECOND, Index(99), hash_of(99, 1))
+    reports.record(SECOND, Index(99), hash_of(99, 1))
     assert reports.diverged_members(LEADER, THREE) == frozenset()
-    reports.heard(THIRD, Index(99), hash_of(99))
+    reports.record(THIRD, Index(99), hash_of(99))
     assert reports.diverged_members(LEADER, THREE) == {SECOND}
 
 
 def test_a_report_ahead_of_the_leader_is_compared_when_the_leader_is_there() -> None:
     own, reports = leader_at(10)
-    reports.heard(SECOND, Index(10), hash_of(10))
-    assert not reports.heard(THIRD, Index(11), hash_of(11, 1))
+    reports.record(SECOND, Index(10), hash_of(10))
+    assert not reports.record(THIRD, Index(11), hash_of(11, 1))
     assert reports.diverged_members(LEADER, THREE) == frozenset()
     own.applied(Index(11), hash_of(11))
-    reports.heard(SECOND, Index(11), hash_of(11))
+    reports.record(SECOND, Index(11), hash_of(11))
     assert reports.diverged_members(LEADER, THREE) == {THIRD}
 
 
 def test_what_is_not_known_is_never_compared() -> None:
     own, reports = leader_at(10)
-    assert not reports.heard(SECOND, Index(10), NO_HASH)
+    assert not reports.record(SECOND, Index(10), NO_HASH)
     own.applied(Index(11), NO_HASH)
-    assert not reports.heard(SECOND, Index(11), hash_of(11))
+    assert not reports.record(SECOND, Index(11), hash_of(11))
     own.applied(Index(10 + STATE_HASHES_MAX), hash_of(10 + STATE_HASHES_MAX))
-    assert not reports.heard(THIRD, Index(10), hash_of(10, 1))
+    assert not reports.record(THIRD, Index(10), hash_of(10, 1))
     assert reports.diverged_members(LEADER, THREE) == frozenset()
 
 
 def test_what_a_member_says_of_its_room_is_its_newest_word_and_counts_for_a_while() -> None:
     _, reports = leader_at(1)
     assert reports.free_bytes(SECOND, since=0.0) is None
-    reports.heard_free_bytes(SECOND, 7, now=10.0)
-    reports.heard_free_bytes(SECOND, 5, now=11.0)
+    reports.record_free_bytes(SECOND, 7, now=10.0)
+    reports.record_free_bytes(SECOND, 5, now=11.0)
     assert reports.free_bytes(SECOND, since=11.0) == 5
     assert reports.free_bytes(SECOND, since=11.5) is None
     reports.forget(SECOND)
@@ -98,11 +98,11 @@ def test_an_agreement_from_before_the_difference_says_nothing() -> None:
     """Found with a leader that differed: the first follower that got so far was blamed, because the other
     one had agreed just before."""
     _, reports = leader_at(100)
-    reports.heard(SECOND, Index(99), hash_of(99))
-    reports.heard(THIRD, Index(99), hash_of(99))
-    reports.heard(SECOND, Index(100), hash_of(100, 1))
+    reports.record(SECOND, Index(99), hash_of(99))
+    reports.record(THIRD, Index(99), hash_of(99))
+    reports.record(SECOND, Index(100), hash_of(100, 1))
     assert reports.diverged_members(LEADER, THREE) == frozenset()
-    reports.heard(THIRD, Index(100), hash_of(100, 1))
+    reports.record(THIRD, Index(100), hash_of(100, 1))
     assert reports.diverged_members(LEADER, THREE) == {LEADER}
 
 
@@ -147,9 +147,9 @@ def test_only_who_is_not_with_the_majority_is_named_and_all_of_them_once_everybo
 
     for member_id, member in list(zip(ids, members, strict=True))[1:]:
         for index in member.reported:
-            reports.heard(member_id, Index(index), member.hash_at(index))
+            reports.record(member_id, Index(index), member.hash_at(index))
             if common:
                 assert reports.diverged_members(LEADER, ids) <= odd
     for member_id, member in list(zip(ids, members, strict=True))[1:]:
-        reports.heard(member_id, Index(100), member.hash_at(100))
+        reports.record(member_id, Index(100), member.hash_at(100))
     assert reports.diverged_members(LEADER, ids) == (odd if common or len(groups) == 1 else {NOBODY})

@@ -35,8 +35,8 @@ MUTANTS = (
         (
             Edit(
                 "proposals.timed_out",
-                'Settled(ticket, error_by_number(TIMEOUT.number), 0, b"", MemberId(0), Term(0))',
-                'Settled(ticket, None, 0, b"", MemberId(0), Term(0))',
+                'Result(ticket, error_by_number(TIMEOUT.number), 0, b"", MemberId(0), Term(0))',
+                'Result(ticket, None, 0, b"", MemberId(0), Term(0))',
             ),
         ),
         (_PROPOSALS + "command_that_nobody_answers_times_out_and_its_batch_is_still_finished",),
@@ -72,7 +72,7 @@ MUTANTS = (
         "R23",
         (
             Edit(
-                "delivery.Delivery",
+                "routing.BatchRouter",
                 "        self._again(now, send, PAUSE_SECONDS)\n\n",
                 "        self.remove(send.batch_id)\n\n",
             ),
@@ -84,7 +84,7 @@ MUTANTS = (
         "G17",
         (
             Edit(
-                "Delivery.heard",
+                "BatchRouter.observe_leader",
                 "        if leader not in self._members or term < self.term:\n            return\n"
                 "        if term == self.term and self.leader != NOBODY:\n            return\n",
                 "        if leader not in self._members:\n            return\n",
@@ -97,7 +97,7 @@ MUTANTS = (
         "G17",
         (
             Edit(
-                "Delivery.heard",
+                "BatchRouter.observe_leader",
                 "            self._redirect()\n",
                 "",
             ),
@@ -109,7 +109,7 @@ MUTANTS = (
         "R23",
         (
             Edit(
-                "Delivery.tick",
+                "BatchRouter.tick",
                 "            elif silence >= RESEND_SECONDS:\n",
                 "            elif False:\n",
             ),
@@ -155,7 +155,7 @@ MUTANTS = (
     Mutant(
         "linearizable reads go to any member",
         "R12",
-        (Edit("Reads.call_of", "(self._linearizable, bytes(", "(False, bytes("),),
+        (Edit("Reads.encode_call", "(self._linearizable, bytes(", "(False, bytes("),),
         (_READS + "linearizable_reads_follow_the_leader",),
     ),
     Mutant(

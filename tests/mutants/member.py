@@ -96,7 +96,7 @@ MUTANTS = (
         "R23",
         (
             Edit(
-                "Driver._notice",
+                "Driver._publish_state",
                 "        if before.leader != NOBODY:\n            self._applier.give_up_all()\n",
                 "",
             ),
@@ -130,7 +130,7 @@ MUTANTS = (
     Mutant(
         "an earlier incarnation is heard again",
         "G1",
-        (Edit("Fence.admits", "if message.sender_incarnation < heard or ", "if "),),
+        (Edit("Fence.admits", "if message.sender_incarnation < newest or ", "if "),),
         (_ZOMBIES + "an_earlier_incarnation_is_not_heard_once_a_later_one_has_spoken",),
     ),
     Mutant(
@@ -139,8 +139,8 @@ MUTANTS = (
         (
             Edit(
                 "Fence.admits",
-                "        heard = self._heard.get(message.sender, Incarnation(0))\n",
-                "        heard = self._heard.pop(message.sender, Incarnation(0))\n",
+                "        newest = self._incarnations.get(message.sender, Incarnation(0))\n",
+                "        newest = self._incarnations.pop(message.sender, Incarnation(0))\n",
             ),
         ),
         (_ZOMBIES + "an_earlier_incarnation_is_not_heard_once_a_later_one_has_spoken",),
@@ -398,7 +398,7 @@ MUTANTS = (
     Mutant(
         "a late chunk of another snapshot stream is taken",
         "S15",
-        (Edit("_Stream.goes_on_with", "name == self._name and ", ""),),
+        (Edit("_Stream.is_next", "name == self._name and ", ""),),
         (_SNAPSHOTS + "late_and_repeated_chunks_do_not_disturb_a_stream",),
     ),
     Mutant(
@@ -407,7 +407,7 @@ MUTANTS = (
         (
             Edit(
                 "MemberStorage.flush",
-                "            if self.log.base_index < through and settled <= self._driver.applied_index:\n",
+                "            if self.log.base_index < through and applied <= self._driver.applied_index:\n",
                 "            if self.log.base_index < through <= self.log.last_index:\n",
             ),
         ),

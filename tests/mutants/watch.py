@@ -83,7 +83,7 @@ MUTANTS = (
         "W8",
         (
             Edit(
-                "read_history",
+                "read_past_events",
                 "        if request.from_revision < compact_revision:\n",
                 "        if False:\n",
             ),
@@ -95,7 +95,7 @@ MUTANTS = (
         "W5",
         (
             Edit(
-                "read_history",
+                "read_past_events",
                 "            if machine.revision < request.to_revision:\n",
                 "            if False:\n",
             ),
@@ -107,7 +107,7 @@ MUTANTS = (
         "M3",
         (
             Edit(
-                "read_history",
+                "read_past_events",
                 "            if request.from_revision < machine.compact_revision:\n",
                 "            if request.from_revision <= machine.compact_revision:\n",
             ),
@@ -117,7 +117,7 @@ MUTANTS = (
     Mutant(
         "the past is read from tables that lack the newest rows",
         "W2",
-        (Edit("read_history", "                tables.stage(flush)\n", "                pass\n"),),
+        (Edit("read_past_events", "                tables.stage(flush)\n", "                pass\n"),),
         (_TEST_HISTORY + "past_is_complete_in_order_and_with_previous_pairs",),
     ),
     Mutant(

@@ -8,7 +8,7 @@
 What is real
     The production code of a member, unchanged: `etcray.member.Member` with its threads, locks, queues and
     timeouts, the Raft core, the state machine, leases, snapshots, recovery and the event ring. Also the
-    gateway's retry and delivery logic, and its choice of a relay.
+    gateway's retry and routing logic, and its choice of a relay.
 
 What is simulated
     *Threads and time* (`scheduler`, `primitives`). Each thread is a greenlet. It yields when it waits, and

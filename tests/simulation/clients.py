@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from etcray.gateway.dispatch.proposals import Settled
+from etcray.gateway.dispatch.proposals import Result
 from etcray_storage import errors
 from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.errors import EtcdError
@@ -110,7 +110,7 @@ class Client:
 
     # --- asking -----------------------------------------------------------------------------------
 
-    def _ask(self, submit: Callable[[Gateway, Callable[[Settled], None]], None]) -> Settled | None:
+    def _ask(self, submit: Callable[[Gateway, Callable[[Result], None]], None]) -> Result | None:
         """None if nobody will ever answer."""
         world = self._world
         task = world.current
@@ -121,9 +121,9 @@ class Client:
             if self.is_stopping:
                 return None
             gateway = self._gateway()
-        answers: list[Settled | None] = []
+        answers: list[Result | None] = []
 
-        def settled(answer: Settled | None) -> None:
+        def settled(answer: Result | None) -> None:
             if not answers:
                 answers.append(answer)
                 world.wake(task)
@@ -136,11 +136,11 @@ class Client:
         gateway.waiting.pop(settled, None)
         return answers[0]
 
-    def _request(self, request: Request, kind: CommandKind, message: Any) -> Settled | None:
+    def _request(self, request: Request, kind: CommandKind, message: Any) -> Result | None:
         data = message.SerializeToString()
         return self._recorded(request, lambda gateway, ticket: gateway.command(kind, data, ticket))
 
-    def _read(self, request: Range) -> Settled | None:
+    def _read(self, request: Range) -> Result | None:
         data = rpc.RangeRequest(
             key=request.key, range_end=request.range_end, revision=request.revision
         ).SerializeToString()
@@ -150,8 +150,8 @@ class Client:
         )
 
     def _recorded(
-        self, request: Request, submit: Callable[[Gateway, Callable[[Settled], None]], None]
-    ) -> Settled | None:
+        self, request: Request, submit: Callable[[Gateway, Callable[[Result], None]], None]
+    ) -> Result | None:
         record = self._record
         call = record.tick()
         settled = self._ask(submit)
@@ -215,7 +215,7 @@ class Client:
         )
         self._request(Txn((compare,), (Put(key, value, True),), (Range(key),)), CommandKind.TXN, message)
 
-    def _remember(self, key: bytes, settled: Settled | None) -> None:
+    def _remember(self, key: bytes, settled: Result | None) -> None:
         if settled is not None and settled.error is None:
             pairs = rpc.RangeResponse.FromString(settled.body).kvs
             self._known[key] = pairs[0].mod_revision if pairs else 0

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from etcray.gateway.dispatch.proposals import Settled
+from etcray.gateway.dispatch.proposals import Result
 from etcray.protocol import member as api
 from etcray.protocol.spec import MemberSpec, derive_member_id, peer_url
 from etcray_storage.commands import (
@@ -90,7 +90,7 @@ class Controller:
             return
         self._pending.add(name)
 
-        def settled(answer: Settled) -> None:
+        def settled(answer: Result) -> None:
             self._pending.discard(name)
             if answer.error is None:
                 self._counts[kind.name.lower()] += 1

@@ -1,4 +1,4 @@
-"""A gateway: the real rules of retry and delivery, with the simulated network beneath.
+"""A gateway: the real rules of retry and routing, with the simulated network beneath.
 
 It does what `gateway.dispatch.dispatcher` does with asyncio. A gateway that crashes forgets everything; the
 next one opens a session of its own. What was submitted is then never answered.
@@ -10,17 +10,17 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from etcray.gateway.dispatch.delivery import Delivery, Lane, Send
 from etcray.gateway.dispatch.keep_alives import KeepAlives
-from etcray.gateway.dispatch.proposals import Proposals, Settled
+from etcray.gateway.dispatch.proposals import Proposals, Result
 from etcray.gateway.dispatch.reads import Reads
+from etcray.gateway.dispatch.routing import BatchRouter, BatchType, Send
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray_storage.commands import OWN, BatchAnswer, CommandKind, ReadKind, command_by, read_by
 from etcray_storage.types import MemberId
 from tests.simulation.hosts import Hosts, open_member
 
-OnSettled = Callable[[Settled], None]
+OnResult = Callable[[Result], None]
 
 
 class Gateway:
@@ -35,18 +35,18 @@ class Gateway:
         self.name = name
         self._on_answer = on_answer
         """Sees every answer to a batch before the real code does."""
-        self.delivery = Delivery(hosts.hosts)
-        self.proposals = Proposals(self.delivery, random.Random(self._world.rng.getrandbits(64)))
-        self.linearizable_reads = Reads(self.delivery, linearizable=True)
-        self.serializable_reads = Reads(self.delivery, linearizable=False)
-        self.keep_alives = KeepAlives(self.delivery)
+        self.router = BatchRouter(hosts.hosts)
+        self.proposals = Proposals(self.router, random.Random(self._world.rng.getrandbits(64)))
+        self.linearizable_reads = Reads(self.router, linearizable=True)
+        self.serializable_reads = Reads(self.router, linearizable=False)
+        self.keep_alives = KeepAlives(self.router)
         self._sources = (
             self.proposals,
             self.linearizable_reads,
             self.serializable_reads,
             self.keep_alives,
         )
-        self.waiting: dict[Callable[[Settled | None], None], None] = {}
+        self.waiting: dict[Callable[[Result | None], None], None] = {}
         """Whom to tell that nobody will answer."""
         self.is_dead = False
         self._is_scheduled = False
@@ -54,14 +54,14 @@ class Gateway:
 
     # --- what clients call ------------------------------------------------------------------------
 
-    def command(self, kind: CommandKind, request: bytes, ticket: OnSettled, user: str = OWN) -> None:
+    def command(self, kind: CommandKind, request: bytes, ticket: OnResult, user: str = OWN) -> None:
         if self._has_users:
             kind, request = command_by((user, 0, 0, 0), kind, request)
         self.proposals.submit(self._world.now, kind, request, ticket)
         self._schedule()
 
     def read(
-        self, kind: ReadKind, request: bytes, serializable: bool, ticket: OnSettled, user: str = OWN
+        self, kind: ReadKind, request: bytes, serializable: bool, ticket: OnResult, user: str = OWN
     ) -> None:
         if self._has_users:
             kind, request = read_by((user, 0, 0, 0), kind, request)
@@ -69,7 +69,7 @@ class Gateway:
         reads.submit(self._world.now, kind, request, ticket)
         self._schedule()
 
-    def keep_alive(self, lease: int, ticket: OnSettled) -> None:
+    def keep_alive(self, lease: int, ticket: OnResult) -> None:
         by = (OWN, 0, 0, 0) if self._has_users else None
         self.keep_alives.submit(self._world.now, lease, ticket, by)
         self._schedule()
@@ -81,7 +81,7 @@ class Gateway:
 
     def members_changed(self) -> None:
         if not self.is_dead:
-            self.delivery.set_members([h.id for h in self._hosts.hosts.values() if not h.is_retired])
+            self.router.set_members([h.id for h in self._hosts.hosts.values() if not h.is_retired])
             self._schedule()
 
     # --- the loop ---------------------------------------------------------------------------------
@@ -98,14 +98,14 @@ class Gateway:
         now = self._world.now
         for source in self._sources:
             source.advance(now)
-            if source.unsent_count and now < source.gathering.hold_until:
-                self._world.after(source.gathering.hold_until - now, self._schedule)
-        for send in self.delivery.sends(now):
+            if source.unsent_count and now < source.policy.hold_until:
+                self._world.after(source.policy.hold_until - now, self._schedule)
+        for send in self.router.sends(now):
             self._perform(send)
-        if self.delivery.should_probe(now):
-            self._poll(self.delivery.probe_targets(now))
-        self._poll(self.delivery.due_checks(now))
-        wakeup = self.delivery.next_wakeup(now)
+        if self.router.should_probe(now):
+            self._poll(self.router.probe_targets(now))
+        self._poll(self.router.due_checks(now))
+        wakeup = self.router.next_wakeup(now)
         if wakeup is not None and not self._is_ticking:
             self._is_ticking = True
             self._world.after(wakeup - now, self._tick)
@@ -115,20 +115,20 @@ class Gateway:
         if self.is_dead:
             return
         now = self._world.now
-        self.delivery.tick(now)
+        self.router.tick(now)
         for source in self._sources:
-            self._settle(source.tick(now))
+            self._complete(source.tick(now))
         self._schedule()
 
-    def _settle(self, settled: list[Settled]) -> None:
-        for one in settled:
+    def _complete(self, results: list[Result]) -> None:
+        for one in results:
             one.ticket(one)
 
     def _perform(self, send: Send) -> None:
         host = self._hosts.hosts.get(send.member)
         process = host.process if host is not None else None
         if host is None or process is None:
-            self.delivery.unreachable(self._world.now, send)
+            self.router.unreachable(self._world.now, send)
             self._schedule()
             return
 
@@ -144,34 +144,34 @@ class Gateway:
             return
         now = self._world.now
         if reply is None:
-            self.delivery.unreachable(now, send)
+            self.router.unreachable(now, send)
         elif send.kind is Kind.TERM:
-            self._checked(self.delivery.checked_term(now, send, reply))
+            self._checked(self.router.checked_term(now, send, reply))
         elif reply.outcome is api.Outcome.BUSY:
-            self.delivery.busy(now, send)
+            self.router.busy(now, send)
         elif reply.outcome is not api.Outcome.ANSWERED:
-            self.delivery.refused(now, send, reply.leader, reply.term)
-        elif send.lane is Lane.PROPOSE:
+            self.router.refused(now, send, reply.leader, reply.term)
+        elif send.type is BatchType.PROPOSE:
             self._on_answer(reply.answer)
-            self._settle(
+            self._complete(
                 self.proposals.answered(
                     now, send.batch_id, reply.answer, reply.member, reply.leader, reply.term
                 )
             )
-        elif send.lane is Lane.KEEP_ALIVE:
-            self._settle(self.keep_alives.answered(now, send.batch_id, reply))
+        elif send.type is BatchType.KEEP_ALIVE:
+            self._complete(self.keep_alives.answered(now, send.batch_id, reply))
         elif send.kind is Kind.CHECKED_READ:
-            self._checked(self.delivery.checked_reply(now, send, reply))
-        elif send.lane is Lane.READ_LINEARIZABLE:
-            self._settle(self.linearizable_reads.answered(now, send.batch_id, reply))
+            self._checked(self.router.checked_reply(now, send, reply))
+        elif send.type is BatchType.READ_LINEARIZABLE:
+            self._complete(self.linearizable_reads.answered(now, send.batch_id, reply))
         else:
-            self._settle(self.serializable_reads.answered(now, send.batch_id, reply))
+            self._complete(self.serializable_reads.answered(now, send.batch_id, reply))
         self._schedule()
 
     def _checked(self, checked: tuple[Send, api.ReadReply] | None) -> None:
         if checked is not None:
             send, reply = checked
-            self._settle(self.linearizable_reads.answered(self._world.now, send.batch_id, reply))
+            self._complete(self.linearizable_reads.answered(self._world.now, send.batch_id, reply))
 
     def _poll(self, members: Sequence[MemberId]) -> None:
         for host in self._hosts.hosts.values():
@@ -188,5 +188,5 @@ class Gateway:
 
     def _heard(self, status: api.MemberStatus | None) -> None:
         if status is not None and not self.is_dead:
-            self.delivery.polled(self._world.now, status)
+            self.router.polled(self._world.now, status)
             self._schedule()

@@ -126,7 +126,7 @@ class Simulation:
         gateway = Gateway(
             self.hosts, f"g{self._gateway_number}", self.checker.answered, self.profile.has_users
         )
-        gateway.delivery.relays.set_gateways(self.profile.gateways, place, RELAY_ABOVE_GATEWAYS)
+        gateway.router.relays.set_gateways(self.profile.gateways, place, RELAY_ABOVE_GATEWAYS)
         return gateway
 
     def crash_gateway(self) -> None:

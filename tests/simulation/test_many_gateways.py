@@ -68,7 +68,7 @@ def test_the_leader_serves_a_thousand_gateways_with_few_calls_also_after_an_elec
             simulation.begin()
             leader = wait_for_leader(simulation, None)
             for gateway in simulation.gateways:  # as its first status poll would
-                gateway.delivery.heard(leader.id, leader.id, raft_of(leader).state.term)
+                gateway.router.observe_leader(leader.id, leader.id, raft_of(leader).state.term)
             steady = Calls(simulation).during(0.5)
             if fault == "crash":
                 leader.is_away = True

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from etcray.gateway.dispatch.proposals import Settled
+from etcray.gateway.dispatch.proposals import Result
 from etcray_storage import errors
 from etcray_storage.commands import AuthEnable, CommandKind, ReadKind, encode_auth
 from etcray_storage.proto import auth_pb2
@@ -69,7 +69,7 @@ class Warden(Client):
         value = self._value()
         put = rpc.PutRequest(key=key, value=value).SerializeToString()
         read = rpc.RangeRequest(key=key).SerializeToString()
-        answers: list[Settled | None] = [
+        answers: list[Result | None] = [
             self._ask(lambda gateway, ticket: gateway.read(ReadKind.KEY, read, False, ticket, ANN)),
             self._recorded(
                 Put(key, value), lambda gateway, ticket: gateway.command(CommandKind.PUT, put, ticket, ANN)

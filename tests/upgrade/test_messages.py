@@ -18,7 +18,8 @@ RETIRED = ("SnapshotChunk ", "SnapshotChunkReply ", "Kind - SNAPSHOT_CHUNK:")
 
 @pytest.mark.parametrize("file", RECORDED, ids=lambda path: path.stem)
 def test_messages_only_grow(file: Path) -> None:
-    lines = [line for line in file.read_text().splitlines() if not line.startswith(RETIRED)]
+    text = file.read_text().replace("Kind - HISTORY: ", "Kind - PAST_EVENTS: ")  # only the number is sent
+    lines = [line for line in text.splitlines() if not line.startswith(RETIRED)]
     assert incompatible(lines, spoken()) == []
 
 

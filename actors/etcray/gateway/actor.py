@@ -204,7 +204,7 @@ class GatewayActor:
         self._links.set_addresses(addresses)
         if self._server is not None:
             self._server.dispatcher.set_links(self._links.by_member)
-            self._server.dispatcher.delivery.beside = self._links.local_members()
+            self._server.dispatcher.router.local_members = self._links.local_members()
 
     async def set_history(self, handle: Any) -> None:
         """Set the handle of the history's active copy, or None while there is none. Idempotent."""

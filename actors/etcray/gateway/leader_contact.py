@@ -19,11 +19,11 @@ async def keep_contact(dispatcher: Dispatcher) -> None:
     while True:
         await asyncio.sleep(POLL_SECONDS)
         if dispatcher.leader_silence >= QUIET_SECONDS:
-            delivery = dispatcher.delivery
-            await dispatcher.status_of(delivery.relay() or delivery.leader, QUIET_SECONDS)
+            router = dispatcher.router
+            await dispatcher.status_of(router.relay() or router.leader, QUIET_SECONDS)
         if dispatcher.leader_silence >= QUIET_SECONDS:
             await asyncio.gather(*(dispatcher.status_of(one, QUIET_SECONDS) for one in dispatcher.members))
-            await asyncio.sleep(dispatcher.delivery.relays.pause_seconds)
+            await asyncio.sleep(dispatcher.router.relays.pause_seconds)
 
 
 async def describe_lost_contact(dispatcher: Dispatcher) -> str:

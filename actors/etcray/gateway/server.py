@@ -199,7 +199,7 @@ class GatewayServer:
             command_batches=proposals.batch_count,
             reads=sum(one.count for one in reads),
             read_batches=sum(one.batch_count for one in reads),
-            resends=self.dispatcher.delivery.resend_count,
+            resends=self.dispatcher.router.resend_count,
             pending=self.dispatcher.pending_count,
             watchers=self.watches.hub.watcher_count,
             watch_streams=len(self.watches.hub.streams),

@@ -104,7 +104,7 @@ class Member:
             Kind.TERM: lambda _empty: opened.driver.term(),
             Kind.TRANSFER_LEADERSHIP: lambda request: run(opened.calls.transfer_leadership(request)),
             Kind.PIECE: opened.calls.piece,
-            Kind.HISTORY: opened.watching.history,
+            Kind.PAST_EVENTS: opened.watching.past_events,
             Kind.HISTORY_ROWS: opened.row_feed.rows,
             Kind.STREAM_CHUNK: opened.installer.receive_stream,
             Kind.BACKUP: opened.backups.answer,

@@ -311,9 +311,9 @@ class OpenMember:
 
     def _record_report(self, envelope: Envelope) -> None:
         now = self.clock()
-        self.reports.heard_free_bytes(envelope.sender, envelope.free_bytes, now)
-        self.duties.versions.heard(envelope.sender, envelope.version, now)
-        if self.reports.heard(envelope.sender, envelope.applied, envelope.state_hash):
+        self.reports.record_free_bytes(envelope.sender, envelope.free_bytes, now)
+        self.duties.versions.record(envelope.sender, envelope.version, now)
+        if self.reports.record(envelope.sender, envelope.applied, envelope.state_hash):
             self.alarms.do_round()
 
     # --- background work ------------------------------------------------------------------------

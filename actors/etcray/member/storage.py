@@ -151,11 +151,11 @@ class MemberStorage:
                 self._flush_again_at = time.monotonic() + DISK_POLL_SECONDS
                 return
             self._flush_again_at = 0.0
-            settled = self._applier.settled_index
-            through = self._compactable(min(self.tables.applied_index, settled))
+            applied = self._applier.compactable_index
+            through = self._compactable(min(self.tables.applied_index, applied))
             # An installed snapshot is ahead of the core and the log until both are reset to it, and until
             # then the log may hold different entries at those indexes.
-            if self.log.base_index < through and settled <= self._driver.applied_index:
+            if self.log.base_index < through and applied <= self._driver.applied_index:
                 # Tell the core first, so that it never reads an entry that the log has dropped.
                 self._driver.log_compacted_to(through)
                 self.log.compact(through)

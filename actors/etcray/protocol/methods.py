@@ -24,7 +24,7 @@ class Kind(IntEnum):
     READ = 19
     KEEP_ALIVE = 20
     WATCH = 21
-    HISTORY = 22
+    PAST_EVENTS = 22
     STATUS = 23
     TRANSFER_LEADERSHIP = 24
     HASH_KV = 25
@@ -33,7 +33,7 @@ class Kind(IntEnum):
     BACKUP = 28
     LOG_ENTRIES = 29
     PIECE = 30
-    """PROPOSE to PIECE are member calls; see `Member.calls` and `Member.waiting_calls`."""
+    """PROPOSE to PIECE are member calls; see `Member._route`."""
     QUERY = 32
     CANCEL_QUERY = 33
     NOTE_REQUESTS = 34

@@ -37,7 +37,7 @@ RETRY_PAUSE_SECONDS: Final = 0.05
 PING_SECONDS: Final = 5.0
 """An idle link is tried this often. That keeps Ray's connection open for an election, and metrics current."""
 
-LOOK_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 1.0
 """How often an idle link checks whether its peer was removed, and tries a peer that it has not reached."""
 
 _REQUEST: Final = struct.Struct("<Q")
@@ -185,7 +185,7 @@ class CallLink(_Calling):
         self.is_ready = False
         if self._thread is not None:
             self._exchanges.put(None)
-            self._thread.join(LOOK_SECONDS)
+            self._thread.join(POLL_SECONDS)
 
     def _begin(self, request: bytes) -> _Exchange:
         callee, began = self._callee, time.monotonic()
@@ -217,7 +217,7 @@ class CallLink(_Calling):
                 if self.is_ready and time.monotonic() >= self._ping_at:
                     self._reply(self._begin(_REQUEST.pack(NOBODY)), observer)
                 with suppress(queue.Empty):
-                    exchange = self._exchanges.get(timeout=LOOK_SECONDS)
+                    exchange = self._exchanges.get(timeout=POLL_SECONDS)
                     if exchange is not None:
                         self._finish(exchange, observer)
         except BaseException as error:
@@ -245,7 +245,7 @@ class CallLink(_Calling):
                 seconds = self._timeout_seconds + exchange.size / BYTES_PER_SECOND_MIN
                 reply = self._wait(exchange.callee, exchange.pending, seconds)
         now = time.monotonic()
-        self._ping_at = now + (LOOK_SECONDS if reply is None else PING_SECONDS)
+        self._ping_at = now + (POLL_SECONDS if reply is None else PING_SECONDS)
         observer.reached(reply is not None)
         if reply is not None:
             seconds_in_peer, _ = _REPLY.unpack_from(reply)

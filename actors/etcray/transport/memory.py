@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from etcray.protocol.methods import Kind
 
-Answering = Callable[[int, bytes], bytes]
+Handler = Callable[[int, bytes], bytes]
 """`Member.answer`, or a wrapper that loses and delays calls."""
 
 
@@ -16,26 +16,26 @@ Answering = Callable[[int, bytes], bytes]
 class MemoryAddress:
     """See `calls.Callee`. A call runs on the thread that waits for it, so it cannot time out."""
 
-    answering: Answering
+    handler: Handler
 
     def is_local(self) -> bool:
         return True
 
     def begin(self, kind: Kind, request: bytes) -> _MemoryCall:
-        return _MemoryCall(self.answering, kind, request)
+        return _MemoryCall(self.handler, kind, request)
 
     def call_async(self, kind: Kind, request: bytes) -> Awaitable[bytes]:
-        return asyncio.get_running_loop().run_in_executor(None, self.answering, kind, request)
+        return asyncio.get_running_loop().run_in_executor(None, self.handler, kind, request)
 
 
 @dataclass(frozen=True, slots=True)
 class _MemoryCall:
-    answering: Answering
+    handler: Handler
     kind: Kind
     request: bytes
 
     def answer(self, seconds: float) -> bytes:
-        return self.answering(self.kind, self.request)
+        return self.handler(self.kind, self.request)
 
     def abandon(self) -> None:
         """Nothing to clean up: `answer` has already returned or raised."""

@@ -8,9 +8,9 @@ from functools import partial
 from math import ceil, floor
 from typing import Final, NamedTuple
 
-from etcray.gateway.dispatch.delivery import RELAYED_BYTES_MAX
-from etcray.gateway.dispatch.gathering import FURTHER_COMMANDS_MIN, FURTHER_READS_MIN, Gathering
+from etcray.gateway.dispatch.batch_policy import FURTHER_COMMANDS_MIN, FURTHER_READS_MIN, BatchPolicy
 from etcray.gateway.dispatch.reads import ANSWER_BYTES
+from etcray.gateway.dispatch.routing import RELAYED_BYTES_MAX
 from etcray_bench.prediction.costs import Cost
 from etcray_bench.prediction.machines import Process
 from etcray_bench.prediction.members import Leader
@@ -49,12 +49,12 @@ class _Queue:
         else:
             further, in_flight = FURTHER_COMMANDS_MIN, tuning.gateway_batches_in_flight
             most = min(tuning.gateway_batch_requests, tuning.gateway_batch_bytes // chosen.request_bytes)
-        self.gathering = Gathering(further_min=further, batch_max=max(1, most), in_flight_max=in_flight)
+        self.policy = BatchPolicy(further_min=further, batch_max=max(1, most), in_flight_max=in_flight)
         self.waiting: deque[_Requests] = deque()
         self.pending = self.unanswered = self.in_flight = 0
 
     def take(self) -> list[_Requests]:
-        taken, left = [], self.gathering.batch_max
+        taken, left = [], self.policy.batch_max
         while self.waiting and left:
             first = self.waiting.popleft()
             if first.number > left:
@@ -119,7 +119,7 @@ class Gateway:
         self._is_advancing = False
         now = self._now()
         for queue in self._queues:
-            policy = queue.gathering
+            policy = queue.policy
             while queue.pending and policy.may_send(now, pending=queue.pending, in_flight=queue.in_flight):
                 self._send(queue, now)
             if queue.pending and now < policy.hold_until and not self._is_holding:
@@ -156,7 +156,7 @@ class Gateway:
         number = sum(requests.number for requests in taken)
         queue.unanswered -= number
         queue.in_flight -= 1
-        queue.gathering.answered(
+        queue.policy.answered(
             self._now(),
             sent_at=sent_at,
             count=number,

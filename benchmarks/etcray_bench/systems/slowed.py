@@ -95,7 +95,7 @@ class SlowedGatewayActor(GatewayActor):
     async def rewire(self, wiring: bytes) -> None:
         self._emulator.wiring = _decode_wiring(wiring)
         if self._server is not None:
-            self._server.dispatcher.delivery.beside = self._links.local_members()
+            self._server.dispatcher.router.local_members = self._links.local_members()
 
     async def counts(self) -> tuple[str, dict[str, float]]:
         counters = msgspec.msgpack.decode(await self.status(), type=GatewayStatus).counters

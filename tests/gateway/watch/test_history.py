@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from etcray.member.feeds.history import History, read_history
+from etcray.member.feeds.past_events import History, read_past_events
 from etcray.protocol.member import HistoryRequest
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.memory.change import Change
@@ -53,7 +53,9 @@ class Past:
         self.tables.write()
 
     def read(self, key: bytes, end: bytes, first: int, last: int, revisions_max: int) -> History | None:
-        return read_history(self, self, HistoryRequest(key, end, first, last, True, revisions_max, 1 << 20))
+        return read_past_events(
+            self, self, HistoryRequest(key, end, first, last, True, revisions_max, 1 << 20)
+        )
 
 
 @settings(max_examples=6, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])

@@ -40,7 +40,9 @@ def test_silent_followers_are_asked_once(cluster):
     asked = []
     for member in cluster.followers():
         link = cluster._streams.by_member[member]
-        link.call = lambda kind, _, member=member: (kind is Kind.HISTORY and asked.append(member)) or never()
+        link.call = lambda kind, _, member=member: (
+            (kind is Kind.PAST_EVENTS and asked.append(member)) or never()
+        )
     assert watched(cluster) == VALUES
     assert sorted(asked) == sorted(cluster.followers())
 
@@ -53,7 +55,7 @@ def test_past_events_are_served_when_no_member_answers_status_calls(cluster, mon
         async def slowly(kind, request, call=link.call):
             if kind is Kind.STATUS:
                 await never()
-            if kind is Kind.HISTORY:
+            if kind is Kind.PAST_EVENTS:
                 await asyncio.sleep(0.7)
             return await call(kind, request)
 
@@ -66,7 +68,7 @@ def test_past_events_are_served_when_every_read_takes_longer_than_the_timeout(cl
     for link in cluster._streams.by_member.values():
 
         async def slowly(kind, request, call=link.call):
-            if kind is Kind.HISTORY:
+            if kind is Kind.PAST_EVENTS:
                 await asyncio.sleep(0.5)
             return await call(kind, request)
 

@@ -1,8 +1,8 @@
 """Sends requests to the members: in batches, retried until answered, and applied once.
 
 `proposals`, `reads` and `keep_alives` batch the requests that arrive while earlier batches are in flight.
-`gathering` decides when a batch is sent, and `batcher` is the code that the last two share. A write batch
-is immutable and identified by session and sequence number, so it can be resent to any member. `delivery`
+`batch_policy` decides when a batch is sent, and `batcher` is the code that the last two share. A write batch
+is immutable and identified by session and sequence number, so it can be resent to any member. `routing`
 chooses the member for a batch, and when to retry; in a cluster with many gateways that member is a follower
 (`relays`). All of these are pure: they take the time as an argument and return what to send.
 

@@ -1,11 +1,11 @@
 # etcray: pure, compiled
 """The batching that reads and lease renewals share. Both are safe to repeat.
 
-A lost batch is simply resent to the member that `Delivery` chooses. Requests accumulate while batches are in
-flight, as proposals do. The caller passes the time.
+A lost batch is simply resent to the member that `BatchRouter` chooses. Requests accumulate while batches are
+in flight, as proposals do. The caller passes the time.
 
 A request waits as long as its client does, provided that members answer or work on requests of its kind. It
-times out only if they have not for `Delivery.request_seconds`, as when there is no leader.
+times out only if they have not for `BatchRouter.request_seconds`, as when there is no leader.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from etcray.gateway.dispatch.delivery import NEVER, SILENCE_SECONDS, Delivery, Lane
-from etcray.gateway.dispatch.gathering import FURTHER_READS_MIN, Gathering
-from etcray.gateway.dispatch.proposals import Settled, is_never_over, timed_out
+from etcray.gateway.dispatch.batch_policy import FURTHER_READS_MIN, BatchPolicy
+from etcray.gateway.dispatch.proposals import Result, is_never_over, timed_out
+from etcray.gateway.dispatch.routing import NEVER, SILENCE_SECONDS, BatchRouter, BatchType
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, error_by_number
 from etcray_storage.limits import PENDING_BYTES_MAX
 
@@ -42,15 +42,21 @@ class Flight(NamedTuple):
 
 
 class RequestBatcher(Generic[Asked]):
-    """The unanswered requests of one kind. Subclasses implement `call_of`."""
+    """The unanswered requests of one kind. Subclasses implement `encode_call`."""
 
     def __init__(
-        self, delivery: Delivery, lane: Lane, *, pending_max: int, batch_max: int, in_flight_max: int
+        self,
+        router: BatchRouter,
+        batch_type: BatchType,
+        *,
+        pending_max: int,
+        batch_max: int,
+        in_flight_max: int,
     ) -> None:
-        self._delivery = delivery
-        self._lane = lane
+        self._router = router
+        self._type = batch_type
         self._pending_max = pending_max
-        self.gathering = Gathering(
+        self.policy = BatchPolicy(
             further_min=FURTHER_READS_MIN, batch_max=batch_max, in_flight_max=in_flight_max
         )
         self._pending: deque[Asked] = deque()
@@ -65,7 +71,7 @@ class RequestBatcher(Generic[Asked]):
         self.batch_count = 0
         self.count = 0
 
-    def call_of(self, batch: list[Asked], call: int) -> bytes:
+    def encode_call(self, batch: list[Asked], call: int) -> bytes:
         """Encode a batch as a call with this id."""
         raise NotImplementedError
 
@@ -94,20 +100,20 @@ class RequestBatcher(Generic[Asked]):
         return batch_id in self._in_flight
 
     def advance(self, now: float) -> None:
-        """Pass the batches that are due to the delivery."""
-        while self._pending and self.gathering.may_send(
+        """Pass the batches that are due to the router."""
+        while self._pending and self.policy.may_send(
             now, pending=len(self._pending), in_flight=len(self._in_flight)
         ):
-            count = min(len(self._pending), self.gathering.batch_max)
+            count = min(len(self._pending), self.policy.batch_max)
             batch = [self._pending.popleft() for _ in range(count)]
             first: BatchedRequest = batch[0]
-            if now - (first.deadline - self._delivery.request_seconds) >= SILENCE_SECONDS:
+            if now - (first.deadline - self._router.request_seconds) >= SILENCE_SECONDS:
                 batch = self._still_wanted(batch)
                 if not batch:
                     continue
-            call = self._delivery.next_call()
-            needs_leader = self._delivery.relays.is_used and self.needs_leader(batch)
-            batch_id = self._delivery.add(self._lane, self.call_of(batch, call), call, needs_leader)
+            call = self._router.next_call()
+            needs_leader = self._router.relays.is_used and self.needs_leader(batch)
+            batch_id = self._router.add(self._type, self.encode_call(batch, call), call, needs_leader)
             self._in_flight[batch_id] = Flight(batch, now)
             self._unanswered += len(batch)
             self.batch_count += 1
@@ -133,14 +139,14 @@ class RequestBatcher(Generic[Asked]):
         batch: list[Asked] = flight.batch
         assert 0 < answers <= len(batch), f"{answers} answers for {len(batch)} requests"
         self._served_at = now
-        self._delivery.measure_round(now, batch_id)
+        self._router.measure_round(now, batch_id)
         if answers < len(batch):
             self._pending.extendleft(reversed(batch[answers:]))
             self._unanswered -= len(batch) - answers
             self.count -= len(batch) - answers
             batch = batch[:answers]
-        self._let_go(batch)
-        self.gathering.answered(
+        self._release(batch)
+        self.policy.answered(
             now,
             sent_at=flight.sent_at,
             count=len(batch),
@@ -149,13 +155,13 @@ class RequestBatcher(Generic[Asked]):
         )
         return batch
 
-    def tick(self, now: float) -> list[Settled]:
+    def tick(self, now: float) -> list[Result]:
         """Return timeouts for expired requests. A batch in flight is abandoned once all of its requests have
         expired.
         """
         for batch_id in self._in_flight:
-            self._served_at = max(self._served_at, self._delivery.worked_at(batch_id))
-        if now - self._served_at < self._delivery.request_seconds:
+            self._served_at = max(self._served_at, self._router.worked_at(batch_id))
+        if now - self._served_at < self._router.request_seconds:
             return []
         expired: list[Asked] = []
         while self._pending and self._pending[0].deadline <= now:
@@ -164,11 +170,11 @@ class RequestBatcher(Generic[Asked]):
         for batch_id, (batch, _sent_at) in list(self._in_flight.items()):
             if batch[-1].deadline <= now:
                 del self._in_flight[batch_id]
-                self._delivery.remove(batch_id)
-                self._let_go(batch)
+                self._router.remove(batch_id)
+                self._release(batch)
                 expired += batch
         return [timed_out(question.ticket) for question in expired]
 
-    def _let_go(self, batch: list[Asked]) -> None:
+    def _release(self, batch: list[Asked]) -> None:
         self._unanswered -= len(batch)
         self._waiting_bytes -= sum(question.size for question in batch)

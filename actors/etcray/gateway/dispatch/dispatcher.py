@@ -1,9 +1,9 @@
 # etcray: compiled
 """The asyncio shell of the dispatch logic: it makes the calls and runs the timers.
 
-One `Dispatcher` serves one gateway, on one event loop. A submission takes a ticket, which is settled later,
-or returns a future. All submissions of one loop iteration go into the same batch. `Delivery` decides what is
-sent.
+One `Dispatcher` serves one gateway, on one event loop. A submission takes a ticket, which is completed later,
+or returns a future. All submissions of one loop iteration go into the same batch. `BatchRouter` decides what
+is sent.
 
 An exception in a background task is a bug, after which it is unknown which clients still wait. It therefore
 stops the dispatcher: `failed` gets the exception, and all waiting and later requests get an error.
@@ -17,12 +17,12 @@ import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final
 
-from etcray.gateway.dispatch.delivery import REQUEST_SECONDS, RESEND_SECONDS, Delivery, Lane, Send
 from etcray.gateway.dispatch.keep_alives import KeepAlives
 from etcray.gateway.dispatch.large_answers import LargeAnswers
-from etcray.gateway.dispatch.proposals import Proposals, Reply, Settled
+from etcray.gateway.dispatch.proposals import Proposals, Reply, Result
 from etcray.gateway.dispatch.reads import Reads
-from etcray.gateway.dispatch.slow_requests import Oldest, look
+from etcray.gateway.dispatch.routing import REQUEST_SECONDS, RESEND_SECONDS, BatchRouter, BatchType, Send
+from etcray.gateway.dispatch.slow_requests import OldestRequest, log_if_slow
 from etcray.gateway.dispatch.tickets import FutureTicket, Ticket, is_over
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
@@ -76,16 +76,16 @@ class Dispatcher:
         """The cluster follows a source: clients may change neither keys nor leases."""
         self._relay_above = tuning.relay_above_gateways
         self.election_seconds = timing.election_seconds
-        self.delivery = Delivery(links, secrets.randbits(62))
-        self.delivery.request_seconds = max(REQUEST_SECONDS, 5.0 + 2 * self.election_seconds)
-        self.proposals = Proposals(self.delivery, rng, tuning)
+        self.router = BatchRouter(links, secrets.randbits(62))
+        self.router.request_seconds = max(REQUEST_SECONDS, 5.0 + 2 * self.election_seconds)
+        self.proposals = Proposals(self.router, rng, tuning)
         self.reads = {
-            (queue, serializable): Reads(self.delivery, linearizable=not serializable, tuning=tuning)
+            (queue, serializable): Reads(self.router, linearizable=not serializable, tuning=tuning)
             for queue in (_KEYS, _RANGES, _OTHERS)
             for serializable in (True, False)
         }
         """Reads of one key, and of leases, members and permissions, do not wait behind lists."""
-        self.keep_alives = KeepAlives(self.delivery)
+        self.keep_alives = KeepAlives(self.router)
         self._sources: tuple[Proposals | Reads | KeepAlives, ...] = (
             self.proposals,
             *self.reads.values(),
@@ -169,12 +169,12 @@ class Dispatcher:
 
     def returned(self, revision: int) -> None:
         """Record that a client was given this revision."""
-        self.delivery.returned(revision)
+        self.router.returned(revision)
 
     @property
     def highest_revision(self) -> int:
         """The highest revision that this gateway has returned to any client. A new watch starts after it."""
-        return self.delivery.highest_revision
+        return self.router.highest_revision
 
     @property
     def members(self) -> list[MemberId]:
@@ -195,7 +195,7 @@ class Dispatcher:
         are merely slow must not count as leaderless: their clients would all reconnect."""
         if self.leader_silence <= LEADER_CONFIRMED_SECONDS:
             return True
-        status = await self.status_of(self.delivery.relay(), SLOW_PROBE_SECONDS)
+        status = await self.status_of(self.router.relay(), SLOW_PROBE_SECONDS)
         if status is not None and status.leader != NOBODY:
             return True
         statuses = await self.statuses() or await self.statuses(SLOW_PROBE_SECONDS)
@@ -214,16 +214,16 @@ class Dispatcher:
         """
         self._links = dict(links)
         self._probed.clear()
-        self.delivery.set_members(list(links))
+        self.router.set_members(list(links))
         self._schedule_advance()
 
     def set_gateways(self, count: int, index: int) -> None:
         """Set the number of gateways in the cluster and the index of this one, which decide on its relay."""
-        self.delivery.relays.set_gateways(count, index, self._relay_above)
+        self.router.relays.set_gateways(count, index, self._relay_above)
 
     def member_died(self, member: MemberId) -> None:
         """Look for the next leader at once, without waiting for the calls to this member to fail."""
-        self.delivery.member_died(member, self.clock())
+        self.router.member_died(member, self.clock())
         self._schedule_advance()
 
     async def stop(self) -> None:
@@ -242,7 +242,7 @@ class Dispatcher:
         """
         now = self.clock()
         if not self._stopped:
-            self._poll(self.delivery.due_checks(now))
+            self._poll(self.router.due_checks(now))
             self._loop.call_later(self.clock.tick_seconds / 2, self._keep_time)
 
     def _schedule_advance(self) -> None:
@@ -265,13 +265,13 @@ class Dispatcher:
         now = self.clock()
         for source in self._sources:
             source.advance(now)
-            if source.unsent_count and now < source.gathering.hold_until:
-                self._hold(source.gathering.hold_until - now)
-        for send in self.delivery.sends(now):
+            if source.unsent_count and now < source.policy.hold_until:
+                self._hold(source.policy.hold_until - now)
+        for send in self.router.sends(now):
             self._perform(send)
-        if self.delivery.should_probe(now):
-            self._poll(self.delivery.probe_targets(now))
-        wakeup = self.delivery.next_wakeup(now)
+        if self.router.should_probe(now):
+            self._poll(self.router.probe_targets(now))
+        wakeup = self.router.next_wakeup(now)
         if wakeup is not None and self._timer is None:
             self._timer = self._loop.call_later(wakeup - now, self._tick)
 
@@ -288,13 +288,13 @@ class Dispatcher:
         self._timer = None
         now = self.clock()
         try:
-            self.delivery.tick(now)
+            self.router.tick(now)
             for source in self._sources:
                 overdue = source.tick(now)
                 if overdue:
-                    leader = f"{self.delivery.leader:x}" if self.delivery.leader != NOBODY else "unknown"
+                    leader = f"{self.router.leader:x}" if self.router.leader != NOBODY else "unknown"
                     self.note("timed_out", requests=len(overdue), leader=leader)
-                self._settle(overdue)
+                self._complete(overdue)
         except Exception as error:
             self._end(error)
         self._advance()
@@ -321,7 +321,7 @@ class Dispatcher:
         if not isinstance(error, EtcdError) and not self.failed.done():
             self.failed.set_exception(error)
         for source in self._sources:
-            self._settle(source.tick(float("inf")))
+            self._complete(source.tick(float("inf")))
         self.large_answers.stop()
 
     def _perform(self, send: Send) -> None:
@@ -352,78 +352,78 @@ class Dispatcher:
             self._end(error)
 
     def _take(self, send: Send, data: bytes) -> None:
-        if send.lane is Lane.PROPOSE:
+        if send.type is BatchType.PROPOSE:
             self._proposed(send, api.decode_propose_reply(data))
-        elif send.lane is Lane.KEEP_ALIVE:
+        elif send.type is BatchType.KEEP_ALIVE:
             self._kept_alive(send, api.decode_keep_alive_reply(data))
         elif send.kind is Kind.TERM:
-            if checked := self.delivery.checked_term(self.clock(), send, api.decode_term(data)):
+            if checked := self.router.checked_term(self.clock(), send, api.decode_term(data)):
                 self._read(*checked)
         else:
             reply = api.decode_read_reply(data)
             if (
                 send.kind is not Kind.CHECKED_READ
                 or reply.outcome is not api.Outcome.ANSWERED
-                or self.delivery.checked_reply(self.clock(), send, reply)
+                or self.router.checked_reply(self.clock(), send, reply)
             ):
                 self._read(send, reply)
         self._schedule_advance()
 
     def _unreachable(self, send: Send) -> None:
-        self.delivery.unreachable(self.clock(), send)
+        self.router.unreachable(self.clock(), send)
         self._schedule_advance()
 
     def _proposed(self, send: Send, reply: api.ProposeReply) -> None:
         if reply.outcome is api.Outcome.ANSWERED:
             assert reply.answer is not None, "ANSWERED without an answer"
             self._confirm_leader()
-            self._watch_slow(send, self.proposals.oldest(send.batch_id), reply.stages)
+            self._log_if_slow(send, self.proposals.oldest(send.batch_id), reply.stages)
             about = (reply.member, reply.leader, reply.term, reply.held)
-            self._settle(self.proposals.answered(self.clock(), send.batch_id, reply.answer, *about))
+            self._complete(self.proposals.answered(self.clock(), send.batch_id, reply.answer, *about))
         else:
             self._not_answered(send, reply)
 
     def _read(self, send: Send, reply: api.ReadReply) -> None:
         if reply.outcome is api.Outcome.ANSWERED:
-            if send.lane is Lane.READ_LINEARIZABLE:
+            if send.type is BatchType.READ_LINEARIZABLE:
                 self._confirm_leader()
-            elif self.delivery.behind(self.clock(), send, min(filter(None, reply.revisions), default=0)):
+            elif self.router.behind(self.clock(), send, min(filter(None, reply.revisions), default=0)):
                 return
             reads = next((one for one in self.reads.values() if one.is_asking(send.batch_id)), None)
             if reads is None:
                 return
-            self._watch_slow(send, reads.oldest(send.batch_id), reply.stages)
-            self._settle(reads.answered(self.clock(), send.batch_id, reply))
+            self._log_if_slow(send, reads.oldest(send.batch_id), reply.stages)
+            self._complete(reads.answered(self.clock(), send.batch_id, reply))
         else:
             self._not_answered(send, reply)
 
     def _kept_alive(self, send: Send, reply: api.KeepAliveReply) -> None:
         if reply.outcome is api.Outcome.ANSWERED:
             self._confirm_leader()
-            self._settle(self.keep_alives.answered(self.clock(), send.batch_id, reply))
+            self._complete(self.keep_alives.answered(self.clock(), send.batch_id, reply))
         else:
             self._not_answered(send, reply)
 
     def _not_answered(self, send: Send, reply: api.ProposeReply | api.ReadReply | api.KeepAliveReply) -> None:
         now = self.clock()
         if reply.outcome is api.Outcome.BUSY:
-            self.delivery.busy(now, send)
+            self.router.busy(now, send)
         else:
-            self.delivery.refused(now, send, reply.leader, reply.term)
+            self.router.refused(now, send, reply.leader, reply.term)
 
-    def _watch_slow(self, send: Send, oldest: Oldest | None, stages: api.Stages | None) -> None:
-        """Log the batch's oldest request if it was slow. Call this before the batch is settled."""
+    def _log_if_slow(self, send: Send, oldest: OldestRequest | None, stages: api.Stages | None) -> None:
+        """Log the batch's oldest request if it was slow. Call this before the batch is completed."""
         if oldest is not None:
             batch_id = send.batch_id
-            sent_at, attempts = self.delivery.sent_at(batch_id), self.delivery.attempts(batch_id)
-            look(self.note, self.clock(), oldest, sent_at, attempts, stages)
+            sent_at, attempts = self.router.sent_at(batch_id), self.router.attempts(batch_id)
+            log_if_slow(self.note, self.clock(), oldest, sent_at, attempts, stages)
 
     def _confirm_leader(self) -> None:
         self._leader_confirmed_at = self.clock()
 
-    def _settle(self, settled: list[Settled]) -> None:
-        for one in settled:
-            self.delivery.returned(one.revision)
+    def _complete(self, results: list[Result]) -> None:
+        for one in results:
+            self.router.returned(one.revision)
             ticket: Ticket = one.ticket
             one.ticket = None  # the ticket may keep the reply, which would make a cycle
             if one.held is not None:
@@ -461,18 +461,18 @@ class Dispatcher:
             status = api.decode_status(await self.clock.within(seconds, link.call(Kind.STATUS, b"")))
         except (MemberUnreachableError, TimeoutError):
             return None
-        self.delivery.polled(self.clock(), status)
+        self.router.polled(self.clock(), status)
         if status.role == "leader":
             self._confirm_leader()
-        self.heard_from_relay(member, status.leader, status.term)
+        self.observe_relay(member, status.leader, status.term)
         return status
 
-    def heard_from_relay(self, member: MemberId, leader: MemberId, term: Term) -> None:
+    def observe_relay(self, member: MemberId, leader: MemberId, term: Term) -> None:
         """Record the leader that a member has named. If that member is this gateway's relay, this counts as
         contact with the leader, which could not answer the polls of all gateways itself.
         """
-        if self.delivery.relays.is_used and leader != NOBODY:
-            is_relay = member == self.delivery.relay()
-            self.delivery.heard(member, leader, term)
+        if self.router.relays.is_used and leader != NOBODY:
+            is_relay = member == self.router.relay()
+            self.router.observe_leader(member, leader, term)
             if is_relay:
                 self._confirm_leader()

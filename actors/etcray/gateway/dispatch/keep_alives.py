@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import Any, Final, final
 
 from etcray.gateway.dispatch.batcher import BatchedRequest, RequestBatcher
-from etcray.gateway.dispatch.delivery import Delivery, Lane
-from etcray.gateway.dispatch.proposals import Settled
+from etcray.gateway.dispatch.proposals import Result
+from etcray.gateway.dispatch.routing import BatchRouter, BatchType
 from etcray.protocol import member as api
 from etcray_storage import wire
 from etcray_storage.commands import By
@@ -41,10 +41,10 @@ class _KeepAlive(BatchedRequest):
 class KeepAlives(RequestBatcher[_KeepAlive]):
     """The renewals that are not answered yet."""
 
-    def __init__(self, delivery: Delivery) -> None:
+    def __init__(self, router: BatchRouter) -> None:
         super().__init__(
-            delivery,
-            Lane.KEEP_ALIVE,
+            router,
+            BatchType.KEEP_ALIVE,
             pending_max=KEEP_ALIVES_PENDING_MAX,
             batch_max=KEEP_ALIVE_BATCH_LEASES_MAX,
             in_flight_max=KEEP_ALIVE_BATCHES_IN_FLIGHT_MAX,
@@ -52,23 +52,23 @@ class KeepAlives(RequestBatcher[_KeepAlive]):
 
     def submit(self, now: float, lease: int, ticket: Any, by: By | None = None) -> None:
         """Take a renewal. Raises `EtcdError` when too many wait already."""
-        self.ask(_KeepAlive(lease, by, ticket, now + self._delivery.request_seconds))
+        self.ask(_KeepAlive(lease, by, ticket, now + self._router.request_seconds))
 
-    def call_of(self, batch: list[_KeepAlive], call: int) -> bytes:
+    def encode_call(self, batch: list[_KeepAlive], call: int) -> bytes:
         leases = [keep_alive.lease for keep_alive in batch]
         by = [keep_alive.by for keep_alive in batch]
         return api.encode(api.KeepAliveRequest(leases, by if any(by) else [], {}, call))
 
-    def answered(self, now: float, batch_id: int, reply: api.KeepAliveReply) -> list[Settled]:
+    def answered(self, now: float, batch_id: int, reply: api.KeepAliveReply) -> list[Result]:
         """The leader answered; a second answer to the same batch changes nothing."""
         batch = self.take(now, batch_id, len(reply.ttls))
         if not batch:
             return []
-        self._delivery.answered(batch_id, reply.member, reply.leader, reply.term)
+        self._router.answered(batch_id, reply.member, reply.leader, reply.term)
         errors = reply.errors or [0] * len(batch)
-        revision = self._delivery.returned(reply.revision)
+        revision = self._router.returned(reply.revision)
         return [
-            Settled(
+            Result(
                 keep_alive.ticket,
                 error_by_number(error) if error else None,
                 revision,

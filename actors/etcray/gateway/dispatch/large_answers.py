@@ -24,8 +24,8 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from etcray.gateway.dispatch.budget import Budget
-from etcray.gateway.dispatch.delivery import RESEND_SECONDS, SILENCE_SECONDS
-from etcray.gateway.dispatch.proposals import Held, Reply, Settled
+from etcray.gateway.dispatch.proposals import DeferredBody, Reply, Result
+from etcray.gateway.dispatch.routing import RESEND_SECONDS, SILENCE_SECONDS
 from etcray.gateway.dispatch.tickets import AnswerStream, FutureTicket, Ticket
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
@@ -88,7 +88,7 @@ class _LostError(Exception):
 
 
 class _Transfer:
-    def __init__(self, ticket: Ticket, reply: Reply, held: Held) -> None:
+    def __init__(self, ticket: Ticket, reply: Reply, held: DeferredBody) -> None:
         self.ticket = ticket
         self.reply = Reply(reply.revision, b"", reply.member, reply.term)
         self.held = held
@@ -119,7 +119,7 @@ class LargeAnswers:
     def count(self) -> int:
         return len(self._transfers)
 
-    def fetch(self, ticket: Ticket, reply: Settled, held: Held) -> None:
+    def fetch(self, ticket: Ticket, reply: Result, held: DeferredBody) -> None:
         """Settle the ticket with a reply whose body its member holds."""
         if ticket.is_over():
             self._drop(reply.member, held)
@@ -139,7 +139,7 @@ class LargeAnswers:
         are collected instead of streamed, because a watch response contains whole revisions.
         """
         nobody = FutureTicket(asyncio.get_running_loop().create_future())
-        transfer = _Transfer(nobody, Reply(0, b"", reply.member, reply.term), Held(reply.held))
+        transfer = _Transfer(nobody, Reply(0, b"", reply.member, reply.term), DeferredBody(reply.held))
         transfer.size = reply.held_bytes
         place, count = 0, 1
         try:
@@ -235,7 +235,7 @@ class LargeAnswers:
 
     async def _read_again(self, transfer: _Transfer) -> bool:
         """Repeat the read after its member was lost. Returns True if the reply had the whole body and the
-        ticket is settled. Raises EtcdError.
+        ticket is completed. Raises EtcdError.
         """
         held, stream = transfer.held, transfer.stream
         self._drop(transfer.member, held)
@@ -251,7 +251,7 @@ class LargeAnswers:
             if stream is None:
                 raise
             raise _connection_lost() from error
-        assert isinstance(reply, Settled)
+        assert isinstance(reply, Result)
         if reply.held is not None:
             transfer.held, transfer.member = held._replace(number=reply.held.number), reply.member
             if stream is None:
@@ -322,7 +322,7 @@ class LargeAnswers:
 
     # --- all answers ------------------------------------------------------------------------------
 
-    def _drop(self, member: MemberId, held: Held) -> None:
+    def _drop(self, member: MemberId, held: DeferredBody) -> None:
         self._dropped.setdefault(member, []).append(held.number)
         self._begin_tending()
 
@@ -368,7 +368,7 @@ def _connection_lost() -> EtcdError:
     return error_by_number(errors.TIMEOUT_DUE_TO_CONNECTION_LOST.number)
 
 
-def _at_revision(held: Held, revision: int) -> bytes:
+def _at_revision(held: DeferredBody, revision: int) -> bytes:
     """The same range, at the revision at which it was read. Raises EtcdError for any other read."""
     by = decode_by_user(held.request) if held.kind is ReadKind.AS_USER else None
     kind, request = (held.kind, held.request) if by is None else (by.kind, by.request)

@@ -4,9 +4,9 @@
 Commands accumulate while a batch is in flight. When none is, the next is sent at once, so an idle gateway
 adds no delay and a busy one sends larger batches. The caller passes the time.
 
-An encoded batch never changes: `Delivery` may send it to several leaders, and the state machine identifies it
-by (session, sequence). Each command has a deadline, at which it is answered with a timeout. Its batch still
-stays until it is answered, because only then may the state machine forget it (`Batch.acknowledged`). A
+An encoded batch never changes: `BatchRouter` may send it to several leaders, and the state machine identifies
+it by (session, sequence). Each command has a deadline, at which it is answered with a timeout. Its batch
+still stays until it is answered, because only then may the state machine forget it (`Batch.acknowledged`). A
 membership change is alone in its batch, because the leader gives it a special entry. A command whose client
 leaves before it is batched is not sent.
 
@@ -25,9 +25,9 @@ from typing import Any, Final, NamedTuple, final
 
 from mypy_extensions import i64, mypyc_attr
 
-from etcray.gateway.dispatch.delivery import SILENCE_SECONDS, Delivery, Lane
-from etcray.gateway.dispatch.gathering import FURTHER_COMMANDS_MIN, Gathering
-from etcray.gateway.dispatch.slow_requests import Oldest
+from etcray.gateway.dispatch.batch_policy import FURTHER_COMMANDS_MIN, BatchPolicy
+from etcray.gateway.dispatch.routing import SILENCE_SECONDS, BatchRouter, BatchType
+from etcray.gateway.dispatch.slow_requests import OldestRequest
 from etcray.protocol.member import call_of_batch
 from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
 from etcray_storage import commands, limits
@@ -59,7 +59,7 @@ class Reply:
         self.term = term
 
 
-class Held(NamedTuple):
+class DeferredBody(NamedTuple):
     """A response body that stays at its member, to be fetched in pieces. If it answers a read, the other
     fields describe that read.
     """
@@ -75,7 +75,7 @@ def is_never_over(ticket: Any) -> bool:
 
 
 @final
-class Settled(Reply):
+class Result(Reply):
     """The outcome of one command or read: a reply or an error."""
 
     __slots__ = ("error", "held", "ticket")
@@ -87,7 +87,7 @@ class Settled(Reply):
         self.ticket = ticket
         """The submitter's ticket."""
         self.error = error
-        self.held: Held | None = None
+        self.held: DeferredBody | None = None
 
 
 @mypyc_attr(acyclic=True)
@@ -122,10 +122,10 @@ class _InFlight:
 class Proposals:
     """The commands of one gateway that are not answered yet."""
 
-    def __init__(self, delivery: Delivery, rng: random.Random, tuning: Tuning = DEFAULT_TUNING) -> None:
-        self._delivery = delivery
+    def __init__(self, router: BatchRouter, rng: random.Random, tuning: Tuning = DEFAULT_TUNING) -> None:
+        self._router = router
         self._tuning = tuning
-        self.gathering = Gathering(
+        self.policy = BatchPolicy(
             further_min=FURTHER_COMMANDS_MIN,
             batch_max=tuning.gateway_batch_requests,
             in_flight_max=tuning.gateway_batches_in_flight,
@@ -170,17 +170,17 @@ class Proposals:
             raise error_by_number(REQUEST_TOO_MANY_REQUESTS.number)
         self._waiting_bytes = waiting_bytes
         self._pending_bytes += len(request)
-        self._pending.append(_Command(kind, request, ticket, now + self._delivery.request_seconds))
+        self._pending.append(_Command(kind, request, ticket, now + self._router.request_seconds))
 
     def advance(self, now: float) -> None:
-        """Pass the batches that are due to the delivery, after opening the session if needed."""
+        """Pass the batches that are due to the router, after opening the session if needed."""
         if not self._pending:
             return
         if not self._session_open:
             self._open_session()
             return
         while self._pending and self._may_send(now):
-            if now - (self._pending[0].deadline - self._delivery.request_seconds) >= SILENCE_SECONDS:
+            if now - (self._pending[0].deadline - self._router.request_seconds) >= SILENCE_SECONDS:
                 self._drop_abandoned()
             if self._pending:
                 self._send_batch(now)
@@ -209,7 +209,7 @@ class Proposals:
             self._answered_ahead.clear()
             opening = commands.Batch(self._session, 0, 0, b"", [])
             call = call_of_batch(self._session, 0)
-            self._opening = self._delivery.add(Lane.PROPOSE, commands.encode_batch(opening), call)
+            self._opening = self._router.add(BatchType.PROPOSE, commands.encode_batch(opening), call)
 
     def _may_send(self, now: float) -> bool:
         if self._next_sequence - self._acknowledged >= limits.SESSION_ANSWERS_MAX:
@@ -217,7 +217,7 @@ class Proposals:
         if self._pending_bytes >= self._tuning.gateway_batch_bytes:  # a full batch gains nothing by waiting
             is_quick = self._round_seconds < QUICK_ROUND_SECONDS
             return len(self._in_flight) < (self._tuning.gateway_batches_in_flight if is_quick else 1)
-        return self.gathering.may_send(now, pending=len(self._pending), in_flight=len(self._in_flight))
+        return self.policy.may_send(now, pending=len(self._pending), in_flight=len(self._in_flight))
 
     def _send_batch(self, now: float) -> None:
         pending, reconfigurations = self._pending, commands.RECONFIGURATIONS
@@ -246,50 +246,52 @@ class Proposals:
             )
         )
         call = call_of_batch(self._session, self._next_sequence)
-        number = self._delivery.add(Lane.PROPOSE, encoded, call, batch[0].kind in reconfigurations)
+        number = self._router.add(BatchType.PROPOSE, encoded, call, batch[0].kind in reconfigurations)
         self._in_flight[number] = _InFlight(self._session, self._next_sequence, batch, now)
         self._next_sequence += 1
         self._unanswered += len(batch)
         self.batch_count += 1
         self.command_count += len(batch)
 
-    def oldest(self, batch_id: int) -> Oldest | None:
+    def oldest(self, batch_id: int) -> OldestRequest | None:
         """Return the oldest waiting command of an unanswered batch, or None."""
         flight = self._in_flight.get(batch_id)
         if flight is None or flight.expired == len(flight.commands):
             return None
         command = flight.commands[flight.expired]
-        submitted_at = command.deadline - self._delivery.request_seconds
-        return Oldest(command.kind, command.request, submitted_at, flight.sent_at, len(flight.commands))
+        submitted_at = command.deadline - self._router.request_seconds
+        return OldestRequest(
+            command.kind, command.request, submitted_at, flight.sent_at, len(flight.commands)
+        )
 
     def answered(
         self, now: float, batch_id: int, answer: BatchAnswer, member: MemberId, leader: MemberId, term: Term,
         held: dict[int, int] | None = None,
-    ) -> list[Settled]:  # fmt: skip
+    ) -> list[Result]:  # fmt: skip
         """A batch was applied, or refused because its session is unknown. A second answer to the same
         batch, from an older attempt, changes nothing."""
-        if not self._delivery.is_open(batch_id):
+        if not self._router.is_open(batch_id):
             return []
         if batch_id == self._opening:
-            self._delivery.answered(batch_id, member, leader, term)
+            self._router.answered(batch_id, member, leader, term)
             self._opening = None
             self._session_open = True
             return []
         flight = self._in_flight[batch_id]
-        attempts = self._delivery.attempts(batch_id)
+        attempts = self._router.attempts(batch_id)
         assert (answer.session, answer.sequence) == (flight.session, flight.sequence), (
             f"batch {flight.sequence} got the answer of {answer.sequence}"
         )
         assert len(answer.errors) == len(flight.commands), (
             f"{len(answer.errors)} answers for {len(flight.commands)} commands"
         )
-        self._delivery.measure_round(now, batch_id)
-        self._delivery.answered(batch_id, member, leader, term)
+        self._router.measure_round(now, batch_id)
+        self._router.answered(batch_id, member, leader, term)
         del self._in_flight[batch_id]
         self._unanswered -= len(flight.commands) - flight.expired
         self._round_seconds = now - flight.sent_at
         count = len(flight.commands)
-        self.gathering.answered(
+        self.policy.answered(
             now, sent_at=flight.sent_at, count=count, pending=len(self._pending), unanswered=self._unanswered
         )
         is_expired = bool(answer.errors) and answer.errors[0] == SESSION_EXPIRED.number
@@ -300,22 +302,24 @@ class Proposals:
                 return []
         else:
             self._acknowledge(flight)
-        settled = self._settle(flight, answer, member, term)
+        results = self._results_of(flight, answer, member, term)
         if held is not None:
             for at, number in held.items():
                 if at >= flight.expired:
-                    settled[at - flight.expired].held = Held(number)
-        return settled
+                    results[at - flight.expired].held = DeferredBody(number)
+        return results
 
-    def _settle(self, flight: _InFlight, answer: BatchAnswer, member: MemberId, term: Term) -> list[Settled]:
+    def _results_of(
+        self, flight: _InFlight, answer: BatchAnswer, member: MemberId, term: Term
+    ) -> list[Result]:
         errors, revisions, bodies = answer.errors, answer.revisions, answer.bodies
-        settled: list[Settled] = []
+        results: list[Result] = []
         for at in range(flight.expired, len(flight.commands)):
             command = flight.commands[at]
             self._waiting_bytes -= len(command.request)
             error = error_by_number(errors[at]) if errors[at] else None
-            settled.append(Settled(command.ticket, error, revisions[at], bodies[at], member, term))
-        return settled
+            results.append(Result(command.ticket, error, revisions[at], bodies[at], member, term))
+        return results
 
     def _acknowledge(self, flight: _InFlight) -> None:
         if flight.session != self._session:
@@ -334,7 +338,7 @@ class Proposals:
         self._pending = flight.waiting + self._pending
         self._pending_bytes += sum(len(command.request) for command in flight.waiting)
 
-    def tick(self, now: float) -> list[Settled]:
+    def tick(self, now: float) -> list[Result]:
         """Return timeouts for the commands whose deadline has passed."""
         expired = list(takewhile(lambda command: command.deadline <= now, self._pending))
         del self._pending[: len(expired)]
@@ -348,5 +352,5 @@ class Proposals:
         return [timed_out(command.ticket) for command in expired]
 
 
-def timed_out(ticket: Any) -> Settled:
-    return Settled(ticket, error_by_number(TIMEOUT.number), 0, b"", MemberId(0), Term(0))
+def timed_out(ticket: Any) -> Result:
+    return Result(ticket, error_by_number(TIMEOUT.number), 0, b"", MemberId(0), Term(0))

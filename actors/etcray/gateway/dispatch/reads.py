@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import Any, Final, final
 
 from etcray.gateway.dispatch.batcher import BatchedRequest, RequestBatcher
-from etcray.gateway.dispatch.delivery import Delivery, Lane
-from etcray.gateway.dispatch.proposals import Held, Settled
-from etcray.gateway.dispatch.slow_requests import Oldest
+from etcray.gateway.dispatch.proposals import DeferredBody, Result
+from etcray.gateway.dispatch.routing import BatchRouter, BatchType
+from etcray.gateway.dispatch.slow_requests import OldestRequest
 from etcray.protocol import member as api
 from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
 from etcray_storage.commands import ReadKind, inner_kinds
@@ -39,10 +39,10 @@ class _Read(BatchedRequest):
 class Reads(RequestBatcher[_Read]):
     """The reads of one sort, linearizable or serializable, that are not answered yet."""
 
-    def __init__(self, delivery: Delivery, *, linearizable: bool, tuning: Tuning = DEFAULT_TUNING) -> None:
+    def __init__(self, router: BatchRouter, *, linearizable: bool, tuning: Tuning = DEFAULT_TUNING) -> None:
         super().__init__(
-            delivery,
-            Lane.READ_LINEARIZABLE if linearizable else Lane.READ_SERIALIZABLE,
+            router,
+            BatchType.READ_LINEARIZABLE if linearizable else BatchType.READ_SERIALIZABLE,
             pending_max=READS_PENDING_MAX,
             batch_max=tuning.gateway_read_batch_requests,
             in_flight_max=tuning.gateway_read_batches_in_flight,
@@ -52,9 +52,9 @@ class Reads(RequestBatcher[_Read]):
 
     def submit(self, now: float, kind: ReadKind, request: bytes, ticket: Any) -> None:
         """Take a validated read. Raises `EtcdError` when too many wait already."""
-        self.ask(_Read(kind, request, ticket, now + self._delivery.request_seconds))
+        self.ask(_Read(kind, request, ticket, now + self._router.request_seconds))
 
-    def call_of(self, batch: list[_Read], call: int) -> bytes:
+    def encode_call(self, batch: list[_Read], call: int) -> bytes:
         requests = [read.request for read in batch]
         return api.encode(
             api.ReadRequest(self._linearizable, bytes([read.kind for read in batch]), requests, call, True)
@@ -65,32 +65,34 @@ class Reads(RequestBatcher[_Read]):
         kinds = inner_kinds(bytes([read.kind for read in batch]), [read.request for read in batch])
         return ReadKind.LEASE_TIME_TO_LIVE in kinds
 
-    def oldest(self, batch_id: int) -> Oldest | None:
+    def oldest(self, batch_id: int) -> OldestRequest | None:
         """Return the oldest read of an unanswered batch, or None."""
         flight = self._in_flight.get(batch_id)
         if flight is None:
             return None
         read: _Read = flight.batch[0]
-        submitted_at = read.deadline - self._delivery.request_seconds
-        return Oldest(read.kind, read.request, submitted_at, flight.sent_at, len(flight.batch))
+        submitted_at = read.deadline - self._router.request_seconds
+        return OldestRequest(read.kind, read.request, submitted_at, flight.sent_at, len(flight.batch))
 
-    def answered(self, now: float, batch_id: int, reply: api.ReadReply) -> list[Settled]:
+    def answered(self, now: float, batch_id: int, reply: api.ReadReply) -> list[Result]:
         """A member answered; a second answer to the same batch changes nothing."""
         batch = self.take(now, batch_id, len(reply.errors))
         if not batch:
             return []
-        self._delivery.answered(batch_id, reply.member, reply.leader, reply.term)
-        if self._linearizable and reply.member == self._delivery.leader:
-            self._delivery.quorum = reply.quorum
+        self._router.answered(batch_id, reply.member, reply.leader, reply.term)
+        if self._linearizable and reply.member == self._router.leader:
+            self._router.quorum = reply.quorum
         member, term, revisions, bodies = reply.member, reply.term, reply.revisions, reply.bodies
         answer_bytes = sum(map(len, bodies))
         fitting = ANSWER_BYTES * len(bodies) // max(answer_bytes, 1)
-        self.gathering.batch_max = min(max(fitting, 1), self._batch_max)
-        settled: list[Settled] = []
+        self.policy.batch_max = min(max(fitting, 1), self._batch_max)
+        results: list[Result] = []
         for at, number in enumerate(reply.errors):
             error = error_by_number(number) if number else None
-            settled.append(Settled(batch[at].ticket, error, revisions[at], bodies[at], member, term))
+            results.append(Result(batch[at].ticket, error, revisions[at], bodies[at], member, term))
         if reply.held is not None:
             for at, number in reply.held.items():
-                settled[at].held = Held(number, batch[at].kind, batch[at].request, not self._linearizable)
-        return settled
+                results[at].held = DeferredBody(
+                    number, batch[at].kind, batch[at].request, not self._linearizable
+                )
+        return results

@@ -28,7 +28,7 @@ KEY_BYTES_MAX: Final = 100
 """Keys are truncated to this length in the log."""
 
 
-class Oldest(NamedTuple):
+class OldestRequest(NamedTuple):
     """The request of a batch that waited longest."""
 
     kind: CommandKind | ReadKind
@@ -39,10 +39,10 @@ class Oldest(NamedTuple):
     """The number of requests in its batch."""
 
 
-def look(
+def log_if_slow(
     note: Callable[..., None],
     now: float,
-    oldest: Oldest,
+    oldest: OldestRequest,
     sent_at: float,
     attempts: int,
     stages: Mapping[str, float] | None,

@@ -108,7 +108,7 @@ class ClusterService:
         for gateway, sharing in zip(context.endpoints, dealt, strict=True):
             for member in sharing:
                 url = gateway
-                if member != front_of(sharing, context.dispatcher.delivery.leader):
+                if member != front_of(sharing, context.dispatcher.router.leader):
                     port = await self._member_ports.port_of(member)
                     own = context.endpoints[context.place].rpartition(":")[0]
                     url = gateway if port is None else f"{own}:{port}"

@@ -118,12 +118,12 @@ class ServiceContext:
         Without a known leader any member answers, so that operators can inspect a broken cluster.
         """
         question = encode_auth(PermissionCheck(right, key, range_end))
-        is_led = self.dispatcher.delivery.leader != NO_MEMBER
+        is_led = self.dispatcher.router.leader != NO_MEMBER
         return self.dispatcher.read(ReadKind.MAY, question, by or ANYBODY, serializable=not is_led)
 
     async def demand(self, call: Call, right: Right) -> None:
         """Raises EtcdError if the caller lacks this right."""
-        if self.dispatcher.delivery.leader == NO_MEMBER:
+        if self.dispatcher.router.leader == NO_MEMBER:
             await self.dispatcher.has_leader()  # and find it
         await self.may(call.by, right)
 

@@ -18,8 +18,8 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import Final
 
-from etcray.gateway.dispatch.delivery import CATCH_UP_SECONDS
 from etcray.gateway.dispatch.dispatcher import PROBE_SECONDS_MAX
+from etcray.gateway.dispatch.routing import CATCH_UP_SECONDS
 from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
@@ -140,7 +140,7 @@ class MaintenanceService:
     def _hash_kv_response(self, reply: api.HashKVReply) -> bytes:
         if reply.error:
             raise error_by_number(reply.error)
-        self._context.dispatcher.delivery.returned(reply.revision)
+        self._context.dispatcher.router.returned(reply.revision)
         return rpc.HashKVResponse(
             header=rpc.ResponseHeader(
                 cluster_id=self._context.cluster_id,
@@ -213,7 +213,7 @@ class MaintenanceService:
 
         dispatcher = self._context.dispatcher
         try:
-            await dispatcher.clock.within(dispatcher.delivery.request_seconds, move())
+            await dispatcher.clock.within(dispatcher.router.request_seconds, move())
         except TimeoutError:
             raise error_by_number(TIMEOUT.number) from None
         return rpc.MoveLeaderResponse().SerializeToString()
@@ -295,7 +295,7 @@ class MaintenanceService:
         return rpc.ResponseHeader(
             cluster_id=self._context.cluster_id,
             member_id=status.member,
-            revision=self._context.dispatcher.delivery.returned(status.revision),
+            revision=self._context.dispatcher.router.returned(status.revision),
             raft_term=status.term,
         )
 

@@ -66,7 +66,7 @@ class WatchService:
         self._of_anonymous: asyncio.Future[Reply] | None = None
         """The permission check that anonymous clients share."""
         self._next_batch_id = 0
-        """That check is still unsent while the delivery's next batch has this number."""
+        """That check is still unsent while the router's next batch has this number."""
 
     def register(self, router: Router) -> None:
         router.direct_stream("/etcdserverpb.Watch/Watch", self._watch)
@@ -83,10 +83,10 @@ class WatchService:
         """
         if by is not None:
             return self._context.may(by, Right.RANGE, key, range_end)
-        delivery = self._context.dispatcher.delivery
+        router = self._context.dispatcher.router
         asked = self._of_anonymous
-        if asked is None or asked.done() or self._next_batch_id != delivery.next_number:
-            self._next_batch_id = delivery.next_number
+        if asked is None or asked.done() or self._next_batch_id != router.next_number:
+            self._next_batch_id = router.next_number
             self._of_anonymous = asked = self._context.may(None, Right.SIGNED_IN)
             asked.add_done_callback(_look)  # they may all be gone by then
         return asked

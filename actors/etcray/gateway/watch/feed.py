@@ -26,8 +26,8 @@ import secrets
 from collections.abc import Callable
 from typing import Final
 
-from etcray.gateway.dispatch.delivery import SILENCE_SECONDS
 from etcray.gateway.dispatch.dispatcher import Dispatcher
+from etcray.gateway.dispatch.routing import SILENCE_SECONDS
 from etcray.gateway.watch.catch_up import WATCH_CATCH_UP_RANGES_MAX, CatchUp
 from etcray.gateway.watch.hub import PROGRESS_SECONDS, WatchHub
 from etcray.gateway.watch.responses import Identity, Piece, Variants
@@ -161,13 +161,13 @@ class WatchFeed:
             self._poll_member = self._choose()
             reply = await self._call_watch(self._poll_member, encoded)
             if reply is not None:
-                self._dispatcher.heard_from_relay(reply.member, reply.leader, reply.term)
+                self._dispatcher.observe_relay(reply.member, reply.leader, reply.term)
             if reply is not None and reply.outcome is api.Outcome.ANSWERED:
                 pause = 0.0
                 if poll.gateway and self._is_lagging(reply):
                     self._failed_at[self._poll_member] = self._loop.time()
                 self.hub.polled(reply)
-                self._dispatcher.delivery.returned(reply.revision)
+                self._dispatcher.router.returned(reply.revision)
                 if reply.auth_changes != self._auth_changes:
                     self._auth_changes = reply.auth_changes
                     self.when_auth_changed()
@@ -176,15 +176,15 @@ class WatchFeed:
                 self._schedule()
                 await asyncio.sleep(0)  # the events leave first: a poll keeps a core busy, which clients need
                 if not reply.could_wait:
-                    await asyncio.sleep(self._dispatcher.delivery.relays.pause_seconds)
+                    await asyncio.sleep(self._dispatcher.router.relays.pause_seconds)
             elif reply is not None or not self._is_replaced():
                 self._failed_at[self._poll_member] = self._loop.time()
                 pause = min(max(2 * pause, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
-                await asyncio.sleep(pause + random.random() * self._dispatcher.delivery.relays.pause_seconds)
+                await asyncio.sleep(pause + random.random() * self._dispatcher.router.relays.pause_seconds)
         self._polling = False
 
     def _next_poll(self) -> api.WatchPoll | None:
-        self.hub.subscription.gateway = self._id if self._dispatcher.delivery.relays.is_used else 0
+        self.hub.subscription.gateway = self._id if self._dispatcher.router.relays.is_used else 0
         return self.hub.poll(self._loop.time())
 
     def _is_replaced(self) -> bool:
@@ -219,10 +219,10 @@ class WatchFeed:
         if not members:
             return NOBODY
         good = [member for member in members if not self._is_avoided(member)]
-        delivery = self._dispatcher.delivery
-        if delivery.relays.is_used:
-            good = [member for member in good if member != delivery.leader] or good
-        for member in (delivery.relay(), delivery.leader, self._poll_member):
+        router = self._dispatcher.router
+        if router.relays.is_used:
+            good = [member for member in good if member != router.leader] or good
+        for member in (router.relay(), router.leader, self._poll_member):
             if member in good:
                 return member
         return min(good or members, key=lambda member: self._failed_at.get(member, -math.inf))
@@ -240,7 +240,7 @@ class WatchFeed:
         try:
             async with asyncio.timeout(None) as self._poll_timeout:
                 deadline = self._dispatcher.clock() + POLL_TIMEOUT_SECONDS
-                self._check_leader(member, self._dispatcher.delivery.leader, deadline)
+                self._check_leader(member, self._dispatcher.router.leader, deadline)
                 return api.decode_watch_events(await link.call(Kind.WATCH, poll))
         except (MemberUnreachableError, TimeoutError):
             return None
@@ -255,8 +255,8 @@ class WatchFeed:
 
     def _check_leader(self, member: MemberId, leader: MemberId, deadline: float) -> None:
         """End the poll if it has timed out or another member leads. Otherwise check again later."""
-        delivery = self._dispatcher.delivery
-        is_elsewhere = delivery.leader not in (NOBODY, leader, member) and not delivery.relays.is_used
+        router = self._dispatcher.router
+        is_elsewhere = router.leader not in (NOBODY, leader, member) and not router.relays.is_used
         if is_elsewhere or self._dispatcher.clock() >= deadline:
             self._end_poll()
             return
@@ -273,8 +273,8 @@ class WatchFeed:
         """
         encoded = api.encode(catch_up.request)
         members = self._dispatcher.members
-        delivery = self._dispatcher.delivery
-        newest = (delivery.relays.is_used and delivery.leader) or self._poll_member
+        router = self._dispatcher.router
+        newest = (router.relays.is_used and router.leader) or self._poll_member
         members.sort(key=lambda member: (member == newest) != catch_up.unchecked)
         members.sort(key=lambda member: member != newest and self._is_avoided(member))
         for member in members:
@@ -303,7 +303,7 @@ class WatchFeed:
         link = dispatcher.link(member)
         if link is None:
             return None
-        call = asyncio.ensure_future(link.call(Kind.HISTORY, request))
+        call = asyncio.ensure_future(link.call(Kind.PAST_EVENTS, request))
         doublings = min(self._history_timeouts, HISTORY_TIMEOUT_DOUBLINGS_MAX)
         deadline = dispatcher.clock() + HISTORY_TIMEOUT_SECONDS * 2**doublings
         try:

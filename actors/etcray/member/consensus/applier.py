@@ -94,7 +94,7 @@ class Applier:
         own thread calls `throttle` before a large entry and after one that changed much; it holds no lock
         then, and may block."""
         self.machine = machine
-        self.settled_index = machine.applied_index
+        self.compactable_index = machine.applied_index
         """Entries up to here are applied and their membership changes reported, so the log may drop them."""
         self._on_applied = on_applied
         """Called after each entry, under `state`, before its answers are delivered."""
@@ -244,7 +244,7 @@ class Applier:
         because the snapshot is newer than everything committed here."""
         assert machine.applied_index > self.machine.applied_index, "a snapshot that is not newer"
         self.machine = machine
-        self.settled_index = machine.applied_index
+        self.compactable_index = machine.applied_index
         self.events.reset(machine.revision, machine.compact_revision)
         with self._changing:
             self._queue.clear()
@@ -366,7 +366,7 @@ class Applier:
             # The waiters are already unregistered: a leader that removes itself steps down in this call, and
             # the client that asked for it must still get its answer.
             self._on_membership(entry.index, membership)
-        self.settled_index = max(self.settled_index, entry.index)
+        self.compactable_index = max(self.compactable_index, entry.index)
         if changes <= EVENTS_FIRST_MAX:
             self.events.notify()
         for waiter, answer in resolved:

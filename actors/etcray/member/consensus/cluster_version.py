@@ -20,7 +20,7 @@ class PeerVersions:
     def __init__(self) -> None:
         self._reports: dict[MemberId, tuple[float, int]] = {}
 
-    def heard(self, member: MemberId, version: int, now: float) -> None:
+    def record(self, member: MemberId, version: int, now: float) -> None:
         self._reports[member] = now, version
 
     def forget(self, member: MemberId) -> None:

@@ -407,7 +407,7 @@ class Driver:
         for wanted in ready.snapshots_wanted:
             self._on_snapshot_wanted(wanted)
         if ready.soft_state is not None:
-            self._notice(ready.soft_state)
+            self._publish_state(ready.soft_state)
 
     def _persist(self, record: ReadyRecord | None, promises: tuple[Message, ...]) -> None:
         """Submit the record to the log writer; `promises` are sent once it is durable. Without a record, they
@@ -444,7 +444,7 @@ class Driver:
         for message in messages:
             self._peers.send(message)
 
-    def _notice(self, soft_state: SoftState) -> None:
+    def _publish_state(self, soft_state: SoftState) -> None:
         """Publish a new soft state. A change of leader or term fails all waiting proposals, since their
         entries may be overwritten."""
         before, self.soft_state = self.soft_state, soft_state

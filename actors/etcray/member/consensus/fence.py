@@ -48,7 +48,7 @@ class Fence:
         self.incarnation = incarnation
         self.is_removed = is_removed
         self._self_report = self_report
-        self._heard: dict[MemberId, Incarnation] = {}
+        self._incarnations: dict[MemberId, Incarnation] = {}
         """One item for each member that ever existed. No other IDs appear, because only the members' own
         processes know this cluster's ID."""
 
@@ -56,17 +56,17 @@ class Fence:
         """Whether the message is addressed to this member, and its sender is not fenced off."""
         if message.cluster != self.cluster or message.recipient != self.member:
             return False
-        heard = self._heard.get(message.sender, Incarnation(0))
-        if message.sender_incarnation < heard or self.is_removed(message.sender):
+        newest = self._incarnations.get(message.sender, Incarnation(0))
+        if message.sender_incarnation < newest or self.is_removed(message.sender):
             return False
-        self._heard[message.sender] = message.sender_incarnation
+        self._incarnations[message.sender] = message.sender_incarnation
         return True
 
     def expect(self, member: MemberId, incarnation: Incarnation) -> None:
         """Ignore that member's earlier incarnations, even before this one has sent anything. They may be
         running on another copy of its disk."""
-        if incarnation > self._heard.get(member, Incarnation(0)):
-            self._heard[member] = incarnation
+        if incarnation > self._incarnations.get(member, Incarnation(0)):
+            self._incarnations[member] = incarnation
 
     def envelope(self, recipient: MemberId, messages: list[Message], *, removed: bool = False) -> bytes:
         """An encoded envelope of this member."""

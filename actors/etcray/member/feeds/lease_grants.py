@@ -34,7 +34,7 @@ class LeaseGrants:
         self._claims: dict[int, tuple[Rank, float]] = {}
         """The last claim of each running copy, and when it arrived."""
 
-    def hear(self, copy: int, now: float) -> None:
+    def record(self, copy: int, now: float) -> None:
         """Record any request of a copy."""
         self._heard_at[copy] = now
         for silent in [one for one, at in self._heard_at.items() if at < now - REPORT_SECONDS]:
@@ -43,7 +43,7 @@ class LeaseGrants:
 
     def decide(self, copy: int, claim: ActiveClaim, now: float) -> Verdict:
         """The caller has confirmed its leadership since the claim arrived, unless its rank is NONE."""
-        self.hear(copy, now)
+        self.record(copy, now)
         self._claims[copy] = claim.rank, now
         is_returned = copy == self._holder and not claim.is_holding and claim.sent_at > self._granted_claim_at
         if is_returned or now >= self._held_until:

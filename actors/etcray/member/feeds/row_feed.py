@@ -23,8 +23,8 @@ import pyarrow as pa
 
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.driver import Driver
-from etcray.member.feeds.history import ATTEMPTS
 from etcray.member.feeds.lease_grants import LeaseGrants
+from etcray.member.feeds.past_events import ATTEMPTS
 from etcray.member.feeds.watching import WAIT_SECONDS_MAX
 from etcray.member.storage import MemberStorage
 from etcray.protocol.active_lease import ActiveClaim, Rank, Verdict
@@ -122,7 +122,7 @@ class RowFeed:
             return msgspec.structs.replace(self._none(Outcome.ANSWERED), verdict=verdict)
         with self._granting:
             if (grants := self._current_grants()) is not None:
-                grants.hear(request.copy, self._clock())
+                grants.record(request.copy, self._clock())
         if not request.bytes_max:
             return self._none(Outcome.ANSWERED)
         if not self._calls.acquire(blocking=False):

@@ -15,7 +15,7 @@ from typing import Final
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.driver import Driver
 from etcray.member.feeds.event_ring import NO_EVENTS, columns_of
-from etcray.member.feeds.history import HELD_EVENTS_BYTES, HistoryStorage, read_history
+from etcray.member.feeds.past_events import HELD_EVENTS_BYTES, HistoryStorage, read_past_events
 from etcray.member.reads.held_answers import HeldAnswers, event_sizes
 from etcray.protocol.member import (
     HistoryReply,
@@ -119,13 +119,13 @@ class WatchServer:
         state = self._driver.soft_state
         return WatchEvents(outcome, self._member, state.term, 0, -1, False, *NO_EVENTS, 0, state.leader)
 
-    def history(self, encoded_request: bytes) -> HistoryReply:
+    def past_events(self, encoded_request: bytes) -> HistoryReply:
         """Read past events of a key range. Raises msgspec.DecodeError for a malformed request."""
         request = decode_history_request(encoded_request)
         if not self._reads.acquire(blocking=False):
             return self._no_history(Outcome.BUSY)
         try:
-            found = read_history(self._applier, self._storage, request, request.takes_pieces)
+            found = read_past_events(self._applier, self._storage, request, request.takes_pieces)
         finally:
             self._reads.release()
         if found is None:

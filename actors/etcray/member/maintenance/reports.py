@@ -70,7 +70,7 @@ class PeerReports:
         self._room: dict[MemberId, tuple[float, int]] = {}
         """The time and the value of each peer's last report of free bytes."""
 
-    def heard(self, member: MemberId, applied: Index, state_hash: int) -> bool:
+    def record(self, member: MemberId, applied: Index, state_hash: int) -> bool:
         """Record a peer's state hash. Returns True if it differs from this member's."""
         if state_hash == NO_HASH:
             return False
@@ -82,7 +82,7 @@ class PeerReports:
         own = self._own.at(applied)
         return own not in (NO_HASH, state_hash)
 
-    def heard_free_bytes(self, member: MemberId, free_bytes: int, now: float) -> None:
+    def record_free_bytes(self, member: MemberId, free_bytes: int, now: float) -> None:
         self._room[member] = now, free_bytes
 
     def free_bytes(self, member: MemberId, since: float) -> int | None:

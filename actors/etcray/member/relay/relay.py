@@ -34,7 +34,7 @@ Finish = Callable[[], None]
 """Passes the leader's answer on to the waiting calls."""
 
 
-class _Lane:
+class _Forwarder:
     """One kind of call: its queue, and the threads that send it."""
 
     def __init__(self, forward: Callable[[MemberId, Merged], Finish | None]) -> None:
@@ -68,17 +68,17 @@ class Relay:
         self._clock = clock
         self._on_request_failed = on_request_failed
         self._wait_seconds = max(WAIT_SECONDS_MIN, WAIT_ELECTION_TIMEOUTS * election_seconds)
-        self._proposals = _Lane(self._forward_proposals)
-        self._reads = _Lane(self._forward_reads)
-        self._renewals = _Lane(self._forward_renewals)
+        self._proposals = _Forwarder(self._forward_proposals)
+        self._reads = _Forwarder(self._forward_reads)
+        self._renewals = _Forwarder(self._forward_renewals)
         self._is_closed = False
 
     def leader_changed(self) -> None:
         """Send all unanswered calls to the new leader, once there is one. Does not block."""
-        for lane in (self._proposals, self._reads, self._renewals):
-            with lane.changed:
-                lane.queue.leader_changed()
-                lane.changed.notify_all()
+        for forwarder in (self._proposals, self._reads, self._renewals):
+            with forwarder.changed:
+                forwarder.queue.leader_changed()
+                forwarder.changed.notify_all()
 
     def close(self) -> None:
         """End the threads. Waiting calls time out."""
@@ -129,57 +129,57 @@ class Relay:
         state = self._driver.soft_state
         return outcome or Outcome.NOT_LEADER, state.leader, state.term, self._member
 
-    def _enqueue(self, lane: _Lane, request: Any, size: int, waiter: Waiter[Any]) -> Outcome | None:
+    def _enqueue(self, forwarder: _Forwarder, request: Any, size: int, waiter: Waiter[Any]) -> Outcome | None:
         """Queue a call. Returns None, or the outcome with which it is refused."""
         if self._is_closed or self._driver.is_retired:
             return Outcome.NOT_LEADER
         now = self._clock()
-        with lane.changed:
-            due_before = lane.queue.due_at()
-            if not lane.queue.add(now, GatewayCall(request, size, waiter, now + self._wait_seconds)):
+        with forwarder.changed:
+            due_before = forwarder.queue.due_at()
+            if not forwarder.queue.add(now, GatewayCall(request, size, waiter, now + self._wait_seconds)):
                 return Outcome.BUSY
-            if lane.queue.due_at() != due_before:
-                lane.changed.notify()
-            had_threads, lane.has_threads = lane.has_threads, True
+            if forwarder.queue.due_at() != due_before:
+                forwarder.changed.notify()
+            had_threads, forwarder.has_threads = forwarder.has_threads, True
         for _ in range(0 if had_threads else THREADS_PER_KIND):
-            threading.Thread(target=self._run, args=(lane,), name="relay", daemon=True).start()
+            threading.Thread(target=self._run, args=(forwarder,), name="relay", daemon=True).start()
         return None
 
     # --- the threads --------------------------------------------------------------------------
 
-    def _run(self, lane: _Lane) -> None:
-        while (due := self._next(lane)) is not None:
+    def _run(self, forwarder: _Forwarder) -> None:
+        while (due := self._next(forwarder)) is not None:
             try:
-                self._send(lane, *due)
+                self._send(forwarder, *due)
             except Exception as error:  # a relay changes no state, so only these calls fail
                 self._on_request_failed(error)
-                with lane.changed:
-                    lane.queue.answered(self._clock(), due[1])
+                with forwarder.changed:
+                    forwarder.queue.answered(self._clock(), due[1])
 
-    def _next(self, lane: _Lane) -> tuple[MemberId, Merged] | None:
+    def _next(self, forwarder: _Forwarder) -> tuple[MemberId, Merged] | None:
         """Wait until calls are due and a leader is known. Returns None once the relay is closed."""
         while True:
             now = self._clock()
-            with lane.changed:
+            with forwarder.changed:
                 if self._is_closed:
                     return None
                 leader = self._driver.soft_state.leader
-                if leader != NOBODY and (merged := lane.queue.take(now)) is not None:
+                if leader != NOBODY and (merged := forwarder.queue.take(now)) is not None:
                     return leader, merged
-                due_at = None if leader == NOBODY else lane.queue.due_at()
-                lane.changed.wait(None if due_at is None else due_at - now)
+                due_at = None if leader == NOBODY else forwarder.queue.due_at()
+                forwarder.changed.wait(None if due_at is None else due_at - now)
 
-    def _send(self, lane: _Lane, leader: MemberId, merged: Merged) -> None:
+    def _send(self, forwarder: _Forwarder, leader: MemberId, merged: Merged) -> None:
         try:
-            finish = lane.forward(leader, merged)
+            finish = forwarder.forward(leader, merged)
         except MemberUnreachableError:
             finish = None
         now = self._clock()
-        with lane.changed:
+        with forwarder.changed:
             if finish is None:
-                lane.queue.failed(now, merged)
+                forwarder.queue.failed(now, merged)
                 return
-            if not lane.queue.answered(now, merged):
+            if not forwarder.queue.answered(now, merged):
                 return
         finish()
 

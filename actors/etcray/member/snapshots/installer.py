@@ -48,7 +48,7 @@ class _Stream:
         self._checksum = 0
         self._part: list[memoryview] = []
 
-    def goes_on_with(self, chunk: StreamChunk) -> bool:
+    def is_next(self, chunk: StreamChunk) -> bool:
         name = chunk.sender, chunk.sender_incarnation, chunk.stream
         return name == self._name and chunk.number == self._count
 
@@ -140,7 +140,7 @@ class SnapshotInstaller:
             self._storage.directory.check_owned()
             self._discard()
             self._stream = _Stream(chunk)
-        if self._stream is None or not self._stream.goes_on_with(chunk):
+        if self._stream is None or not self._stream.is_next(chunk):
             return _NOT_TAKEN
         part = self._stream.add(chunk)
         built = None if part is None else self._streams.add(part)

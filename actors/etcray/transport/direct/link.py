@@ -30,7 +30,7 @@ RETRY_PAUSE_SECONDS: Final = 0.05
 READ_BYTES: Final = 4 * 1024
 """The peer sends only rejections and status replies on this stream."""
 
-LOOK_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 1.0
 """How often a stream checks whether its peer was removed."""
 
 ASK_SECONDS: Final = 5.0
@@ -90,7 +90,7 @@ class DirectLink:
         if writer is not None:
             writer.cut()
         if self._thread is not None:
-            self._thread.join(LOOK_SECONDS)
+            self._thread.join(POLL_SECONDS)
         self._calls.close()
 
     # --- the thread ---------------------------------------------------------------------------
@@ -128,7 +128,7 @@ class DirectLink:
             decoder = FrameDecoder(STREAM_REQUEST_BYTES_MAX)
             while not self._ended.is_set() and not observer.is_over:
                 round_trips.ask()
-                readable.poll(LOOK_SECONDS * 1_000)
+                readable.poll(POLL_SECONDS * 1_000)
                 try:
                     data = connection.recv(READ_BYTES)
                 except BlockingIOError:
@@ -139,7 +139,7 @@ class DirectLink:
                     if frame.kind == Kind.MESSAGES:
                         observer.rejected(frame.payload)
                     else:
-                        round_trips.heard(frame)
+                        round_trips.record(frame)
         except (OSError, FrameError):
             pass  # treat it as closed
         finally:
@@ -169,7 +169,7 @@ class _RoundTrips:
             self._is_answered = False
             self._writer.send(Kind.STATUS, self._number, b"")
 
-    def heard(self, frame: Frame) -> None:
+    def record(self, frame: Frame) -> None:
         if frame.number == self._number and not self._is_answered:
             self._is_answered = True
             self._observer.round_trip(time.monotonic() - self._asked_at)

@@ -73,8 +73,8 @@ class _Call:
         self._connection.answer(Kind.ANSWER, self._number, reply)
 
     def fail(self, error: Exception) -> None:
-        told = f"{type(error).__name__}: {error}".encode()[:FAILURE_BYTES_MAX]
-        self._connection.answer(Kind.FAILED, self._number, told)
+        text = f"{type(error).__name__}: {error}".encode()[:FAILURE_BYTES_MAX]
+        self._connection.answer(Kind.FAILED, self._number, text)
 
     def work(self, call: Callable[[bytes], object], request: bytes) -> None:
         """Run a blocking handler on a pool thread, and send its reply."""
@@ -85,7 +85,7 @@ class _Call:
         else:
             self.answer(reply)
 
-    def answering(self, steps: Steps[Any]) -> Steps[None]:
+    def replying(self, steps: Steps[Any]) -> Steps[None]:
         """Run the steps, then send their result."""
         self.answer(encoded((yield from steps)))
 
@@ -101,7 +101,7 @@ class _Suspension:
         self.ready: dict[int, list[int]] = {}
         """By reader thread: the calls to resume once that thread has processed its frames."""
 
-    def go_on(self, call: _Call, steps: Steps[None]) -> None:
+    def advance(self, call: _Call, steps: Steps[None]) -> None:
         """Run the call until its next wait or its reply."""
         try:
             wait = next(steps, None)
@@ -121,7 +121,7 @@ class _Suspension:
     def _resume(self, number: int) -> None:
         waiting = self._waiting.pop(number, None)
         if waiting is not None:
-            self.go_on(*waiting)
+            self.advance(*waiting)
 
     def _hand_over(self, number: int, is_brief: bool) -> None:
         ready = self.ready.get(threading.get_ident())
@@ -267,7 +267,7 @@ class StreamServer:
         """Dispatch one call. Raises FrameError if it is invalid."""
         if (begin := self._served.waiting_calls.get(frame.kind)) is not None:
             call = _Call(connection, frame.number)
-            self.suspension.go_on(call, call.answering(begin(frame.payload)))
+            self.suspension.advance(call, call.replying(begin(frame.payload)))
         elif (work := self._served.calls.get(frame.kind)) is not None:
             try:
                 self._workers.submit(_Call(connection, frame.number).work, work, frame.payload)

@@ -80,7 +80,7 @@ UNCHECKED_SECONDS: Final = 5.0
 NEVER: Final = -1e18
 
 
-class Lane(Enum):
+class BatchType(Enum):
     """The kind of a batch, which determines the member that may answer it."""
 
     PROPOSE = "propose"
@@ -94,17 +94,17 @@ class Send(NamedTuple):
 
     batch_id: int
     attempt: int
-    lane: Lane
+    type: BatchType
     member: MemberId
     data: bytes
     kind: Kind = Kind.READ
-    """RELAY, CHECKED_READ, TERM, or the kind of the lane."""
+    """RELAY, CHECKED_READ, TERM, or the kind for the batch's type."""
 
 
-def _kind_of(lane: Lane) -> Kind:
-    if lane is Lane.PROPOSE:
+def _kind_of(batch_type: BatchType) -> Kind:
+    if batch_type is BatchType.PROPOSE:
         return Kind.PROPOSE
-    return Kind.KEEP_ALIVE if lane is Lane.KEEP_ALIVE else Kind.READ
+    return Kind.KEEP_ALIVE if batch_type is BatchType.KEEP_ALIVE else Kind.READ
 
 
 class _Check:
@@ -122,11 +122,24 @@ class _Check:
 
 class _Batch:
     __slots__ = (
-        "attempt", "call", "check", "data", "floor", "is_relayed", "lane", "may_relay", "member",
-        "not_before", "number", "sent_at", "worked_at",
+        "attempt",
+        "call",
+        "check",
+        "data",
+        "floor",
+        "is_relayed",
+        "may_relay",
+        "member",
+        "not_before",
+        "number",
+        "sent_at",
+        "type",
+        "worked_at",
     )  # fmt: skip
 
-    def __init__(self, number: int, lane: Lane, data: bytes, floor: int, call: int, may_relay: bool) -> None:
+    def __init__(
+        self, number: int, batch_type: BatchType, data: bytes, floor: int, call: int, may_relay: bool
+    ) -> None:
         self.number = number
         self.may_relay = may_relay
         self.check: _Check | None = None
@@ -134,7 +147,7 @@ class _Batch:
         """Whether the newest attempt went to a relay."""
         self.call = call
         self.floor = floor
-        self.lane = lane
+        self.type = batch_type
         self.data = data
         """Byte-identical in every attempt."""
         self.member = NOBODY
@@ -150,7 +163,7 @@ class _Batch:
         return now - max(self.sent_at, self.worked_at)
 
 
-class Delivery:
+class BatchRouter:
     """The unanswered batches, and what is known about the leader."""
 
     def __init__(self, members: Iterable[MemberId], first_call: int = 0) -> None:
@@ -180,7 +193,7 @@ class Delivery:
         self.quorum: tuple[MemberId, ...] = ()
         """The followers that the leader has last named for checked reads."""
         self._check_not_before = 0.0
-        self.beside: frozenset[MemberId] = frozenset()
+        self.local_members: frozenset[MemberId] = frozenset()
         """The members on this gateway's own host."""
         self._near: MemberId = NOBODY
         """The local member, or else the relay, that answers serializable reads now."""
@@ -199,7 +212,7 @@ class Delivery:
             self.leader = NOBODY
         for batch in self._batches.values():
             if batch.member != NOBODY and batch.member not in self._members:
-                self._put_back(batch, 0.0)
+                self._requeue(batch, 0.0)
 
     # --- batches ----------------------------------------------------------------------------------
 
@@ -207,13 +220,17 @@ class Delivery:
         """An id for the batch that is added next."""
         return self._first_call + self.next_number
 
-    def add(self, lane: Lane, data: bytes, call: int = 0, needs_leader: bool = False) -> int:
+    def add(self, batch_type: BatchType, data: bytes, call: int = 0, needs_leader: bool = False) -> int:
         """Add a batch and return its number. `call`: its id in `MemberStatus.working_on`. `needs_leader`: a
         relay cannot serve it."""
         number = self.next_number
         self.next_number += 1
-        may_relay = not needs_leader and lane is not Lane.READ_SERIALIZABLE and len(data) <= RELAYED_BYTES_MAX
-        batch = _Batch(number, lane, data, self.highest_revision, call, may_relay)
+        may_relay = (
+            not needs_leader
+            and batch_type is not BatchType.READ_SERIALIZABLE
+            and len(data) <= RELAYED_BYTES_MAX
+        )
+        batch = _Batch(number, batch_type, data, self.highest_revision, call, may_relay)
         self._batches[number] = batch
         self._waiting[number] = batch
         return number
@@ -246,7 +263,7 @@ class Delivery:
         sends: list[Send] = []
         for batch in list(self._waiting.values()):
             batch.is_relayed = batch.may_relay and relay != NOBODY
-            member = relay if batch.is_relayed else self._addressee(batch.lane)
+            member = relay if batch.is_relayed else self._target(batch.type)
             if member == NOBODY or now < batch.not_before:
                 continue
             del self._waiting[batch.number]
@@ -255,15 +272,15 @@ class Delivery:
             batch.attempt += 1
             batch.member = member
             batch.sent_at = now
-            kind, data = _kind_of(batch.lane), batch.data
+            kind, data = _kind_of(batch.type), batch.data
             if batch.is_relayed:
                 kind, data = Kind.RELAY, api.encode(api.RelayRequest(kind, batch.call, data))
-            elif batch.lane is Lane.READ_LINEARIZABLE and batch.attempt == 1 and self._may_check(now):
+            elif batch.type is BatchType.READ_LINEARIZABLE and batch.attempt == 1 and self._may_check(now):
                 batch.check = _Check(self.term, self.quorum)
                 kind, data = Kind.CHECKED_READ, api.encode(api.CheckedRead(self.term, self.quorum, data))
-            sends.append(Send(batch.number, batch.attempt, batch.lane, member, data, kind))
+            sends.append(Send(batch.number, batch.attempt, batch.type, member, data, kind))
             if kind is Kind.CHECKED_READ:
-                sends += [Send(batch.number, 1, batch.lane, one, b"", Kind.TERM) for one in self.quorum]
+                sends += [Send(batch.number, 1, batch.type, one, b"", Kind.TERM) for one in self.quorum]
         return sends
 
     def _may_check(self, now: float) -> bool:
@@ -273,11 +290,11 @@ class Delivery:
         """The member through which this gateway reaches the leader now; NOBODY if it calls the leader."""
         return self.relays.choose(self._members, self.leader)
 
-    def _addressee(self, lane: Lane) -> MemberId:
+    def _target(self, batch_type: BatchType) -> MemberId:
         """Choose the member. Serializable reads prefer a local member, and then the leader. The leader has
         applied every write that it answered, so a client reads its own writes, as at an etcd member.
         """
-        if lane is Lane.READ_SERIALIZABLE:
+        if batch_type is BatchType.READ_SERIALIZABLE:
             if self.leader == NOBODY:
                 return self._preferred
             if self._near != NOBODY:
@@ -287,15 +304,15 @@ class Delivery:
     def _choose_near(self, now: float, relay: MemberId) -> MemberId:
         if now < self._near_not_before:
             return NOBODY
-        if not self.beside or self.leader in self.beside:
+        if not self.local_members or self.leader in self.local_members:
             return relay
-        return min((member for member in self._members if member in self.beside), default=relay)
+        return min((member for member in self._members if member in self.local_members), default=relay)
 
     def _leave_near(self, now: float, seconds: float) -> None:
         self._near = NOBODY
         self._near_not_before = now + seconds
 
-    def _put_back(self, batch: _Batch, not_before: float) -> None:
+    def _requeue(self, batch: _Batch, not_before: float) -> None:
         batch.member = NOBODY
         batch.not_before = not_before
         self._waiting[batch.number] = batch
@@ -304,7 +321,7 @@ class Delivery:
 
     def answered(self, number: int, member: MemberId, leader: MemberId, term: Term) -> None:
         """Record the final answer to a batch."""
-        self.heard(member, leader, term)
+        self.observe_leader(member, leader, term)
         self.remove(number)
 
     def checked_reply(
@@ -333,7 +350,7 @@ class Delivery:
         batch.check = None
         self._check_not_before = now + UNCHECKED_SECONDS
         if batch.attempt == 1:
-            self._put_back(batch, 0.0)
+            self._requeue(batch, 0.0)
 
     def measure_round(self, now: float, number: int) -> None:
         """Update the silence threshold; call it before `answered`. Resent batches are not measured."""
@@ -348,13 +365,13 @@ class Delivery:
             self.relays.failed(now, send.member, is_refusal=True)
             if leader == NOBODY and term >= self.term:
                 self.leader = NOBODY
-            self.heard(send.member, leader, term)
+            self.observe_leader(send.member, leader, term)
             self._again(now, send, PAUSE_SECONDS)
             return
         if self.leader == send.member and term >= self.term:
             self.leader = NOBODY  # a member knows best that it does not lead
-        self.heard(send.member, leader, term)
-        self._again(now, send, PAUSE_SECONDS if self._addressee(send.lane) == send.member else 0.0)
+        self.observe_leader(send.member, leader, term)
+        self._again(now, send, PAUSE_SECONDS if self._target(send.type) == send.member else 0.0)
 
     def busy(self, now: float, send: Send) -> None:
         self._again(now, send, PAUSE_SECONDS)
@@ -397,7 +414,7 @@ class Delivery:
     def polled(self, now: float, status: api.MemberStatus) -> None:
         """Record a member's reply to a status poll."""
         self.working(now, status.member, status.working_on)
-        self.heard(status.member, status.leader, status.term)
+        self.observe_leader(status.member, status.leader, status.term)
         if status.leader != NOBODY:
             self.relays.has_leader(now, status.member)
 
@@ -410,7 +427,7 @@ class Delivery:
         self._suspect(send.member)
         if send.member == self._near:
             self._leave_near(now, AWAY_SECONDS)
-        pause = PAUSE_SECONDS if self._addressee(send.lane) == send.member else 0.0
+        pause = PAUSE_SECONDS if self._target(send.type) == send.member else 0.0
         self._again(now, send, pause)
 
     def member_died(self, member: MemberId, now: float = 0.0) -> None:
@@ -419,12 +436,12 @@ class Delivery:
         self._suspect(member)
         for batch in list(self._batches.values()):
             if batch.member == member:
-                self._put_back(batch, 0.0)
+                self._requeue(batch, 0.0)
 
     def _again(self, now: float, send: Send, pause: float) -> None:
         batch = self._batches.get(send.batch_id)
         if batch is not None and batch.attempt == send.attempt and batch.member == send.member:
-            self._put_back(batch, now + pause)
+            self._requeue(batch, now + pause)
 
     def _suspect(self, member: MemberId) -> None:
         if self.leader == member:
@@ -440,7 +457,7 @@ class Delivery:
 
     # --- the leader -------------------------------------------------------------------------------
 
-    def heard(self, member: MemberId, leader: MemberId, term: Term) -> None:
+    def observe_leader(self, member: MemberId, leader: MemberId, term: Term) -> None:
         """Record a member's claim about the leader of a term. A term without a leader is ignored: a member
         that is cut off from its peers may stay a candidate in a high term for ever. A leader whose call
         failed is accepted again only on its own claim.
@@ -463,10 +480,10 @@ class Delivery:
     def _redirect(self) -> None:
         """Resend to a new leader the batches that are in flight to another member."""
         for batch in self._batches.values():
-            if batch.lane is Lane.READ_SERIALIZABLE or batch.member == NOBODY or batch.is_relayed:
+            if batch.type is BatchType.READ_SERIALIZABLE or batch.member == NOBODY or batch.is_relayed:
                 continue
-            if batch.member != self._addressee(batch.lane):
-                self._put_back(batch, 0.0)
+            if batch.member != self._target(batch.type):
+                self._requeue(batch, 0.0)
 
     def should_probe(self, now: float) -> bool:
         """Whether the caller should poll the status of `probe_targets` now. True starts the interval to the
@@ -500,11 +517,11 @@ class Delivery:
         if batch.member == NOBODY:
             if batch.may_relay and self.relay() != NOBODY:
                 return False
-            is_retried_read = batch.lane is Lane.READ_SERIALIZABLE and batch.attempt > 0
-            return is_retried_read or self._addressee(batch.lane) == NOBODY
+            is_retried_read = batch.type is BatchType.READ_SERIALIZABLE and batch.attempt > 0
+            return is_retried_read or self._target(batch.type) == NOBODY
         if batch.is_relayed:
             return batch.silence(now) >= SILENCE_SECONDS_MAX
-        if batch.lane is Lane.READ_SERIALIZABLE and batch.worked_at < batch.sent_at:
+        if batch.type is BatchType.READ_SERIALIZABLE and batch.worked_at < batch.sent_at:
             # The status has to be back before `tick` acts.
             return batch.silence(now) >= self._silence_seconds / 3
         return batch.silence(now) >= self._silence_seconds
@@ -519,15 +536,15 @@ class Delivery:
                 continue
             silence = batch.silence(now) - len(batch.data) // SENT_BYTES_PER_SECOND_MIN
             timeout = self._silence_seconds if batch.worked_at < batch.sent_at else RESEND_SECONDS
-            if batch.lane is Lane.READ_SERIALIZABLE and silence >= timeout:
+            if batch.type is BatchType.READ_SERIALIZABLE and silence >= timeout:
                 self._suspect(batch.member)
                 if batch.member == self._near:
                     self._leave_near(now, AWAY_SECONDS)
-                self._put_back(batch, 0.0)
+                self._requeue(batch, 0.0)
             elif silence >= RESEND_SECONDS:
                 if batch.is_relayed:
                     self.relays.failed(now, batch.member)
-                self._put_back(batch, 0.0)
+                self._requeue(batch, 0.0)
 
     def next_wakeup(self, now: float) -> float | None:
         """When to call `tick` and `should_probe` again; None without batches."""

@@ -34,7 +34,7 @@ third round keeps the hold time at its minimum.
 HOLD_SECONDS_MAX: Final = 0.008
 
 
-class Gathering:
+class BatchPolicy:
     """The batching policy for one kind of request."""
 
     def __init__(self, *, further_min: int, batch_max: int, in_flight_max: int) -> None:

@@ -76,7 +76,7 @@ class History(NamedTuple):
     columns: Columns
 
 
-def read_history(
+def read_past_events(
     applier: HistoryState, storage: HistoryStorage, request: HistoryRequest, may_hold: bool = False
 ) -> History | None:
     """None if this member has not applied `to_revision`, or is installing a snapshot. With `may_hold`, the
