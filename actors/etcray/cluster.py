@@ -457,9 +457,12 @@ class Cluster(Membership, Programs):
                 ray_client.check_absolute(options.backups.directory or "")
             return reconfigure(self._supervisor, options, timeout)
 
-    def restart(self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent) -> None:
+    def restart(
+        self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent, hold_cluster_version: bool = False
+    ) -> None:
         """Do a rolling restart of all processes, for example to upgrade. `timeout` applies to each
-        process. A cluster to which etcray was shipped keeps that version."""
+        process. A cluster to which etcray was shipped keeps that version. An upgrade raises the cluster
+        version, which ends the chance of a rollback, unless `hold_cluster_version` holds it back."""
         self.status()  # raises for a release that is too old
         if environments.is_shipped(self._actors_environment()):
             tell(
@@ -467,7 +470,7 @@ class Cluster(Membership, Programs):
             )
         with ray_connection.calls(self._session):
             finding.refuse_older_release(self.name)
-            restart(self, timeout, tell)
+            restart(self, timeout, tell, holds=hold_cluster_version)
 
     # --- end ----------------------------------------------------------------------------------
 

@@ -76,6 +76,8 @@ class CommandKind(IntEnum):
     `versions.COMMANDS_SINCE`."""
     SOURCE_CHANGES = 31
     """A `SourceChanges`, from the follower of a source. Answered with a `SourceState`."""
+    CONTROL = 32
+    """A `control.SetSettings` or `control.AddRemovals`, from the supervisor or the history."""
 
 
 RECONFIGURATIONS: Final = frozenset(
@@ -166,6 +168,9 @@ class ReadKind(IntEnum):
     """A `ByUser` around a KEY; it takes the fast path too."""
     CHILDREN = 18
     """A `Level`; answered with `Children`."""
+    CONTROL = 19
+    """A version of the control records; answered with a `control.Control`, or nothing if it has that
+    version."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -468,7 +473,7 @@ decode_by_user = msgspec.msgpack.Decoder(ByUser).decode
 decode_auth_enable = msgspec.msgpack.Decoder(AuthEnable).decode
 encode_prefix_quotas = msgspec.msgpack.Encoder().encode
 encode_cluster_version = msgspec.msgpack.Encoder().encode
-decode_cluster_version = msgspec.msgpack.Decoder(int).decode
+decode_cluster_version = decode_version = msgspec.msgpack.Decoder(int).decode
 decode_source_changes = msgspec.msgpack.Decoder(SourceChanges).decode
 decode_prefix_quotas = msgspec.msgpack.Decoder(PrefixQuotas).decode
 decode_credentials = msgspec.msgpack.Decoder(Credentials).decode

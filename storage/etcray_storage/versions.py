@@ -13,6 +13,7 @@ and the older release can still open every directory.
     6   the command SOURCE_CHANGES, and the state that it leaves
     7   four times as many sessions are remembered
     8   the replicated clock can go back; backups of format 4
+    9   the command CONTROL, and the records that it leaves
 """
 
 from __future__ import annotations
@@ -33,12 +34,14 @@ CLOCK_STEPS: Final = 8
 """The replicated clock follows a leader's clock that was set back."""
 INLINE_BACKUPS: Final = 8
 """Backups of format 4, whose manifests may contain small parts."""
-NEWEST: Final = 8
+CONTROL_RECORDS: Final = 9
+NEWEST: Final = 9
 """The highest that this release supports."""
 
 COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {
     CommandKind.CLUSTER_VERSION: 2,
     CommandKind.SOURCE_CHANGES: SOURCE_CHANGES,
+    CommandKind.CONTROL: CONTROL_RECORDS,
 }
 """A new command needs a row here, with a new version; all others are in FIRST. `tests/upgrade` checks it."""
 

@@ -6,10 +6,10 @@ import socket
 
 import pytest
 
+from etcray.config.gateway_plan import gateways_on
 from etcray.config.gateways import compose_gateways, parse_client_urls, parse_listen, plan_gateways
 from etcray.protocol.spec import NodePin, client_urls
 from etcray.protocol.status import ClusterStatus, GatewayReport, SupervisorReport, nearest_first
-from etcray.supervisor.gateways.gateway_plan import gateways_on
 from etcray.supervisor.placement.matching import choose_node
 from etcray.support.own_address import outer_address
 from etcray_storage.limits import GATEWAYS_MAX

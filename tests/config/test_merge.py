@@ -16,7 +16,6 @@ from etcray.config.option_table import BLANK_SPEC, OPTIONS, options_from
 from etcray.config.options import check_cluster_version, check_options, merged
 from etcray.config.settings import settings_of
 from etcray.errors import OptionsError
-from etcray.operations.reconfiguring import reconfigured
 from etcray.protocol.spec import ClusterSpec, compose_members, decode_spec, encode_spec
 from etcray.support.quantities import settled
 from tests.config.test_option_table import start
@@ -99,7 +98,7 @@ def test_giving_one_option_changes_no_other(base: ClusterSpec, earlier: list[tup
         changed = {option for option in before | after if before.get(option) != after.get(option)}
         assert changed <= {name, *ALSO_CHANGES.get(name, ())}, (name, value)
         if OPTIONS[name].changeable:
-            assert settings_of(reconfigured(stored, options_from({OPTIONS[name].keyword: value}))) == after
+            assert settings_of(changed(stored, options_from({OPTIONS[name].keyword: value}))) == after
     assert accepted > len(PAIRS) / 2
 
 

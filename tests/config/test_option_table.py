@@ -16,12 +16,11 @@ from etcray.cli.main import app
 from etcray.config.option_table import OPTIONS, UNSET, BackupOptions, options_from, value_of
 from etcray.config.option_types import SWITCH
 from etcray.config.options import LaunchOptions, check_options, in_force, notes
-from etcray.config.settings import settings_of
+from etcray.config.settings import changed, settings_of
 from etcray.config.sources import variable_of
 from etcray.errors import OptionsError
 from etcray.launching import launch
 from etcray.launching.launch import checked
-from etcray.operations.reconfiguring import reconfigured
 from etcray.runtime import state_file
 from tests.cli.parsing import parse
 from tests.config.test_configuration import options
@@ -155,8 +154,8 @@ def test_config_set_changes_what_it_is_given_and_no_more(tmp_path):
         "1h30m",
     ]
     words += ["quota-prefix=/a/=1M", "quota-prefix=/b/=2M"]
-    changed = settings_of(reconfigured(spec, parse_settings(words))).items() - settings_of(spec).items()
-    assert dict(changed) == {
+    differing = settings_of(changed(spec, parse_settings(words))).items() - settings_of(spec).items()
+    assert dict(differing) == {
         "auto-compaction-retention": "5000",
         "quota-backend-bytes": "off",
         "history-retention-age": "90m",
@@ -176,17 +175,17 @@ def test_config_set_changes_what_it_is_given_and_no_more(tmp_path):
 )
 def test_config_set_refuses(word, message, tmp_path):
     with pytest.raises(OptionsError, match=message):
-        reconfigured(start(tmp_path, options("--no-history")), parse_settings([word]))
+        changed(start(tmp_path, options("--no-history")), parse_settings([word]))
 
 
 def test_the_cluster_version_only_rises(tmp_path):
     old = start(tmp_path, options("--cluster-version=1"))
     assert start(tmp_path).upkeep.cluster_version == 1
-    new = reconfigured(old, parse_settings(["cluster-version", "2"]))
+    new = changed(old, parse_settings(["cluster-version", "2"]))
     assert new.upkeep.cluster_version == 2
     for word, message in (("cluster-version=1", "cannot be lowered"), ("cluster-version=99", "from 1 to")):
         with pytest.raises(OptionsError, match=message):
-            reconfigured(new, parse_settings([word]))
+            changed(new, parse_settings([word]))
 
 
 def test_a_restart_of_ray_does_not_undo_config_set():

@@ -56,9 +56,7 @@ def test_installation_and_rolling_upgrade(checkout):
     checkout.run(example("quick-start.md", "pip install"), seconds=INSTALL_SECONDS)
     checkout.run("etcray up --detach && etcray put greeting hello && git checkout -q -")
     checkout.run(example("upgrades.md", "etcray restart"), seconds=INSTALL_SECONDS)
-    assert re.search(r"(?s)(restarted once.*){5}to finish the upgrade", checkout.run("etcray status"))
-    checkout.run(example("upgrades.md", "cluster-version="))
-    assert "to finish the upgrade" not in checkout.run("etcray status")
+    assert re.search(r"(?s)(restarted once.*){5}cluster version 9\n", checkout.run("etcray status"))
     assert checkout.run("etcray get greeting") == "greeting\nhello\n"
 
 

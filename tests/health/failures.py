@@ -332,7 +332,7 @@ JOBS = {
     "auto-compaction-mode auto-compaction-retention": "CompactionOverdue",
     "quota-backend-bytes": "QuotaNearlyFull",
     "quota-prefix": "PrefixQuotaNearlyFull",
-    "cluster-version": "ClusterVersionPending",
+    "cluster-version hold-cluster-version": "ClusterVersionPending",
     "cert-file trusted-ca-file client-crl-file": "TlsFilesNeedRenewal",
 }
 """The options that give a cluster a lasting job, and the condition that says that it is not being done."""

@@ -30,7 +30,9 @@ class Served(NamedTuple):
 
     def redact(self, *prefixes):
         history = HistorySpec(directory="", redact=prefixes)
-        self.service.configure(msgspec.structs.replace(self.cluster.spec, history=history))
+        self.service.configure(
+            self.cluster.store_settings(msgspec.structs.replace(self.cluster.spec, history=history))
+        )
 
 
 @contextmanager

@@ -1,10 +1,12 @@
 """Copies of the history with real members: building, catching up, and requests that a copy missed."""
 
+import random
 import threading
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from etcray.cli.history import erase
 from etcray.history import fetch_plan, fetcher, opened, service
@@ -12,15 +14,16 @@ from etcray.history.maintenance import syncing
 from etcray.history.replication import copying
 from etcray.history.service import HistoryService
 from etcray.member.feeds import row_feed
-from etcray.protocol.erasing import EraseRequest
+from etcray.protocol.erasing import EraseRequest, StoredErasure
 from etcray.protocol.history import RequestsNote
 from etcray.protocol.spec import BackupPlan, HistoryCopy, HistorySpec, NodePin
 from etcray.runtime import state_file
 from etcray_storage.backup.manifests import read_backups
 from etcray_storage.commands import Batch, CommandKind
+from etcray_storage.control import NO_LIMIT
 from etcray_storage.files import disk_space
-from etcray_storage.history import receiving
-from etcray_storage.history.erasures import NO_LIMIT
+from etcray_storage.history import HistoryStore, Retention, receiving
+from etcray_storage.history.erasing import adopt, request_erasure
 from etcray_storage.proto.rpc_pb2 import CompactionRequest
 from tests.history.local_history import LocalLink, Workload
 from tests.history.model import all_rows
@@ -68,8 +71,9 @@ class Copies:
 
     def configure(self, **settings):
         self.settings |= settings
-        for name, one in self.running.items():
-            one.configure(self.spec(name))
+        spec = self.cluster.store_settings(self.spec(A))
+        for one in self.running.values():
+            one.configure(spec)
 
     def put(self, key, value):
         self._sequence += 1
@@ -120,7 +124,7 @@ class Copies:
 
 @pytest.fixture
 def copies(tmp_path, monkeypatch):
-    monkeypatch.setattr(opened, "QueryPool", lambda directory, limits: ExitStack())  # no query runs
+    monkeypatch.setattr(opened, "QueryPool", lambda directory, **_: ExitStack())  # no query runs
     monkeypatch.setattr(fetch_plan, "WATCH_POLL_SECONDS", 0.02)
     monkeypatch.setattr(fetch_plan, "PACE_SECONDS", 0.02)
     monkeypatch.setattr(row_feed, "COPY_LIVE_SECONDS", 0.0)
@@ -225,6 +229,95 @@ def test_erasures_and_redactions_reach_a_copy_that_was_down(copies, tmp_path):
         assert keys == {b"/e": b"current", b"/r/a": NEW, b"/kept/a": NEW}
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_a_redaction_applies_from_its_revision_in_every_copy_that_only_the_log_tells(
+    copies, seed, monkeypatch
+):
+    """Copies start from the launch's spec, get no push, and confirm nothing periodically."""
+    monkeypatch.setattr(syncing, "SYNC_SECONDS", 1000.0)
+    draw, hidden, written, in_force = random.Random(seed), set(), [], set()
+    copies.settings = {"redact": ("/0/",)}
+    copies.cluster.store_settings(replace(copies.spec(A), history=HistorySpec(directory="")))
+    copies.start(A)
+    copies.start(B)
+    for number in range(60):
+        prefix, chance = f"/{draw.randrange(4)}/", draw.random()
+        if chance < 0.12 and prefix != "/0/":
+            in_force ^= {prefix}
+            history = HistorySpec(directory="", redact=tuple(in_force))
+            copies.cluster.store_settings(replace(copies.spec(A), history=history))
+        elif chance < 0.2:
+            copies.stop(B) if B in copies.running else copies.start(B)
+        else:
+            copies.put(key := f"{prefix}{number}".encode(), b"value")
+            written.append(key)
+        hidden |= {key for key in written if key[:3].decode() in in_force}
+    copies.running.get(B) or copies.start(B)
+    copies.put(b"/last", b"value")
+    copies.settle()
+    for name in (A, B):
+        assert {key for key, value, *_ in all_rows(copies.store(name)) if value is None} == hidden, name
+    assert (
+        len({tuple((one.id, one.before) for one in copies.store(name).manifest.erasures) for name in (A, B)})
+        == 1
+    )
+
+
+def test_the_records_of_an_earlier_release_reach_the_log_and_the_other_copies(copies):
+    copies.start(B)
+    for key, value in (
+        (b"/e", OLD),
+        (b"/e", b"current"),
+        (b"/ended/a", OLD),
+        (b"/stored", OLD),
+        (b"/stored", b""),
+    ):
+        copies.put(key, value)
+    copies.start(A)
+    copies.settle()
+    copies.stop()
+    with closing(
+        HistoryStore.open(copies.directory / A, f"{copies.cluster.spec.cluster_id:x}", Retention(), int)
+    ) as store:
+        request_erasure(store, b"/e", is_prefix=False, before=NO_LIMIT, requested_by="", now_ms=1)
+        adopt(store, (), [b"/ended/"], 2)
+        adopt(store, (), [b"/kept/"], 3)
+    stored = StoredErasure(
+        cluster_id=copies.cluster.spec.cluster_id, id=7, key=b"/stored", is_prefix=False, before_revision=7,
+        revision=6, requested_by="", erased_values=1,
+    )  # fmt: skip
+    copies.settings = {"erasures": (stored,)}
+    copies.configure(redact=("/kept/",))
+    assert not copies.start(A).sync().problem
+    copies.stop(A)
+    copies.settings = {}
+    assert not copies.start(B).sync().problem
+    assert files_with(OLD, copies.directory) == []
+    records = sorted((one.key, one.is_in_force) for one in copies.store(B).manifest.erasures)
+    assert records == [(b"/e", False), (b"/ended/", False), (b"/kept/", True), (b"/stored", False)]
+
+
+def test_an_outdated_spec_drops_no_revision(copies, monkeypatch):
+    monkeypatch.setattr(fetcher, "FORGET_SECONDS", 0.01)
+    copies.configure()
+    copies.settings = {"retention_revisions": 1}
+    copies.start(A).configure(copies.spec(A))
+    copies.work.run(10)
+    copies.settle()
+    assert copies.store(A).retention == Retention()
+
+
+def test_a_damaged_list_of_prunings_repeats_none(copies):
+    assert not copies.start(A).prune(None).problem
+    copies.work.run(20)
+    copies.compact()
+    before = rows_and_gaps(copies, A)
+    copies.stop()
+    (copies.directory / A / "prunings.json").write_text("damaged")
+    assert not copies.start(A).sync().problem
+    assert rows_and_gaps(copies, A) == before
+
+
 @pytest.mark.parametrize("request_", ["erase", "redact", "prune"])
 def test_a_request_reaches_the_files_that_a_copy_has_received_so_far(copies, request_):
     source = copies.start(A)
@@ -294,7 +387,7 @@ def test_an_erasure_in_a_stopped_cluster_covers_its_copies_here_and_later_the_ot
     assert [place.partition(",")[0] for place in reply.other_places] == ["history-3 on 10.0.0.9"]
     assert files_with(OLD, copies.directory) == []
     (tmp_path / C).rename(copies.directory / C)
-    copies.start(A)
+    assert not copies.start(A).sync().problem
     assert not copies.start(C).sync().problem
     assert files_with(OLD, copies.directory) == []
 

@@ -5,11 +5,12 @@ import random
 
 import pytest
 
+from etcray_storage import control
+from etcray_storage.control import NO_LIMIT
 from etcray_storage.errors import StorageCorruptError, StorageFullError
-from etcray_storage.history import erasing, erasures, parts
+from etcray_storage.history import parts
 from etcray_storage.history import store as store_module
-from etcray_storage.history.erasing import due, erase_due, request_erasure, revision_at, set_redacted
-from etcray_storage.history.erasures import NO_LIMIT
+from etcray_storage.history.erasing import adopt, due, erase_due, request_erasure, revision_at
 from etcray_storage.history.retention import Retention
 from tests.history.model import Model, all_rows, expected_rows, open_store
 from tests.history.searching import files_with, secret
@@ -168,14 +169,14 @@ def test_a_damaged_part_is_not_rewritten_with_a_valid_checksum(tmp_path, monkeyp
 
 def test_redaction_removes_stored_values_and_never_stores_new_ones_until_it_is_turned_off(tmp_path):
     store, model = rotated(tmp_path)
-    set_redacted(store, [b"/s/"], 0)
+    adopt(store, (), [b"/s/"], 0)
     assert store.is_erasing
     erase_due(store)
     model.change({b"/s/b": secret("new"), b"/t": b"public"})
     model.change({b"/s/a": None})
     fill(store, model)
     assert files_with(b"canary", tmp_path) == []
-    set_redacted(store, [], 0)
+    adopt(store, (), [], 0)
     model.change({b"/s/b": b"public"})
     expected = expected_rows(erased_rows(model.rows, lambda row: b"canary" in row.value))
     fill(store, model)
@@ -207,9 +208,9 @@ def test_the_format_changes_only_with_the_first_erasure(tmp_path):
 
 
 def test_the_oldest_finished_erasures_are_forgotten_but_no_redaction(tmp_path, monkeypatch):
-    monkeypatch.setattr(erasures, "HISTORY_ERASURES_MAX", 1)
+    monkeypatch.setattr(control, "ERASURES_MAX", 2)
     store, _ = rotated(tmp_path)
-    erasing.set_redacted(store, [b"/r/"], 0)
+    adopt(store, (), [b"/r/"], 0)
     for key in (b"a", b"b", b"c"):
         erase(store, key)
     assert [one.key for one in store.manifest.erasures] == [b"/r/", b"b", b"c"]

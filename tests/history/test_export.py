@@ -208,7 +208,7 @@ def test_erased_and_redacted_values_leave_every_file(history):
     history.drop_old_parts()  # the export has the only copy of the first values
     (history.directory / TEMPORARY).write_bytes(b"sesame-4")
     history.erase(b"/s/")
-    erasing.set_redacted(history.store, [b"/r"], 1)
+    erasing.adopt(history.store, (), [b"/r"], 1)
     erasing.erase_due(history.store)
 
     assert history.export("--to=3")["erased_values"] == 5

@@ -14,12 +14,11 @@ from etcray.config import history_options
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import merged
 from etcray.errors import OptionsError
-from etcray.history import cluster_reads, fetcher
-from etcray.history.maintenance import current_values
+from etcray.history import cluster_reads, fetcher, service
+from etcray.history.maintenance import control, current_values
 from etcray.history.maintenance.erasing import erase_directory
 from etcray.history.service import HistoryService
 from etcray.launching.restoring import BackupMoment, RestoreOptions
-from etcray.operations.reconfiguring import with_erasure
 from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.spec import HistorySpec
 from etcray_storage.backup.manifests import read_backups
@@ -181,7 +180,7 @@ def test_redacted_values_are_in_no_table_and_no_history_file_but_the_newest_back
     assert files_with(NEW, tmp_path / "again")
     with restored(tmp_path / "all", tmp_path / "between", revision=between + 1) as (keys, _, told):
         assert keys == {**many, b"/s/a": secret("between backups"), b"/t": b"public"}
-        assert "the original cluster redacted /s/," in told
+        assert "the history redacts /s/, /s/many/" in told
     with pytest.raises(DataDirectoryError, match="erased or redacted"):
         restore(BackupMoment(str(tmp_path / "all"), revision=lost), tmp_path / "refused", RestoreOptions())
     (backups / "parts" / read_backups(backups)[0][-1].current_values.name).unlink()
@@ -260,21 +259,47 @@ def test_no_query_sees_a_value_whose_erasure_was_interrupted_or_whose_rows_are_f
 
 
 @pytest.mark.slow
-def test_a_history_that_lost_its_directory_repeats_the_erasures_of_the_spec(tmp_path):
+def test_a_history_that_lost_its_directory_repeats_the_erasures_of_the_log(tmp_path):
     with serving(tmp_path) as served:
         served.kv.put("/s/a", OLD)
         served.kv.put("/s/a", NEW)
         spec = msgspec.structs.replace(
             served.cluster.spec, history=HistorySpec(directory=str(tmp_path / "new"))
         )
-        spec = with_erasure(spec, EraseRequest(key=b"/s/a"), erase(served, b"/s/a"))
+        erase(served, b"/s/a")
         with closing(HistoryService(spec)) as again:
             again.open()
             again.set_links({one.id: LocalLink(served.cluster, one.id) for one in spec.members})
             values = "SELECT value FROM history ORDER BY mod_revision"
-            assert rows_from(again, values, stale=True) == [(None,), (NEW,)]
+            assert rows_from(again, values) == [(None,), (NEW,)]
             assert rows_from(again, "SELECT erased_values FROM erasures") == [(1,)]
         assert files_with(OLD, tmp_path / "new") == []
+
+
+@pytest.mark.slow
+def test_a_copy_that_cannot_confirm_the_erasures_shows_no_value_and_says_why(tmp_path, monkeypatch):
+    with serving(tmp_path) as served:
+        served.kv.put("/s/a", OLD)
+        assert rows_from(served.service, "SELECT value FROM history") == [(OLD,)]
+        served.service.set_links({})
+        assert rows_from(served.service, "SELECT value FROM history", stale=True) == [(OLD,)]
+        monkeypatch.setattr(control, "CONFIRMED_SECONDS", 0.0)
+        monkeypatch.setattr(service, "STALE_TIMEOUT_SECONDS", 0.01)
+        for readable in (None, [(b"/s/", b"/s0")]):
+            sight = {"stale": True, "readable": readable, "readable_through": 9}
+            for sql in (
+                *(f"FROM {table}" for table in TABLES[:-2]),
+                "SELECT 1 FROM kv WHERE value_text LIKE 'c%'",
+            ):
+                reply = ask_sql(served.service, sql, **sight)
+                assert reply.error_code == "unavailable", sql
+                assert "shows no values" in reply.error_message
+            assert rows_from(served.service, "SELECT key_text, op FROM history", **sight) == [("/s/a", "put")]
+        served.service.set_links(
+            {one.id: LocalLink(served.cluster, one.id) for one in served.cluster.spec.members}
+        )
+        monkeypatch.undo()
+        assert rows_from(served.service, "SELECT value FROM history", stale=True) == [(OLD,)]
 
 
 def test_a_stopped_history_is_erased_in_its_directory_and_the_user_is_told_what_remains(tmp_path):

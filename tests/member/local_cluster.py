@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from etcray.member.opened import OpenMember
+from etcray.protocol.logged_settings import command_for
 from etcray.protocol.member import Outcome, ProposeReply, ReadReply, ReadRequest, encode
 from etcray.protocol.spec import (
     DEFAULT_UPKEEP,
@@ -35,6 +36,7 @@ from etcray_storage.errors import LEARNER_NOT_READY
 from etcray_storage.limits import CACHE_BYTES
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
 from etcray_storage.types import MemberId
+from etcray_storage.versions import CONTROL_RECORDS
 from tests.member.called import BlockingMember
 from tests.waiting import wait_for
 
@@ -285,6 +287,14 @@ class LocalCluster:
             return reply if reply.outcome is Outcome.ANSWERED else None
 
         return wait_for(attempt, f"an answer to batch {batch.sequence}")
+
+    def store_settings(self, spec: ClusterSpec) -> ClusterSpec:
+        """Commit the spec's settings, as the supervisor does. Returns the spec with their version."""
+        wait_for(lambda: self.leader().status().cluster_version >= CONTROL_RECORDS or None, "the version")
+        base = self.leader().status().settings_version
+        command = command_for(msgspec.structs.replace(spec, settings_version=base), writer=1)
+        assert self.propose(Batch(0, base, 0, bytes([CommandKind.CONTROL]), [command])).answer.errors == [0]
+        return msgspec.structs.replace(spec, settings_version=base + 1)
 
     def put(self, session: int, sequence: int, key: bytes, value: bytes) -> ProposeReply:
         return self.propose(put_batch(session, sequence, {key: value}))

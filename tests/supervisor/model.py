@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from etcray.protocol.goals import Goal, HandOver, Propose, StartActor, StopActor
-from etcray.protocol.spec import derive_member_id
+from etcray.protocol.goals import Goal, HandOver, Propose, RecordIntents, StartActor, StopActor
+from etcray.protocol.spec import Intent, derive_member_id
 from etcray.supervisor.facts import Facts, Node, ObservedMember
 from etcray.supervisor.membership.reconciler import Plan, plan
 from etcray.supervisor.placement.spread import node_for
@@ -49,6 +49,9 @@ class Model:
     replicas_wanted: int = 0
     nodes: list[Node] | None = None
     """Those that take new members. None: there is always an empty one."""
+    intents: tuple[Intent, ...] = ()
+    records_at_once: bool = True
+    """A step records an intent and makes the change that follows it."""
     log: list[str] = field(default_factory=list)
 
     @classmethod
@@ -98,16 +101,19 @@ class Model:
             node_count=len(
                 {one.place for one in self.members.values()} | {one.id for one in self.nodes or ()}
             ),
-        )
+        ).with_intents(self.intents)
 
     def step(self, goal: Goal | None = None) -> Plan:
         """One plan, carried out."""
         decided = plan(self.facts(), goal)
+        if isinstance(decided.change, RecordIntents) and self.records_at_once:
+            self.intents = decided.change.intents
+            decided = plan(self.facts(), goal)
         for step in decided.actors:
             if isinstance(step, StartActor):
                 assert step.name not in self.actors, f"{step.name} has an actor already"
                 new = self.members[step.member]
-                if (node := node_for(self.facts(), new)) is not None:
+                if (node := node_for(self.facts(), self.facts().member(new.id))) is not None:
                     self.actors[step.name] = step.member
                     self.change(new, actor=step.name, place=node.id, place_name=node.id, zone=node.zone)
             else:
@@ -117,6 +123,8 @@ class Model:
             assert self.members[decided.change.to].serves
             assert not self.members[decided.change.to].is_learner
             self.leader = decided.change.to
+        elif isinstance(decided.change, RecordIntents):
+            self.intents = decided.change.intents
         elif decided.change is not None:
             self._apply(decided.change)
         if decided.change is not None:

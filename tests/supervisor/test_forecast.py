@@ -58,5 +58,5 @@ def test_a_forecast_ends_as_the_change_does(data: st.DataObject) -> None:
     goal = data.draw(st.sampled_from([*goals, Replace(member, "x")]))
     forecast = foresee(model.facts(), goal)
     assert model.settle(goal).refusal == forecast.refusal
-    silent = ("publishing", "become a voter")
+    silent = ("publishing",)
     assert len(forecast.steps) == len([line for line in model.log if not any(s in line for s in silent)])

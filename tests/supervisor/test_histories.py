@@ -9,14 +9,13 @@ import pytest
 from etcray.cli.cluster.screen import describe
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import check_options
-from etcray.config.settings import changes
+from etcray.config.settings import changed, changes
 from etcray.errors import OptionsError
 from etcray.gateway import history_channel
 from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.history_copies import HistoryCopies
 from etcray.health.supervised import Observations, assess, conclude
 from etcray.member.member import Member
-from etcray.operations.reconfiguring import reconfigured
 from etcray.protocol.history import CopyStatus, HistoryStatus, QueryReply, QueryRequest, encode
 from etcray.protocol.spec import HistorySpec, NodePin, Timing
 from etcray.supervisor.history.controller import HistoryController
@@ -83,9 +82,8 @@ class Played:
         self.lifecycle.records[name].gone_since = self.now
 
     def configure(self, **settings):
-        self.store.configure(
-            self.store.spec.upkeep, msgspec.structs.replace(self.store.spec.history, **settings)
-        )
+        history = msgspec.structs.replace(self.store.spec.history, **settings)
+        self.store.replace(msgspec.structs.replace(self.store.spec, history=history))
 
     def wait(self, seconds):
         for _ in range(seconds):
@@ -222,7 +220,7 @@ def test_a_copy_is_continued_only_from_a_state_that_both_know(other, after):
 
 
 def test_the_number_of_copies_is_checked_and_can_be_changed(played):
-    spec = reconfigured(played.store.spec, LaunchOptions(history_replicas=3))
+    spec = changed(played.store.spec, LaunchOptions(history_replicas=3))
     assert list(changes(played.store.spec, spec))[-1] == "--history-replicas is now 3; it was 2"
     for wrong in (
         {"history_replicas": 0},

@@ -6,9 +6,9 @@ from itertools import permutations
 
 import pytest
 
+from etcray.config.gateway_plan import urls_in_member_order
 from etcray.gateway.services.client_urls import deal
 from etcray.protocol.spec import GatewaySpec, NodePin
-from etcray.supervisor.gateways.gateway_plan import urls_in_member_order
 
 
 def pin(host):

@@ -20,7 +20,7 @@ from etcray.protocol.goals import (
     StopActor,
     Update,
 )
-from etcray.supervisor.facts import ObservedMember
+from etcray.supervisor.facts import Node, ObservedMember
 from etcray.supervisor.membership.reconciler import Plan, plan
 from etcray_storage.commands import CommandKind, MemberPublish
 from etcray_storage.types import NOBODY, MemberId
@@ -121,7 +121,6 @@ def test_a_quarantined_voter_is_replaced_in_four_steps() -> None:
         "adding member4 to replace member2",
         "removing member2, which member4 replaces",
         "promoting member4",
-        "member4 has become a voter",
     ]
 
 
@@ -217,6 +216,28 @@ def test_a_lagging_learner_is_waited_for() -> None:
     assert decided.doing == "member4 is catching up (0 of 10000 entries)"
 
 
+@pytest.mark.parametrize("suffix", ["voter", "replaces", "moves", "vacancy"])
+def test_a_change_that_the_previous_release_has_recorded_in_a_peer_url_is_finished(suffix: str) -> None:
+    model = Model.of(4)
+    model.records_at_once = False
+    old, new = model.named("member3"), model.named("member4")
+    query = suffix if suffix == "voter" else f"{suffix}={old.id:x}"
+    if suffix == "vacancy":
+        model.change(model.named("member1"), peer_urls=(f"ray://c/member1?{query}",))
+        for gone in (old, new):
+            model.removed.add(model.members.pop(gone.id).id)
+    else:
+        model.change(new, is_learner=True, peer_urls=(f"ray://c/member4?{query}",))
+        model.change(old, is_quarantined=suffix == "replaces", serves=suffix != "replaces")
+    if suffix == "moves":
+        model.change(old, place="member1")
+        model.nodes = [Node("member1"), Node("member2"), Node("member4")]
+    model.settle()
+    last = {"voter": ["member3", "member4"], "vacancy": ["member5"]}.get(suffix, ["member4"])
+    assert sorted(one.name for one in model.voters) == model.names == ["member1", "member2", *last]
+    assert all(one.peer_urls == (f"ray://c/{one.name}",) for one in model.voters)
+
+
 # --- goals ------------------------------------------------------------------------------------
 
 
@@ -226,7 +247,7 @@ def test_a_cluster_takes_the_size_that_is_wanted(sizes: tuple[int, ...]) -> None
     for size in sizes[1:]:
         assert model.settle(Resize(size)).is_done
         assert len(model.voters) == len(model.members) == size
-        assert all(member.intent == "" for member in model.voters)
+        assert all(not member.is_coming for member in model.voters)
 
 
 def test_the_youngest_go_first_and_the_leader_last() -> None:
@@ -298,7 +319,6 @@ def test_who_is_replaced_goes_once_the_new_one_votes() -> None:
     assert [line for line in model.log if "publishing" not in line] == [
         "adding new",
         "promoting new",
-        "new has become a voter",
         "transferring leadership to member2 before removing member1",
         "removing member1",
     ]
@@ -367,7 +387,6 @@ def test_a_node_that_ends_gives_its_leadership_and_its_member_away_while_it_serv
         "adding member4 to replace member1",
         "removing member1, which member4 replaces",
         "promoting member4",
-        "member4 has become a voter",
     ]
 
 

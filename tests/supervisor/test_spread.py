@@ -154,7 +154,6 @@ def test_a_member_moves_to_a_returning_node_and_goes_only_after_its_successor_vo
         "adding member5 to spread the members: it takes over from member4",
         "promoting member5",
         "removing member4",
-        "member5 has become a voter",
     ]
 
 

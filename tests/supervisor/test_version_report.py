@@ -22,7 +22,11 @@ from tests.supervisor.test_alarm_reports import cluster_status
 )
 def test_only_a_version_that_is_not_configured_yet_is_asked_for(in_use, configured, supported, is_asked):
     status = msgspec.structs.replace(
-        cluster_status(), cluster_version=in_use, configured_version=configured, supported_version=supported
+        cluster_status(),
+        is_version_held=True,
+        cluster_version=in_use,
+        configured_version=configured,
+        supported_version=supported,
     )
     assert any("to finish the upgrade" in line for line in describe(status, "")) == is_asked
 

@@ -129,3 +129,15 @@ def test_the_spec_of_a_release_keeps_its_meaning_in_files_and_messages(tmp_path,
     (tmp_path / state_file.FILE_NAME).write_bytes(msgspec.json.encode({"format": 1, "cluster": fields}))
     for spec in (state_file.read(tmp_path), decode_spec(msgspec.msgpack.encode(fields))):
         assert (spec.upkeep, spec.transport) == (upkeep, transport)
+
+
+def test_a_member_uses_the_logs_quota_and_not_that_of_an_outdated_spec(tmp_path):
+    with LocalCluster(tmp_path, nodes=1) as cluster:
+        outdated, member = cluster.spec, cluster.leader()
+        current = cluster.store_settings(
+            msgspec.structs.replace(outdated, upkeep=Upkeep(quota_bytes=1 << 33))
+        )
+        member.configure(outdated)
+        assert member.status().quota_bytes == 1 << 33
+        member.configure(msgspec.structs.replace(current, upkeep=Upkeep(quota_bytes=1 << 34)))
+        assert member.status().quota_bytes == 1 << 34

@@ -6,10 +6,13 @@ from __future__ import annotations
 import io
 import json
 import os
+import re
+import signal
 import subprocess
 import sys
 import tarfile
 import threading
+import urllib.request
 from pathlib import Path
 
 import psutil
@@ -19,6 +22,7 @@ import etcray
 import etcray_storage
 from etcray import Client
 from etcray.runtime import run_file
+from etcray_bench import failures
 from etcray_storage import versions
 from tests.waiting import wait_for
 
@@ -52,7 +56,7 @@ class Installation:
         command = [sys.executable, "-m", "etcray.cli", *arguments, "--name", "rolling"]
         done = subprocess.run(command, env=self._environment, capture_output=True, text=True, timeout=280)
         assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        return done.stdout if "--json" in arguments else done.stdout + done.stderr
 
     def status(self):
         return json.loads(self.etcray("status", "--json"))
@@ -96,8 +100,28 @@ class Load(threading.Thread):
             kv.compact(revision - 100)
 
 
+def pause_in_a_replacement(machine, status):
+    """Stops the supervisor once it has added the learner that replaces a follower without a disk."""
+    lost = next(one for one in status["members"] if one["id"] != status["leader"])
+    os.kill(lost["process_id"], signal.SIGSTOP)
+    Path(lost["data_directory"]).rename(Path(lost["data_directory"]).parents[2] / "lost")
+    failures.kill(lost["process_id"])
+    wait_for(lambda: "?replaces=" in listed(status), "the learner")
+    os.kill(status["supervisor"]["process_id"], signal.SIGSTOP)
+    assert "?replaces=" in listed(status)
+
+
+def listed(status):
+    url = f"http://{status['endpoints'][0]}/v3/cluster/member/list"
+    with urllib.request.urlopen(url, b"{}", timeout=60) as response:
+        return response.read().decode()
+
+
 @pytest.mark.timeout(600)
-def test_a_released_cluster_is_upgraded_under_load(tmp_path):
+@pytest.mark.parametrize("holds", [False, pytest.param(True, marks=pytest.mark.long("a second upgrade"))])
+def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_path, holds):
+    failures.expect("died", matching="who=supervisor")
+    failures.expect("cannot_open")
     machine = Installation(tmp_path)
     machine.install(*check_out(tmp_path / "released"))
     machine.etcray(
@@ -111,8 +135,20 @@ def test_a_released_cluster_is_upgraded_under_load(tmp_path):
         try:
             wait_for(lambda: load.rounds > 10 or load.error, "writes before the upgrade")
             wait_for(lambda: machine.status()["history"]["phase"] == "serving", "the history")
+            machine.etcray("config", "set", "history-redact=/secrets/")
+            pause_in_a_replacement(machine, before)
             machine.install_this_version()
-            machine.etcray("restart")
+            failures.kill(before["supervisor"]["process_id"])
+            wait_for(lambda: not re.search(r"\?|isLearner", listed(before)), "the replacement", seconds=120)
+            wait_for(lambda: len(machine.status()["members"]) == 3, "the end of the lost member")
+            told = machine.etcray("restart", *(["--hold-cluster-version"] if holds else []))
+            assert ("ends the chance of a rollback" in told) != holds
+            if holds:
+                assert machine.status()["cluster_version"] == 7
+                with pytest.raises(AssertionError, match="is held back"):
+                    machine.etcray("config", "set", "history-redact=/more/")
+                machine.etcray("config", "set", f"cluster-version={versions.NEWEST}")
+            assert "/more/,/secrets/" in machine.etcray("config", "set", "history-redact=/more/")
             done = load.rounds
             wait_for(lambda: load.rounds > done + 10 or load.error, "writes after the upgrade")
         finally:
@@ -122,8 +158,10 @@ def test_a_released_cluster_is_upgraded_under_load(tmp_path):
         after = machine.status()
         assert (after["transport"], after["alarms"]) == ("ray", [])
         assert {actor["restarts"] for actor in (*after["members"], after["history"])} == {1}
-        assert (after["cluster_version"], after["supported_version"]) == (7, versions.NEWEST)
+        assert (after["cluster_version"], after["supported_version"]) == (versions.NEWEST, versions.NEWEST)
         with Client(after["endpoints"], timeout=60) as kv:
+            kv.put("/secrets/a", "hunter2")
+            assert kv.sql("SELECT value FROM history_of('/secrets/a')").fetchall() == [(None,)]
             counter = kv.get("counter")
             assert (counter.text, counter.version) == (str(load.rounds), load.rounds)
             assert kv.sql("SELECT count(*) FROM history WHERE key_text = 'counter'").fetchall() == [

@@ -11,8 +11,10 @@ import pytest
 from etcray import Client, Cluster
 from etcray.client import AccessDeniedError
 from etcray.launching.restoring import BackupMoment
+from etcray_storage import versions
 from tests.upgrade import objects, stored
 from tests.upgrade.stored import PASSWORDS
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
@@ -66,6 +68,8 @@ def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_p
                 assert requests >= set(expected["requests"]) != set()
             assert kv.put("after", "the upgrade").revision == expected["rows"][-1][3] + 1
         assert {member.phase for member in cluster.status().members} == {"serving"}
+        wait_for(lambda: cluster.status().cluster_version == versions.NEWEST, "the new cluster version")
+        assert cluster.configure(history_retention_revisions=10**6)
         if login:
             assert cluster.endpoints[0].startswith("https://")
             assert_users_hold(cluster, expected)

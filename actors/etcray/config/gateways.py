@@ -20,6 +20,13 @@ from typing import Final
 
 import msgspec
 
+from etcray.config.gateway_plan import (
+    EVERY_IPV4,
+    LOOPBACK,
+    compose_gateway,
+    gateways_on,
+    is_every_address,
+)
 from etcray.config.option_types import AUTO
 from etcray.errors import OptionsError, PortInUseError
 from etcray.protocol.spec import (
@@ -31,13 +38,6 @@ from etcray.protocol.spec import (
     NodePin,
     client_urls,
     endpoint_of,
-)
-from etcray.supervisor.gateways.gateway_plan import (
-    EVERY_IPV4,
-    LOOPBACK,
-    compose_gateway,
-    gateways_on,
-    is_every_address,
 )
 from etcray.support.own_address import is_loopback
 from etcray_storage.limits import GATEWAYS_MAX

@@ -10,7 +10,7 @@ import msgspec
 from etcray.config.option_table import BackupOptions, LaunchOptions
 from etcray.config.option_types import PREFIXES
 from etcray.errors import OptionsError
-from etcray.protocol.spec import HISTORY_NAME, BackupPlan, ClusterSpec, HistorySpec
+from etcray.protocol.spec import HISTORY_NAME, BackupPlan, ClusterSpec, stored_history
 from etcray.support.job_paths import lasting_location
 from etcray.support.quantities import OFF, settled, show_bytes
 
@@ -60,11 +60,6 @@ def _check_audit(options: LaunchOptions, has_history: bool) -> None:
         raise OptionsError(f"--audit must be at least {show_bytes(AUDIT_BYTES_MIN)}, or {OFF}")
     if isinstance(options.audit, int) and not has_history:
         raise OptionsError("--audit cannot be used with --no-history: the history stores the audit log")
-
-
-def stored_history(spec: ClusterSpec) -> HistorySpec:
-    """The history's settings, which are also kept while the history is off."""
-    return spec.history or spec.history_before or HistorySpec(directory="")
 
 
 def with_history(spec: ClusterSpec, backups: BackupOptions, directory: Path) -> ClusterSpec:

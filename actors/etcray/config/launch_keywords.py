@@ -34,6 +34,7 @@ class LaunchKeywords(TypedDict, total=False):
     election_timeout: object
     tune: object
     cluster_version: object
+    hold_cluster_version: object
     gateways_in: object
     quota_backend_bytes: object
     cache_bytes: object

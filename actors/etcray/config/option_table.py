@@ -327,8 +327,8 @@ class LaunchOptions:
     )
     cluster_version: int | None = option(
         integer(),
-        "The commands and file formats that the cluster may use. Raise it to finish an upgrade; after that "
-        "there is no rollback.",
+        "The commands and file formats that the cluster may use. A version below the newest is held, as by "
+        "--hold-cluster-version. It cannot be lowered.",
         setting="upkeep.cluster_version",
         changeable=True,
         within=(1, versions.NEWEST),
@@ -510,6 +510,13 @@ class LaunchOptions:
         "snapshot, or else skip. watch: by a watch, which can block its writes.",
         setting="source.catch_up",
         listed_after="follow-drop-values",
+    )
+    hold_cluster_version: bool | None = option(
+        SWITCH,
+        "Do not raise the cluster version after an upgrade, so that a rollback stays possible.",
+        setting="upkeep.is_version_held",
+        changeable=True,
+        listed_after="cluster-version",
     )
 
     @property

@@ -28,10 +28,12 @@ from etcray.protocol.spec import (
     Placement,
     Timing,
     Transport,
+    stored_history,
 )
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.support.job_paths import lasting
 from etcray.support.quantities import OFF, settled
+from etcray_storage import versions
 from etcray_storage.limits import GATEWAYS_MAX
 from etcray_storage.machine.members import REPLICAS_MAX
 
@@ -103,7 +105,11 @@ def restore_source(options: LaunchOptions) -> str | BackupMoment | None:
 def restore_options(options: LaunchOptions) -> RestoreOptions:
     has_history = options.history is not False
     return RestoreOptions(
-        options.bump_revision, options.mark_compacted, options.accept_data_loss, has_history
+        options.bump_revision,
+        options.mark_compacted,
+        options.accept_data_loss,
+        has_history,
+        options.history_redact,
     )
 
 
@@ -144,7 +150,9 @@ def placement_of(stored: Placement, options: LaunchOptions) -> Placement:
 def with_settings(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
     """Applies the options that have a `setting` in the table. The result has the history's settings in
     `history` even if the history is off. Raises OptionsError."""
-    spec = msgspec.structs.replace(spec, history=history_options.stored_history(spec))
+    spec = msgspec.structs.replace(spec, history=stored_history(spec))
+    if options.cluster_version is not None:
+        spec = _with_field(spec, ("upkeep", "is_version_held"), options.cluster_version < versions.NEWEST)
     if options.listen is not None and options.listen != spec.client_api.listen:
         spec = _with_field(spec, ("client_api", "advertise_client_urls"), OFF)  # they named the old address
     for row in OPTIONS.values():
@@ -160,10 +168,19 @@ def _with_field(struct: Any, path: Sequence[str], value: object) -> Any:
 
 
 def notes(spec: ClusterSpec, options: LaunchOptions) -> Iterator[str]:
-    """Warnings about options that have no effect."""
+    """Warnings about options that have no effect, or one that cannot be undone."""
+    if spec.upkeep.cluster_version < versions.NEWEST and not spec.upkeep.is_version_held:
+        yield raise_warning(spec.upkeep.cluster_version)
     yield from unused_choices(options.gateways_in, options.tune)
     if options.transport_ports not in (None, OFF) and spec.transport is Transport.RAY:
         yield "warning: --transport-ports has no effect with --transport ray, which uses only Ray's ports"
+
+
+def raise_warning(version: int) -> str:
+    return (
+        f"warning: the cluster version rises from {version} to {versions.NEWEST} once all actors run "
+        "this release. That ends the chance of a rollback; --hold-cluster-version holds it back"
+    )
 
 
 def check_cluster_version(options: LaunchOptions, stored: ClusterSpec) -> None:

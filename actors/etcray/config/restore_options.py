@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -18,6 +19,8 @@ class RestoreOptions(NamedTuple):
     mark_compacted: bool = False
     accept_data_loss: bool = False
     history: bool = True
+    redact: Sequence[str] = ()
+    """The words of `--history-redact`, which change the prefixes that the backup has."""
 
     def check(self, *, has_source: bool, is_automatic: bool = False) -> None:
         """Raises OptionsError. As in etcdutl, `bump_revision` and `mark_compacted` require each other."""

@@ -1,16 +1,19 @@
-"""A cluster's stored settings, printed as values of the options that set them."""
+"""A cluster's stored settings, printed as values of the options that set them, and changed by those."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from operator import attrgetter
+from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from etcray.config import client_tls, upkeep
-from etcray.config.history_options import stored_history
-from etcray.config.option_table import OPTIONS
-from etcray.protocol.spec import BackupPlan, ClusterSpec
+from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_from, value_of
+from etcray.config.options import check_cluster_version, merged
+from etcray.errors import OptionsError
+from etcray.protocol.spec import BackupPlan, ClusterSpec, cluster_directory, stored_history
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.support.quantities import OFF, show_seconds
 from etcray_storage import urls
@@ -58,6 +61,39 @@ def changes(before: ClusterSpec, now: ClusterSpec) -> Iterator[str]:
             yield f"--{option} is now {is_now}; it was {was}"
         elif option == "backup-dir" and _location(before) != _location(now):
             yield f"--{option} has other credentials now: {value}"
+
+
+def encode_changes(options: LaunchOptions, result: ClusterSpec) -> str:
+    """The given options that can change at run time, for the supervisor; empty if there are none. `result`
+    has them applied, and so has a relative backup directory as this process has resolved it."""
+    rows = [
+        row for row in OPTIONS.values() if row.changeable and value_of(options, row) != value_of(UNSET, row)
+    ]
+    given = {row.keyword: row.read(value_of(options, row)) for row in rows}
+    if given.get("backup_dir", OFF) != OFF:
+        given["backup_dir"] = _location(result)
+    return msgspec.json.encode(given).decode() if given else ""
+
+
+def decode_changes(encoded: str) -> dict[str, Any]:
+    return msgspec.json.decode(encoded or "{}", type=dict[str, Any])
+
+
+def check_changeable(options: LaunchOptions) -> None:
+    """Raises OptionsError for an option that needs a restart."""
+    for row in OPTIONS.values():
+        if not row.changeable and value_of(options, row) != value_of(UNSET, row):
+            raise OptionsError(f"--{row.name} cannot be changed at run time: pass it at the next start")
+        row.check(value_of(options, row))
+
+
+def changed(spec: ClusterSpec, options: LaunchOptions | str) -> ClusterSpec:
+    """The spec of a running cluster with these options, which may be encoded. Raises OptionsError."""
+    options = options_from(decode_changes(options)) if isinstance(options, str) else options
+    check_changeable(options)
+    check_cluster_version(options, spec)
+    spec = msgspec.structs.replace(spec, has_history=spec.history is not None)  # older specs lack the field
+    return merged(spec, options, Path(cluster_directory(spec)))
 
 
 def _location(spec: ClusterSpec) -> str:

@@ -43,6 +43,7 @@ from etcray.support.release import VERSION
 from etcray.support.tls_files import TlsFileError
 from etcray.transport.link import Address, Links, MemberUnreachableError
 from etcray.transport.selection import transport_of
+from etcray_storage import versions
 from etcray_storage.errors import ListenError
 from etcray_storage.types import MemberId
 
@@ -243,6 +244,7 @@ class GatewayActor:
         """An encoded `GatewayStatus`."""
         return msgspec.msgpack.encode(
             GatewayStatus(
+                supported_version=versions.NEWEST,
                 index=self._spec.index,
                 endpoint=self._endpoint,
                 process_id=os.getpid(),

@@ -30,9 +30,9 @@ Neither SQL nor backups depend on it then: gateways query a standby if the activ
 the Raft leader leases the active role to one copy at a time (`active_role`).
 
 A copy that is empty, or whose next rows the members have dropped, fetches another copy's parts (`copying`).
-Copies compare their records every few seconds, and before they first follow (`syncing`): so erasures and
-prunings reach one that was down, and a gap is repaired by a copy that does not have it. `peers` has their
-messages.
+Copies compare their revisions every few seconds (`syncing`), so a gap is repaired by a copy that does not
+have it. `peers` has their messages. Settings, erasures and prunings reach each copy through the Raft log
+(`control`).
 
 Calls
 -----
@@ -47,7 +47,7 @@ Each background thread repeats one step (`threads`). If a step raises, the proce
     fetcher            appends rows, copies parts, erases, and clears the store, so these never overlap
     reporter           sends the position to the other members; a silent member blocks only this thread
     retention          drops old revisions, which may take minutes
-    syncing            compares this copy with the others
+    syncing            confirms the control records, repeats prunings, and compares the copies
     backups            makes the scheduled and the continuous backups
     active-role        claims the lease, and starts or stops the active copy's work
     event-log          writes the event log
@@ -62,6 +62,7 @@ Shared state, and what guards it:
     the fetch plan, clearings         `Fetcher._moved`, which is never held during I/O
     a base, parts from another copy   only the fetcher thread
     the backup schedule               `Backups._making`
+    control records, settings         `ControlCache._applying`, which is never held during a call
     the lease                         only the active-role thread writes it
     the role's work, `source`         `HistoryService._scheduling`
     running queries                   `HistoryService._queries_lock`
@@ -89,7 +90,7 @@ Modules
     cluster_reads    gets the read index, leases and members; `member_logs` gets entries for `raft_log()`
     source           runs `etcray.mirror` for `etcray up --follow`
     replication/     calls between the copies, and fetching revisions from another copy
-    maintenance/     backups, erasure, pruning, and repeating the last two on every copy
+    maintenance/     backups, erasure, pruning, and following the control records
 
 The store is `etcray_storage.history`, and the SQL engine is `etcray_storage.query`.
 """

@@ -63,8 +63,10 @@ class Fetcher:
         on_failure: Callable[[BaseException], None],
         copying: Copying | None = None,
         number: int = 0,
+        require_control: Callable[[int], str] = lambda version: "",
     ) -> None:
-        """`number`: identifies this copy to the members."""
+        """`number` identifies this copy to the members. `require_control` is `ControlCache.require`."""
+        self._require_control = require_control
         self._store = store
         self._copying = copying or Copying(store, Peers())
         self._links = links
@@ -290,6 +292,9 @@ class Fetcher:
         if reply.outcome is not Outcome.ANSWERED:
             return self._failed(member, f"cannot serve: {reply.outcome.name}")
         self._call_seconds = CALL_TIMEOUT_SECONDS
+        if problem := self._require_control(reply.control_version):
+            self.problem = f"new rows may be redacted, and the erasures cannot be read: {problem}"
+            return WATCH_POLL_SECONDS
         self._take(member, reply)
         self.problem = ""
         with self._moved:

@@ -16,7 +16,7 @@ from etcray.history.cluster_reads import ClusterReads
 from etcray.history.fetcher import Fetcher
 from etcray.history.links import MemberLinks
 from etcray.history.maintenance.backups import Backups
-from etcray.history.maintenance.erasing import follow_spec
+from etcray.history.maintenance.control import ControlCache
 from etcray.history.maintenance.syncing import Syncing
 from etcray.history.replication.copying import Copying
 from etcray.history.replication.peers import Peers
@@ -26,7 +26,6 @@ from etcray.protocol.history_copies import copy_name, copy_number
 from etcray.protocol.spec import ClusterSpec
 from etcray.support.event_log import FILE_NAME, WRITE_SECONDS, EventLog, own_output
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import versions
 from etcray_storage.backup.receipts import Receipt, Receipts
 from etcray_storage.backup.writing import Origin
 from etcray_storage.errors import DataDirectoryError, OperatingError
@@ -71,8 +70,7 @@ class Opened:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise DataDirectoryError(f"cannot create {directory}: {error.strerror}") from error
-        retention = Retention(spec.retention_seconds, spec.retention_revisions, spec.retention_bytes)
-        self.store = HistoryStore.open(directory, f"{cluster.cluster_id:x}", retention, wall_ms)
+        self.store = HistoryStore.open(directory, f"{cluster.cluster_id:x}", Retention(), wall_ms)
         self.store.ancestors = cluster.ancestors
         self.requests: RequestLog | None = None
         self.keeps_requests = spec.audit_bytes is not None
@@ -82,7 +80,6 @@ class Opened:
                 self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
             make_reserve(self.store)
             receipts = receipts_of(cluster, self.store)
-            follow_spec(self.store, cluster)
             self.pool = QueryPool(
                 directory, limits=cluster.query_limits, kept=0 if cluster.source.endpoints else 1
             )
@@ -93,19 +90,24 @@ class Opened:
         self.log = EventLog(directory / FILE_NAME, copy_name(number))
         self.log.note("opened", process=os.getpid(), revision=self.store.position, output=own_output())
         self.threads = threads = Threads(on_failure)
-        self.copying = Copying(self.store, peers)
-        self.fetcher = Fetcher(self.store, links, on_failure, self.copying, number)
-        self.syncing = Syncing(self.store, self.fetcher, self.copying, peers, receipts, threads.is_stopping)
+        self.control = control = ControlCache(cluster, self.store, reads, threads.is_stopping)
+        self.copying = Copying(self.store, peers, control.confirm)
+        self.fetcher = Fetcher(self.store, links, on_failure, self.copying, number, control.require)
+        self.syncing = Syncing(
+            self.store, self.fetcher, self.copying, peers, receipts, control, threads.is_stopping
+        )
         self.copying.note = self.syncing.note = self.log.note
         named = Origin(cluster.name, f"{cluster.cluster_id:x}")
-        self.backups = Backups(named, self.store, self.fetcher, reads, role, receipts, threads)
-        self.backups.may_inline = cluster.upkeep.cluster_version >= versions.INLINE_BACKUPS
+        self.backups = Backups(named, self.store, self.fetcher, reads, role, receipts, threads, control)
         self._backup_told = self.backups.status
         self._attempts_told = 0
         self._well_at = time.monotonic()
         self.is_in_trouble = False
         self._damage_count = 0
         """The damage reports that were already logged."""
+
+    def start(self) -> None:
+        threads = self.threads
         self.fetcher.start()
         threads.start("syncing", self.syncing.step)
         threads.start("backups", self.backups.run)

@@ -26,9 +26,9 @@ from typing import Final
 import msgspec
 
 from etcray.history.active_role import ActiveRole
-from etcray.history.cluster_reads import ClusterReads, Present
+from etcray.history.cluster_reads import STALE_TIMEOUT_SECONDS, ClusterReads, Present
 from etcray.history.links import MemberLinks, NoAnswerError
-from etcray.history.maintenance.erasing import erase_running, finish_erasures, follow_spec
+from etcray.history.maintenance.erasing import erase_running, finish_erasures
 from etcray.history.maintenance.pruning import new_pruning, prune_running
 from etcray.history.member_logs import LogFetch
 from etcray.history.opened import Opened
@@ -48,7 +48,7 @@ from etcray.protocol.history import (
     SyncReply,
     encode,
 )
-from etcray.protocol.spec import ClusterSpec
+from etcray.protocol.spec import BackupPlan, ClusterSpec, stored_history
 from etcray.support.event_log import FILE_NAME, own_output
 from etcray.support.quantities import show_key
 from etcray.transport.link import Link
@@ -57,7 +57,6 @@ from etcray_storage.files.disk_space import directory_bytes, free_bytes
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.receiving import extent_in
 from etcray_storage.history.removal import remove_store
-from etcray_storage.history.retention import Retention
 from etcray_storage.limits import (
     HISTORY_QUERIES_WAITING_MAX,
     HISTORY_QUERY_MILLISECONDS,
@@ -88,7 +87,6 @@ class HistoryService:
     def __init__(self, cluster: ClusterSpec) -> None:
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
         self._cluster = cluster
-        self._spec = cluster.history
         self._directory = Path(cluster.history.directory)
         is_alone = len(cluster.history_copies) <= 1
         self._peers = Peers(are_known=is_alone)
@@ -118,6 +116,8 @@ class HistoryService:
             if self._opened is None:
                 opened = Opened(self._cluster, self._links, self._reads, self._peers, self._role, self.fail)
                 self._opened = opened
+                opened.control.on_change = partial(self._on_control, opened)
+                opened.start()
                 opened.fetcher.set_members(self._links.members)
                 self._apply_role()
                 opened.threads.start("active-role", partial(self._claim_role, opened))
@@ -138,16 +138,20 @@ class HistoryService:
 
     def configure(self, newer: ClusterSpec) -> None:
         """Apply the retention, redacted prefixes and backup schedule of a newer spec."""
-        spec, opened = newer.history, self._opened
-        if spec is None or opened is None:
+        if self._opened is None:
             raise RuntimeError("the history is not open")
-        self._spec = spec
-        opened.store.retention = Retention(
-            spec.retention_seconds, spec.retention_revisions, spec.retention_bytes
-        )
-        opened.backups.may_inline = newer.upkeep.cluster_version >= versions.INLINE_BACKUPS
+        self._opened.control.configure(newer)
+
+    def _on_control(self, opened: Opened) -> None:
+        opened.backups.may_inline = opened.control.spec.upkeep.cluster_version >= versions.INLINE_BACKUPS
         self._apply_role()
-        follow_spec(opened.store, newer)
+        opened.fetcher.wake()
+        opened.threads.wake("syncing")
+
+    @property
+    def _plan(self) -> BackupPlan | None:
+        opened = self._opened
+        return stored_history(self._cluster if opened is None else opened.control.spec).backups
 
     def set_peers(self, peers: Mapping[str, PeerCall], *, is_active: bool, is_one_starting: bool) -> None:
         """Set the other running copies, the best source first, and whether the supervisor has chosen this one
@@ -175,7 +179,7 @@ class HistoryService:
                     opened.log.note("history_active", who=self._directory.name)
             active_from = self._active_from
             if opened is not None:
-                plan = None if active_from is None else self._spec.backups
+                plan = self._plan if active_from is not None and opened.control.is_known else None
                 opened.backups.set_plan(plan, active_from or 0.0)
             follows = active_from is not None and bool(self._cluster.source.endpoints)
             if opened is not None and follows and self._source is None:
@@ -209,7 +213,7 @@ class HistoryService:
         return opened.syncing.answer(request)
 
     def sync(self) -> SyncReply:
-        """Repeat the erasures and prunings of the other copies now, and wait for them."""
+        """Repeat the erasures and prunings in the log now, and wait for them."""
         opened = self._opened
         if opened is None:
             return SyncReply(problem="it is starting")
@@ -314,7 +318,11 @@ class HistoryService:
             if cancelled.is_set():
                 return _CANCELLED
             return QueryAnswer(UNAVAILABLE, f"{error}. A stale query does not need it", 0)
-        fetcher = opened.fetcher
+        fetcher, control = opened.fetcher, opened.control
+        if not request.stale and (problem := control.confirm(ready_by, cancelled.is_set)):
+            return _CANCELLED if cancelled.is_set() else QueryAnswer(UNAVAILABLE, problem, 0)
+        if control.doubt:
+            control.confirm(time.monotonic() + STALE_TIMEOUT_SECONDS)
         if not fetcher.wait_for(present.revision, ready_by, cancelled.is_set):
             if cancelled.is_set():
                 return _CANCELLED
@@ -335,6 +343,7 @@ class HistoryService:
             readable_through=readable_through,
             only_columns=request.only_columns,
             postgres=request.postgres,
+            withheld=control.doubt,
             warning=self._source_warning(),
         )
         sides = present.sides
@@ -347,6 +356,8 @@ class HistoryService:
             if snapshot.is_erasing:
                 return QueryAnswer(UNAVAILABLE, "the history is erasing values: retry in a moment", 0)
             answer = opened.pool.run(query, snapshot, sides, cancelled)
+            if answer.wanted_logs and query.withheld:
+                return QueryAnswer(UNAVAILABLE, query.withheld, 0)
             if answer.wanted_logs and readable is None:  # payloads hold password hashes: trust no worker
                 run = partial(opened.pool.run, snapshot=snapshot, cancelled=cancelled)
                 members, erasures = self._member_ids(deadline), snapshot.erasures
@@ -408,11 +419,16 @@ class HistoryService:
 
     def erase(self, request: EraseRequest) -> EraseReply:
         """Remove past values permanently."""
-        opened, plan = self._opened, self._spec.backups
+        opened, plan = self._opened, self._plan
         if opened is None:
             return EraseReply(problem="the history is starting: try again in a moment")
         reply = erase_running(
-            request, opened.store, opened.fetcher, self._reads, lambda: self._opened is not opened
+            request,
+            opened.store,
+            opened.fetcher,
+            self._reads,
+            opened.control,
+            lambda: self._opened is not opened,
         )
         if not reply.problem:
             key, values = show_key(request.key), reply.erased_values
@@ -428,6 +444,7 @@ class HistoryService:
         reply = prune_running(opened.store, opened.fetcher, pruning, lambda: self._opened is not opened)
         if not reply.problem:
             opened.log.note("pruned", revision=reply.first_revision, size_bytes=reply.size_bytes)
+            opened.control.propose_own()  # without a quorum, `syncing` does it later
         return reply
 
     def status(self) -> HistoryStatus:
@@ -458,13 +475,14 @@ class HistoryService:
             damage=store.damage,
             gaps=[(gap.first, gap.last) for gap in store.gaps],
             imports=[(gap.first, gap.last) for gap in store.imports],
-            backup=opened.backups.report() if self._spec.backups and self._active_from is not None else None,
+            backup=opened.backups.report() if self._plan and self._active_from is not None else None,
             follow=self._source_status(),
             host=os.uname().nodename,
             directory=str(self._directory),
             retention_problem=fetcher.forget_problem,
             sync_problem=opened.syncing.problem,
             audit_problem=opened.audit_problem,
+            supported_version=versions.NEWEST,
             copy=CopyStatus(
                 building=opened.copying.doing,
                 is_erasing=opened.store.is_erasing,

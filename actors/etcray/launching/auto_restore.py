@@ -151,23 +151,23 @@ def create(spec: ClusterSpec, tell: Tell) -> ClusterSpec:
 
 
 def restore(
-    spec: ClusterSpec, directory: Path, nodes: Sequence[dict[str, Any]], accept_data_loss: bool, tell: Tell
+    spec: ClusterSpec, directory: Path, nodes: Sequence[dict[str, Any]], options: RestoreOptions, tell: Tell
 ) -> ClusterSpec:
     """Create the cluster by restoring the newest backup into the first member's directory, which may be on
     another machine, and return its spec. `nodes` are the nodes of a joined Ray, this one first. Raises
     ClusterError or OperatingError."""
     home = spec.members[0].pin
     if not nodes or home == pin_of(nodes[0]):
-        return _restore_here(spec, directory, accept_data_loss, tell)
+        return _restore_here(spec, directory, options, tell)
     node = next(one["NodeID"] for one in nodes if pin_of(one) == home)
     with spec_secrets.offering(spec):
-        return _restore_on(node, spec, directory, accept_data_loss, tell)
+        return _restore_on(node, spec, directory, options, tell)
 
 
 def _restore_on(
-    node: str, spec: ClusterSpec, directory: Path, accept_data_loss: bool, tell: Tell
+    node: str, spec: ClusterSpec, directory: Path, options: RestoreOptions, tell: Tell
 ) -> ClusterSpec:
-    task = ray_runtime.run_on(node, _restore_in_task, spec, directory, accept_data_loss, is_last=True)
+    task = ray_runtime.run_on(node, _restore_in_task, spec, directory, options, is_last=True)
     try:
         while not (done := ray_runtime.outcomes({"": task}, TELL_SECONDS)):
             tell(f"restoring the newest backup on the node of {spec.members[0].name}")
@@ -187,17 +187,17 @@ def _restore_on(
     return restored
 
 
-def _restore_in_task(spec: ClusterSpec, directory: Path, accept_data_loss: bool) -> tuple[list[str], Any]:
+def _restore_in_task(spec: ClusterSpec, directory: Path, options: RestoreOptions) -> tuple[list[str], Any]:
     """Returns the progress lines, and the spec or the error."""
     lines: list[str] = []
     try:
         state_file.make_directory(directory)
-        return lines, _restore_here(spec, directory, accept_data_loss, lines.append)
+        return lines, _restore_here(spec, directory, options, lines.append)
     except (ClusterError, OperatingError) as error:
         return lines, error
 
 
-def _restore_here(spec: ClusterSpec, directory: Path, accept_data_loss: bool, tell: Tell) -> ClusterSpec:
+def _restore_here(spec: ClusterSpec, directory: Path, options: RestoreOptions, tell: Tell) -> ClusterSpec:
     from etcray_storage.backup.choosing import find
     from etcray_storage.backup.directories import open_directory
     from etcray_storage.backup.generations import Generations
@@ -208,9 +208,9 @@ def _restore_here(spec: ClusterSpec, directory: Path, accept_data_loss: bool, te
     try:
         generations = Generations(open_directory(location, staging / restoring.DOWNLOADS))
         tell(f"verifying the newest backup in {generations.root}")
-        found = find(generations.root, Point(), show_time, accept_data_loss=accept_data_loss)
+        found = find(generations.root, Point(), show_time, accept_data_loss=options.accept_data_loss)
         bump = 0 if spec.source.endpoints else generations.next_revision() - found.revision
-        options = RestoreOptions(bump, bump > 0, accept_data_loss)
+        options = options._replace(bump_revision=bump, mark_compacted=bump > 0)
         spec = restoring.restore(BackupMoment(location), spec, directory, tell, options, found)
         spec = _take_over(generations, spec, staging / HISTORY_NAME, found)
         later = [

@@ -43,7 +43,7 @@ from etcray.config.options import (
     restore_options,
     restore_source,
 )
-from etcray.config.settings import changes
+from etcray.config.settings import changes, encode_changes
 from etcray.errors import ClusterRunningError
 from etcray.launching import (
     auto_restore,
@@ -332,6 +332,8 @@ def _start(
         authority=client_tls.authority_for(spec),
         founders=spec.first_members,
         version=spec.version + 1,
+        launch_id=secrets.token_hex(8),
+        launch_options=encode_changes(options, spec),
     )
     if kept := state_file.keep_damaged(directory):
         tell(f"warning: {state_file.FILE_NAME} is damaged: using a member's copy, and keeping {kept}")
@@ -339,7 +341,7 @@ def _start(
         auto_restore.check_restored(spec, tell)
         restoring.move_in(spec, directory)
     elif is_restored:
-        spec = auto_restore.restore(spec, directory, nodes, options.accept_data_loss, tell)
+        spec = auto_restore.restore(spec, directory, nodes, restore_options(options), tell)
     elif options.auto_restore and stored is None:
         spec = auto_restore.create(spec, tell)
     elif stored is not None:

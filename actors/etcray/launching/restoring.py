@@ -23,17 +23,21 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from etcray.config.option_table import BLANK_SPEC
+from etcray.config.option_types import PREFIXES
 from etcray.config.restore_options import BackupMoment, RestoreOptions
+from etcray.config.settings import settings_of
 from etcray.errors import OptionsError
-from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, Founder, MemberSpec, peer_url
+from etcray.protocol.logged_settings import shown_in
+from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, Founder, MemberSpec, peer_url, stored_history
 from etcray.runtime import state_file
 from etcray.support.job_paths import is_object_url, location_to_read, to_read
-from etcray.support.quantities import show_key, show_time
+from etcray.support.quantities import show_time
 from etcray.support.tick_clock import wall_ms
 from etcray_storage import urls
 from etcray_storage.errors import DataDirectoryError, ForeignFileError, StorageCorruptError, StorageFullError
 from etcray_storage.files.data_directory import DataDirectory
-from etcray_storage.lineage import NO_TIME_MS, Ancestor, Lineage
+from etcray_storage.lineage import NO_TIME_MS, Lineage
 from etcray_storage.machine.members import ListedMember
 
 if TYPE_CHECKING:
@@ -97,7 +101,8 @@ def restore(
     found: Found | None = None,
 ) -> ClusterSpec:
     """Stage the first member's directory, and the history of a backup. The cluster exists after `move_in`.
-    Returns the spec with its ancestors. `found` is the backup, if the caller has already chosen it.
+    Returns the spec with its ancestors, and the backup's redactions. `found` is the backup, if the caller has
+    already chosen it.
 
     Raises OptionsError for a source that cannot be used, DataDirectoryError if there is no space or no such
     point in time."""
@@ -120,9 +125,9 @@ def restore(
         DataDirectory.open(work, new.cluster_id, first.id, new.name, first.name).close()
         (work / "tables").mkdir()
         if isinstance(source, BackupMoment):
-            ancestors, notes = _fill_from_backup(source, new, work, options, tell_progress, found)
+            new, notes = _fill_from_backup(source, new, work, options, tell_progress, found)
         else:
-            ancestors, notes = _fill_from_snapshot(source, new, work, options, tell_progress)
+            new, notes = _fill_from_snapshot(source, new, work, options, tell_progress)
     except ForeignFileError as error:
         raise OptionsError(f"cannot start from {file}: {error}") from error
     except OSError as error:
@@ -131,7 +136,7 @@ def restore(
         raise DataDirectoryError(f"{file} cannot be restored in {directory}: {error}") from error
     for note in notes:
         tell(note)
-    return msgspec.structs.replace(new, ancestors=ancestors)
+    return new
 
 
 def _check_kind(path: Path, *, is_backup: bool) -> None:
@@ -146,7 +151,7 @@ def _check_kind(path: Path, *, is_backup: bool) -> None:
 
 def _fill_from_snapshot(
     file: str, new: ClusterSpec, member: Path, options: RestoreOptions, tell: Callable[[int], None]
-) -> tuple[tuple[Ancestor, ...], list[str]]:
+) -> tuple[ClusterSpec, list[str]]:
     from etcray_storage.bbolt import restore as storage  # imports DuckDB and Arrow
 
     now = wall_ms()
@@ -163,7 +168,8 @@ def _fill_from_snapshot(
     notes += [f"restored revision {restored.revision:,}", *_bump_note(restored.revision, options)]
     if restored.has_authentication:
         notes += ["authentication is enabled, with the snapshot's users and roles; clients must log in again"]
-    return Lineage().restored(restored.revision, -NO_TIME_MS, now, options.bump_revision), notes
+    ancestors = Lineage().restored(restored.revision, -NO_TIME_MS, now, options.bump_revision)
+    return msgspec.structs.replace(new, ancestors=ancestors), notes
 
 
 def _snapshot_file(location: str, downloads: Path) -> Path:
@@ -188,7 +194,7 @@ def _fill_from_backup(
     options: RestoreOptions,
     tell: Callable[[int], None],
     found: Found | None,
-) -> tuple[tuple[Ancestor, ...], list[str]]:
+) -> tuple[ClusterSpec, list[str]]:
     from etcray_storage.backup import choosing, restoring
     from etcray_storage.backup.directories import open_directory
 
@@ -202,7 +208,10 @@ def _fill_from_backup(
         cluster_id = f"{new.cluster_id:x}"
         restoring.restore_history(found, history, cluster_id, now, tell, bump_revision=bump)
     ancestors = found.backup.lineage.restored(found.revision, found.time_ms, now, bump)
-    return ancestors, list(_notes_of_backup(found, leases, new, options))
+    in_force = tuple(one.key.decode() for one in found.erasures if one.is_in_force)
+    kept = msgspec.structs.replace(stored_history(new), redact=PREFIXES.merge(in_force, options.redact))
+    new = msgspec.structs.replace(new, ancestors=ancestors, history=new.history and kept, history_before=kept)
+    return new, list(_notes_of_backup(found, leases, new, options))
 
 
 def _notes_of_backup(
@@ -220,14 +229,18 @@ def _notes_of_backup(
     if not bump and (erased := restoring.erased_through(found)) > 0:
         compacted = erased + restoring.bump_of(found, 0)
         yield f"revisions before {compacted:,} are compacted, because values in them were erased or redacted"
-    redacted = {prefix.encode() for prefix in new.history.redact} if new.history else set()
-    for erasure in found.erasures:
-        if options.history and erasure.is_in_force and erasure.key not in redacted:
-            prefix = show_key(erasure.key)
-            yield (
-                f"warning: the original cluster redacted {prefix}, but this one keeps new values under it. "
-                f"To prevent that, run `etcray config set --name {new.name} history-redact={prefix}`"
-            )
+    if redacted := stored_history(new).redact:
+        yield f"the history redacts {', '.join(redacted)}"
+    if found.newest.settings:
+        original = settings_of(shown_in(BLANK_SPEC, found.newest.settings))
+        usual = settings_of(BLANK_SPEC).items() | settings_of(new).items()
+        skipped = ("history-redact", "cluster-version", "hold-cluster-version")
+        if words := [
+            f"--{name}={value}"
+            for name, value in original.items()
+            if (name, value) not in usual and name not in skipped
+        ]:
+            yield f"settings are not restored. The original cluster had {' '.join(words)}"
     if found.revision + bump < found.newest.revision and not new.source.endpoints:
         yield (
             f"warning: the original cluster reached revision {found.newest.revision:,}. If its clients will "

@@ -118,7 +118,9 @@ class Member:
     def configure(self, newer: ClusterSpec) -> None:
         """Apply the quota and compaction settings of a newer spec."""
         opened = self._require_open()
-        self.cluster = msgspec.structs.replace(self.cluster, upkeep=newer.upkeep)
+        self.cluster = msgspec.structs.replace(
+            self.cluster, upkeep=newer.upkeep, settings_version=newer.settings_version
+        )
         opened.configure(self.cluster)
 
     def connect(self, addresses: Mapping[int, Address]) -> None:

@@ -220,7 +220,9 @@ class OpenMember:
             cluster.upkeep.quota_bytes,
             clock,
         )
-        self.duties = LeaderDuties(member, applier, commands, self.alarms, cluster.upkeep, clock)
+        self.duties = LeaderDuties(
+            member, applier, commands, self.alarms, cluster.upkeep, clock, cluster.settings_version
+        )
         write_seconds_max = PROPOSAL_WRITE_SECONDS_MAX[cluster.transport]
         self.calls = Calls(
             member,
@@ -321,7 +323,8 @@ class OpenMember:
     def configure(self, cluster: ClusterSpec) -> None:
         """Apply changed quota and compaction settings, from any thread."""
         self.storage.cluster = cluster
-        self.duties.set_upkeep(cluster.upkeep)
+        self.duties.set_upkeep(cluster.upkeep, cluster.settings_version)
+        self.storage.quota_bytes = self.alarms.quota_bytes
 
     def _poll(self) -> None:
         """The flusher's short periodic jobs. Ownership is checked first: if the directory was replaced, it
@@ -335,6 +338,7 @@ class OpenMember:
         self.storage.check_free_space()
         self.calls.held.expire()
         self.duties.poll()
+        self.storage.quota_bytes = self.alarms.quota_bytes
 
     def _name_of(self, member: MemberId) -> str:
         names = {one.id: one.name for one in self.storage.cluster.members}
@@ -415,7 +419,7 @@ class OpenMember:
             machine = self.applier.machine
             applied_index, state_hash = machine.applied_index, machine.state_hash
         now = self.clock()
-        ready = applied_index >= self.commit_at_start
+        ready, control = applied_index >= self.commit_at_start, machine.control
         return MemberStatus(
             member=self.member,
             name=self._spec.name,
@@ -456,6 +460,8 @@ class OpenMember:
             counts=self._counts(),
             working_on=tuple(self.calls.working),
             cluster_version=machine.cluster_version,
+            settings_version=control.settings_version,
+            settings=control.settings,
             supported_version=versions.NEWEST,
             host=os.uname().nodename,
             is_auth_disabled=machine.is_open,

@@ -81,6 +81,7 @@ class MemberStorage:
         """`limit_log_compaction` lowers an index to keep the entries that snapshot recipients need.
         `history_position` returns the revision that the history has read."""
         self.cluster = cluster
+        self.quota_bytes = cluster.upkeep.quota_bytes
         """Replaced as a whole when the settings change."""
         self.directory: Final = directory
         self.log: Final = recovered.log
@@ -114,10 +115,6 @@ class MemberStorage:
         self._verifies_tables = False
         self._log_verifier = self.log.verifier()
         self._tables_verifier: tuple[Tables, Verifier] | None = None
-
-    @property
-    def quota_bytes(self) -> int:
-        return self.cluster.upkeep.quota_bytes
 
     # --- before the threads start, and after they have ended ------------------------------------
 

@@ -26,6 +26,7 @@ from etcray_storage import recover, urls
 from etcray_storage.backup.restoring import copy_history
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, OperatingError
 from etcray_storage.history.manifest import NAME, Manifest, read_checked, write_manifest
+from etcray_storage.history.pruning import read_prunings, record_pruning
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.lineage import Lineage
@@ -152,6 +153,8 @@ class Recovery:
         try:
             if shared:
                 copy_history(aside, manifest, shared, history, shared)
+                for pruning in read_prunings(aside):  # or the log's would be repeated
+                    record_pruning(history, pruning)
         except (OperatingError, OSError) as error:
             self.notes.append(f"It could not be copied, and is rebuilt from the member: {error}")
 
@@ -198,6 +201,7 @@ class Recovery:
             formed=True,
             members=(member,),
             history_copies=(),
+            intents=(),
         )
 
     def _cluster_ids(self) -> list[ClusterId]:

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from etcray.config.options import raise_warning
 from etcray.errors import ClusterError, NotReadyError
 from etcray.protocol.spec import (
     gateway_actor_name,
@@ -21,6 +22,7 @@ from etcray.protocol.spec import (
 from etcray.protocol.status import ActorReport, ClusterStatus, HistoryReport, MemberReport
 from etcray.runtime import ray_runtime
 from etcray.support.event_log import PLANNED_STOP, add_to_failure_log
+from etcray_storage import versions
 
 LOOK_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 15.0
@@ -40,16 +42,24 @@ class Cluster(Protocol):
 
     def move_leader(self, member: int, /) -> object: ...
 
+    def configure(self, *, hold_cluster_version: bool) -> object: ...
 
-def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> None:
+
+def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None], *, holds: bool = False) -> None:
     """Needs a connection to Ray. Raises NotReadyError if a process does not serve again within `seconds`; the
-    remaining processes are then not restarted."""
+    remaining processes are then not restarted. If it `holds` the cluster version, the supervisor does not
+    raise it."""
     status = cluster.status()
     _check(status)
+    raises = not holds and not status.is_version_held and status.cluster_version < versions.NEWEST
+    if raises:
+        tell(raise_warning(status.cluster_version))
     _announce(status.supervisor.process_id)
     _end(cluster, "the supervisor", supervisor_actor_name(cluster.name), tell, is_kept_by_ray=True)
     before = status.supervisor.process_id
     _wait(cluster, "the supervisor", seconds, lambda now: now.supervisor.process_id not in (0, before))
+    if holds:  # the previous supervisor may not know this setting
+        cluster.configure(hold_cluster_version=True)
     members = sorted(status.members, key=lambda member: member.id == status.leader)
     for member in members:
         now = _wait(
@@ -69,6 +79,13 @@ def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None]) -> No
         copy = next((now for now in cluster.status().histories if now.name == name), None)
         if copy is not None and copy.phase in ("opening", "serving"):
             _replace(cluster, copy, history_actor_name(cluster.name, copy.name), seconds, tell)
+    if raises:
+        _wait(
+            cluster,
+            "the new cluster version",
+            seconds,
+            lambda now: now.cluster_version >= now.supported_version,
+        )
 
 
 def _check(status: ClusterStatus) -> None:

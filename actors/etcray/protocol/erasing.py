@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
+
+CONFIRMED_SECONDS: Final = 60.0
+"""A copy of the history shows no values once it has not confirmed the log's erasures for this long."""
 
 
 class EraseRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,8 +48,7 @@ class EraseReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoredErasure(msgspec.Struct, frozen=True, kw_only=True):
-    """A record of an erasure, stored in the cluster's spec. A history that has lost its directory copies the
-    members' revisions again, and must then repeat the erasure."""
+    """An erasure as releases before cluster version 9 stored it in the cluster's spec."""
 
     cluster_id: int
     """A recovery changes the cluster ID and may lower the revision, so a record with another ID is

@@ -40,3 +40,5 @@ class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Which TLS files are unusable, have expired or expire soon."""
     audit_problem: str = ""
     """Why audit records do not reach the history; empty if they do."""
+    supported_version: int = 1
+    """The highest cluster version that its release supports; 1 if that is before 9."""

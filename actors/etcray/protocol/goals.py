@@ -9,7 +9,7 @@ import msgspec
 
 from etcray.errors import MembershipError, OptionsError
 from etcray.protocol.history_copies import copy_number
-from etcray.protocol.spec import HISTORY_NAME, NAME, VOTERS
+from etcray.protocol.spec import HISTORY_NAME, NAME, VOTERS, Intent
 from etcray.protocol.status import ClusterStatus, MemberReport
 from etcray_storage.commands import CommandKind
 from etcray_storage.types import MemberId
@@ -140,4 +140,12 @@ class HandOver:
     reason: str
 
 
-Change = Propose | HandOver
+@dataclass(frozen=True, slots=True)
+class RecordIntents:
+    """Replace the intents in the cluster's settings."""
+
+    intents: tuple[Intent, ...]
+    reason: str
+
+
+Change = Propose | HandOver | RecordIntents

@@ -221,9 +221,11 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     retention_problem: str = ""
     """Why old revisions cannot be dropped. `problem` repeats this or the next, if there is no other."""
     sync_problem: str = ""
-    """Why an erasure or pruning of another copy cannot be repeated."""
+    """Why a pruning of another copy cannot be repeated."""
     audit_problem: str = ""
     """Why the last records could not be appended to the audit log."""
+    supported_version: int = 1
+    """The highest cluster version that its release supports; 1 if that is before 9."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -412,6 +412,9 @@ class HistoryRowsReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Whether authentication was disabled at `revision`, so that every key was readable by all."""
     verdict: Verdict = Verdict.UNKNOWN
     """The answer to the request's claim."""
+    control_version: int = 0
+    """The version of the control records, read after the rows. The copy has to know it before it stores
+    them."""
 
 
 QUOTA_ENOUGH_PERCENT: Final = 90
@@ -500,6 +503,9 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     compaction_due: int = 0
     """The last revision to which an automatic compaction was due; 0 if none was."""
     is_auth_disabled: bool = False
+    settings_version: int = 0
+    settings: bytes = b""
+    """The applied settings; see `logged_settings`."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -20,7 +20,7 @@ from etcray_storage import versions
 from etcray_storage.limits import CACHE_BYTES, MIB, REQUEST_BYTES_MAX, WATCH_POLLS_MAX, WATCH_POLLS_MIN
 from etcray_storage.lineage import Ancestor
 from etcray_storage.query_limits import QueryLimits
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.types import NOBODY, ClusterId, MemberId
 
 RAY_NAMESPACE: Final = "etcray"
 """The Ray namespace of all actors of all clusters. An actor's name begins with its cluster's name."""
@@ -88,6 +88,17 @@ class Founder(msgspec.Struct, frozen=True, kw_only=True):
 
     id: MemberId
     name: str
+
+
+class Intent(msgspec.Struct, frozen=True):
+    """Marks a learner that is to become a voter, and says why. It is stored before the learner is added."""
+
+    member: MemberId
+    """NOBODY: the voter in `replaces` is removed, and has no successor yet."""
+    replaces: MemberId = NOBODY
+    """The lost or drained voter that the learner replaces."""
+    moves: MemberId = NOBODY
+    """The healthy voter that it takes over from."""
 
 
 class GatewaySpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -205,6 +216,7 @@ class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):
     redact: tuple[str, ...] = ()
     """Prefixes whose values the history does not store."""
     erasures: tuple[StoredErasure, ...] = ()
+    """Those that a release before cluster version 9 has stored. The history adds them to the log."""
     replicas: int = HISTORY_REPLICAS
     """The number of copies to keep, at most one per node that has a member."""
 
@@ -276,6 +288,8 @@ class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
     """The leader raises the cluster version to this, once all members support it."""
     is_by_revision: bool = False
     """Remembers `--auto-compaction-mode revision` while compaction is disabled."""
+    is_version_held: bool = False
+    """The supervisor does not raise `cluster_version` after an upgrade."""
 
 
 NO_UPKEEP: Final = Upkeep()
@@ -463,6 +477,13 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The stored `--history`."""
     version: int = 0
     """Incremented with every change of this spec; see `age`."""
+    intents: tuple[Intent, ...] = ()
+    settings_version: int = 0
+    """The version of the log's settings that this spec has; see `logged_settings`."""
+    launch_id: str = ""
+    """A random value for the last start whose options the settings include."""
+    launch_options: str = ""
+    """The options of a start that change logged settings; see `config.settings.encode_changes`."""
 
     def __reduce__(self) -> str | tuple[Any, ...]:
         """Ray pickles the arguments and results of tasks."""
@@ -523,6 +544,11 @@ def decode_spec(encoded: bytes) -> ClusterSpec:
         (find,), (fingerprint, directory) = secret_finders, fields.pop("withheld")
         fields |= msgspec.structs.asdict(find(fingerprint, fields["name"], directory))
     return msgspec.msgpack.decode(msgspec.msgpack.encode(fields), type=ClusterSpec)
+
+
+def stored_history(spec: ClusterSpec) -> HistorySpec:
+    """The history's settings, which are also kept while the history is off."""
+    return spec.history or spec.history_before or HistorySpec(directory="")
 
 
 def waiting_polls_max(cluster: ClusterSpec) -> int:

@@ -238,6 +238,8 @@ class ClusterStatus(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_o
     and the warnings above repeat some of them."""
     is_assessed: bool = False
     """False from a supervisor of an earlier release, which sends no conditions."""
+    is_version_held: bool = False
+    """The cluster version is not raised after an upgrade."""
 
     @staticmethod
     def _update(keywords: dict[str, Any]) -> None:

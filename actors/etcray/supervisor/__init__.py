@@ -13,7 +13,7 @@ Guarantees
 - A drained node's leader hands over at once. Its member is replaced only if that keeps the spread.
 - Members are spread again when nodes join or return. The requested number of read replicas is kept.
 - The supervisor's own crash loses nothing. It is detached, Ray restarts it with its original arguments, and
-  it rediscovers the actors, the membership and the progress of any replacement.
+  it rediscovers the actors. The Raft log has the membership, the settings and the progress of a replacement.
 
 Modules
 -------
@@ -33,7 +33,7 @@ Modules
     history/       keeps the history's copies, and one of them active
     gateways/      keeps a gateway on each machine that is in use
     placement/     chooses nodes, finds disks, and requests nodes from the autoscaler
-    settings       changes quotas, compaction, retention and backups at run time
+    settings       keeps the spec's settings equal to the Raft log's, and changes them by compare-and-swap
     leftovers      finds other clusters' data and replaced members' directories on the nodes
     links          finds broken links between running members
     report         collects the status for `etcray.health`; `ray_metrics` exports its main values through Ray

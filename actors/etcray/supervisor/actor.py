@@ -20,7 +20,6 @@ from etcray.supervisor.ray_metrics import RayMetrics
 from etcray.supervisor.records import ActorFactory, GatewayRecord, HistoryRecord, MemberRecord
 from etcray.supervisor.runtime import RayRuntime
 from etcray.supervisor.settings import Request
-from etcray.supervisor.spec_store import settings_in
 from etcray.support.event_log import EventLog, beside
 from etcray.support.tick_clock import wall_ms
 
@@ -105,21 +104,23 @@ class Supervisor:
         """The current `ClusterSpec`, encoded."""
         return encode_spec(self._spec_store.spec)
 
-    def configure(self, before: bytes, after: bytes, seconds: float) -> str:
-        """Change the run-time settings from those of the spec `before` to those of `after`. Returns "" once
-        every serving actor has them; otherwise the problem. Idempotent."""
-        request = Request(settings_in(decode_spec(before)), settings_in(decode_spec(after)))
+    def change_settings(self, options: str, seconds: float) -> tuple[list[str], str]:
+        """Apply the result of `config.settings.encode_changes`. Returns a line for each changed setting once
+        that is committed and every serving actor has it; otherwise the problem. Idempotent."""
+        request = Request(options)
         self._loop.settings.submit(request)
         self._runtime.wake()
         if request.done.wait(seconds):
-            return request.refusal
+            return request.lines, request.refusal
         request.done.set()
-        if not request.is_stored:
-            return f"the supervisor has not stored the change after {seconds:.0f} s: see `etcray config show`"
         return (
-            f"the change is stored, but {', '.join(request.waits_for)} has not applied it after "
-            f"{seconds:.0f} s: see `etcray status`; `etcray restart` applies it"
+            [],
+            f"the change is not finished after {seconds:.0f} s, see `etcray status`: {request.waits_for}",
         )
+
+    def configure(self, _before: bytes, _after: bytes, _seconds: float) -> str:
+        """Only commands of the previous release call this, and a missing method would end the process."""
+        return "the cluster runs a newer version of etcray: install that here too"
 
     def stop(self) -> None:
         """Stop all actors cleanly, and end the control loop. Idempotent. The caller kills the supervisor

@@ -6,6 +6,7 @@ kills it. So the names here never change.
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, Generic, NamedTuple, TypeVar
@@ -14,6 +15,7 @@ from etcray.protocol.member import ProposeReply, TransferReply, decode_propose_r
 from etcray.protocol.spec import ClusterSpec, decode_spec
 from etcray.runtime.ray_runtime import Failure, locator
 from etcray.supervisor.book import read_copy, write_copy
+from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind, encode_batch
 
 T = TypeVar("T")
 
@@ -71,3 +73,8 @@ FENCE: Final = Method("fence", _ignore)
 CONFIGURE: Final = Method("configure", _ignore)
 SET_HISTORY_COPIES: Final = Method("set_history_copies", _ignore)
 SET_PEERS: Final = Method("set_peers", _ignore)
+
+
+def own_batch(kind: CommandKind, request: bytes) -> bytes:
+    """The argument of PROPOSE. It is not deduplicated, so applying the command twice must change nothing."""
+    return encode_batch(Batch(INTERNAL_SESSION, secrets.randbits(62), 0, bytes([kind]), [request]))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 
+import msgspec
+
 from etcray.health.supervised import assess, conclude
 from etcray.health.timeline import Timeline
 from etcray.protocol.spec import ClusterSpec
@@ -40,7 +42,7 @@ class ControlLoop:
         )
         self.lifecycle.set_doubted(store.doubted(is_restarted=is_restarted))
         self.membership: MembershipController = MembershipController(self.lifecycle, store, self.machines)
-        self.settings = SettingsController(store)
+        self.settings = SettingsController(self.lifecycle, store, first_spec, note)
         self._gateways = GatewayController(self.lifecycle, store, self.machines, note)
         self._histories = HistoryController(self.lifecycle, store, self.machines, note)
         self.leftovers = Leftovers(runtime, self.lifecycle, store, self.machines, note)
@@ -51,12 +53,13 @@ class ControlLoop:
     def turn(self, usage: Usage | None = None) -> None:
         """Do everything that is due. `usage` decides which machines are too idle for a gateway."""
         self.settings.turn()
-        self._histories.turn()
+        self._histories.turn(is_current=self.settings.is_current)
         self.lifecycle.turn()
-        self.membership.turn()
+        self.membership.turn(is_current=self.settings.is_current)
         self._gateways.turn(usage)
         self._links.turn(members_of(self.lifecycle.records), self.lifecycle.clock())
         self.leftovers.turn()
+        self.settings.propose()
         self._pusher.turn()  # last, so that it sends the changes of this turn
 
     def answer(self) -> None:
@@ -71,6 +74,8 @@ class ControlLoop:
         spec = self.spec_store.spec
         report = make_report(self.lifecycle, spec, doing, membership.next_name, histories.roles)
         report = with_broken_links(report, self._links.broken)
+        if self.settings.awaits_launch:
+            report = msgspec.structs.replace(report, serving=False)
         seen = dataclasses.replace(
             observe(self.lifecycle, report, membership.facts),
             has_fixed_gateways=spec.gateway_plan is None,

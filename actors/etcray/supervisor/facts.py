@@ -3,10 +3,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from string import hexdigits
+from dataclasses import dataclass, replace
 from typing import Final
 
+from etcray.protocol.spec import Intent
 from etcray_storage.types import NOBODY, MemberId
 
 CAUGHT_UP_ENTRIES: Final = 1_000
@@ -53,41 +53,25 @@ class ObservedMember:
     """Its Ray node is being drained, or ended after a drain and has not returned."""
     may_lead: bool = True
     """Its node matches `--leader-on`, or that is not set."""
-
-    @property
-    def intent(self) -> str:
-        """The query part of the peer URL, which records why a learner was added. Empty for a permanent
-        learner. For a voter, see `vacancy`."""
-        return self.peer_urls[0].partition("?")[1:][1] if self.peer_urls else ""
+    intent: Intent | None = None
+    """None for a permanent learner, and for most voters."""
 
     @property
     def is_coming(self) -> bool:
         """Whether this is a learner that is to be promoted."""
-        return self.is_learner and bool(self.intent)
+        return self.is_learner and self.intent is not None
 
     @property
     def replaces(self) -> MemberId:
-        """The lost or drained voter that this member replaces, or NOBODY."""
-        return self._named("replaces")
+        return self.intent.replaces if self.intent else NOBODY
 
     @property
     def moves(self) -> MemberId:
-        """The healthy voter that this member takes over from, or NOBODY."""
-        return self._named("moves")
+        return self.intent.moves if self.intent else NOBODY
 
     @property
     def predecessor(self) -> MemberId:
         return self.replaces or self.moves
-
-    @property
-    def vacancy(self) -> MemberId:
-        """A removed voter that has no successor yet, or NOBODY. Any voter's peer URL may record it."""
-        return self._named("vacancy")
-
-    def _named(self, intent: str) -> MemberId:
-        key, _, value = self.intent.partition("=")
-        is_id = key == intent and value and all(digit in hexdigits for digit in value)
-        return MemberId(int(value, 16)) if is_id else NOBODY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,6 +98,18 @@ class Facts:
     """Where a new member may go. None: all members run on the supervisor's node."""
     node_count: int = 1
     """All live Ray nodes."""
+    intents: tuple[Intent, ...] = ()
+    """Each is also in its member, once that is in the list."""
+
+    @property
+    def vacancy(self) -> MemberId:
+        """A removed voter that has no successor yet, or NOBODY."""
+        return next((one.replaces for one in self.intents if one.member == NOBODY), NOBODY)
+
+    def with_intents(self, intents: tuple[Intent, ...]) -> Facts:
+        of = {one.member: one for one in intents}
+        members = tuple(replace(one, intent=of.get(one.id)) for one in self.members)
+        return replace(self, members=members, intents=intents)
 
     @property
     def voters(self) -> list[ObservedMember]:

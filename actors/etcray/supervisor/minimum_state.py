@@ -45,14 +45,17 @@ def raised(known: MinimumState, member: MemberId, status: MemberStatus, *, is_sy
     )
 
 
-def implied_index(member: MemberId, statuses: Collection[MemberStatus]) -> int:
+def implied_index(
+    member: MemberId, statuses: Collection[MemberStatus], starting: Iterable[MemberId] = ()
+) -> int:
     """A committed index that the member must have had, because otherwise a majority of the voters would lack
-    it. That majority could elect a leader without it. 0 while there is a leader, whose followers catch up."""
+    it. That majority could elect a leader without it. 0 while there is a leader, whose followers catch up.
+    Members that are `starting` may lack it too."""
     if not statuses or any(status.role == "leader" for status in statuses):
         return 0
     newest = max(statuses, key=lambda status: status.commit_index)
     voters = set(newest.membership.voters)
-    lacking = {member, *(one.member for one in statuses if one.last_index < newest.commit_index)}
+    lacking = {member, *starting, *(one.member for one in statuses if one.last_index < newest.commit_index)}
     return newest.commit_index if member in voters and 2 * len(lacking & voters) > len(voters) else 0
 
 

@@ -14,15 +14,15 @@ from functools import partial
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from etcray.protocol.spec import encode_spec
+from etcray.config.gateway_plan import urls_in_member_order
+from etcray.protocol.spec import ClusterSpec, encode_spec
 from etcray.supervisor import calls
 from etcray.supervisor.calls import CallError, Method
-from etcray.supervisor.gateways.gateway_plan import urls_in_member_order
 from etcray.supervisor.history.controller import HistoryController
 from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.pacing import Pace
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
-from etcray.supervisor.spec_store import SpecStore, settings_in
+from etcray.supervisor.spec_store import SpecStore
 from etcray.transport.link import Address
 
 RETRY_SECONDS: Final = 0.25
@@ -45,6 +45,10 @@ class _Delivery:
     is_in_flight: bool = False
     retry_at: float = 0.0
     sent_at: float | None = None
+
+
+def _settings_in(spec: ClusterSpec) -> object:
+    return spec.settings_version, spec.upkeep, spec.history
 
 
 class Pusher:
@@ -88,7 +92,7 @@ class Pusher:
 
     def without_settings(self) -> list[str]:
         """The serving actors that have not acknowledged the current settings, as of the last `turn`."""
-        wanted = settings_in(self._spec_store.spec)
+        wanted = _settings_in(self._spec_store.spec)
         return [
             name
             for (name, _), deliveries in self._deliveries.items()
@@ -125,7 +129,7 @@ class Pusher:
             yield _Update(calls.FENCE, addresses, lambda: (self._incarnations(),))
         yield _Update(calls.SET_STREAMS, addresses, lambda: (self._addresses(),))
         # Also sent to a new process, which may have been created just before a change.
-        yield _Update(calls.CONFIGURE, settings_in(spec), lambda: (encode_spec(spec),))
+        yield _Update(calls.CONFIGURE, _settings_in(spec), lambda: (encode_spec(spec),))
         if isinstance(record, HistoryRecord):
             peers = self._histories.peers_of(record)
             yield _Update(calls.SET_PEERS, peers, lambda: self._histories.arguments_for(peers))

@@ -60,6 +60,7 @@ class ActorRecord(ABC):
 
     reports_progress: ClassVar[bool] = False
     """Whether the actor's status is also polled while it opens."""
+    status: MemberStatus | GatewayStatus | HistoryStatus | None
 
     def __init__(self, name: str, ray_name: str, pin: NodePin | None, place: int) -> None:
         self.name: Final = name

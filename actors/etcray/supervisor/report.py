@@ -74,6 +74,7 @@ def make_report(
         cluster_version=max((status.cluster_version for status in statuses), default=versions.FIRST),
         supported_version=min((status.supported_version for status in statuses), default=versions.FIRST),
         configured_version=spec.upkeep.cluster_version,
+        is_version_held=spec.upkeep.is_version_held,
         tuning=spec.tuning,
         client_tls=spec.client_tls,
         authority=_authority_of(spec),

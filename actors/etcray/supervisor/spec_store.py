@@ -1,8 +1,9 @@
 """Owns the cluster's spec: all changes go through `SpecStore`.
 
-Each change atomically replaces `cluster.json` on the launcher's node. Every member's directory gets a copy
-(`push`), so that the cluster can be started from the members' disks alone; the highest version wins. Ray
-restarts a supervisor with its original spec, so it finds the newest one in the same way."""
+Each change atomically replaces `cluster.json` on the launcher's node, and every member's directory gets a
+copy (`push`). A start, and a supervisor that Ray has restarted with its original spec, take the newest copy
+that they find. That is what they need before there is a quorum: the members and their places. Its settings
+may be outdated; `settings` corrects them from the Raft log."""
 
 from __future__ import annotations
 
@@ -12,20 +13,18 @@ from typing import Any, Final
 
 import msgspec
 
+from etcray.config.gateway_plan import gateways_on
 from etcray.protocol.spec import (
     ClusterSpec,
-    Founder,
     GatewaySpec,
     HistoryCopy,
-    HistorySpec,
+    Intent,
     MemberSpec,
-    Upkeep,
     cluster_directory,
     gateway_actor_name,
     member_actor_name,
 )
 from etcray.supervisor.calls import READ_SPEC
-from etcray.supervisor.gateways.gateway_plan import gateways_on
 from etcray.supervisor.placement.matching import nodes_at, pins_of
 from etcray.supervisor.records import MemberRecord
 from etcray.supervisor.runtime import Runtime
@@ -35,14 +34,6 @@ COPIES_SECONDS: Final = 5.0
 """How long a restarted supervisor waits for the members' copies."""
 FIRST_VERSION: Final = 1
 """Of the spec with which a launch creates or restores a cluster."""
-
-
-Settings = tuple[Upkeep, HistorySpec | None]
-"""The parts of a spec that can change at run time."""
-
-
-def settings_in(spec: ClusterSpec) -> Settings:
-    return spec.upkeep, spec.history
 
 
 class SpecStore:
@@ -151,11 +142,14 @@ class SpecStore:
     def record_history(self, copies: tuple[HistoryCopy, ...], last_number: int) -> None:
         self._change(history_copies=copies, last_history_copy=last_number)
 
-    def configure(self, upkeep: Upkeep, history: HistorySpec | None) -> None:
-        """Raises DataDirectoryError if it cannot be stored; nothing is changed then."""
-        changed = self._changed(upkeep=upkeep, history=history)
-        self._runtime.save_spec(cluster_directory(changed), changed)
-        self.spec, self.problem = changed, ""
+    def record_intents(self, intents: tuple[Intent, ...]) -> None:
+        self._change(intents=intents)
+
+    def replace(self, spec: ClusterSpec) -> None:
+        """Take a spec that was derived from the current one."""
+        if spec != self.spec:
+            self.spec = spec
+            self._change()
 
     def formed(self, unopened: Collection[str]) -> None:
         """Mark the cluster as formed. From now on, only the founders in `unopened` may start with an empty
@@ -168,17 +162,14 @@ class SpecStore:
             self._change(formed=True, members=members)
 
     def _change(self, **changes: Any) -> None:
-        self.spec = self._changed(**changes)
+        founders, version = self.spec.first_members, self.spec.version + 1
+        self.spec = msgspec.structs.replace(self.spec, version=version, founders=founders, **changes)
         self._save()
-
-    def _changed(self, **changes: Any) -> ClusterSpec:
-        founders: tuple[Founder, ...] = self.spec.first_members
-        return msgspec.structs.replace(self.spec, version=self.spec.version + 1, founders=founders, **changes)
 
     def _save(self) -> None:
         try:
             self._runtime.save_spec(cluster_directory(self.spec), self.spec)
         except DataDirectoryError as error:
-            self.problem = f"the supervisor keeps the cluster's state only in the members' copies: {error}"
+            self.problem = f"the supervisor keeps the cluster's state only with the members: {error}"
         else:
             self.problem = ""

@@ -26,6 +26,7 @@ import msgspec
 
 from etcray import Cluster
 from etcray.config.client_tls import files_for_own_clients
+from etcray.config.gateway_plan import compose_gateway
 from etcray.config.gateways import free_ports
 from etcray.config.option_table import LaunchOptions, options_from
 from etcray.launching.launch import FACTORIES, Factories
@@ -33,7 +34,6 @@ from etcray.protocol.spec import GatewaySpec
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_connection, ray_runtime
 from etcray.runtime.log_places import Everywhere
-from etcray.supervisor.gateways.gateway_plan import compose_gateway
 from etcray.supervisor.placement.matching import ANY, pin_of, suited
 from etcray_bench.systems import agents
 from etcray_bench.systems.hosted import answer_lines, own_stdout, packed, send_error, send_response

@@ -71,6 +71,8 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     """Made between two scheduled backups. It does not count for `keep`, and is soon removed."""
     inline: builtins.bytes = b""
     """If not empty, the content of the last of `parts`, which then has no file. No other backup shares it."""
+    settings: builtins.bytes = b""
+    """`Control.settings`, which a restore only shows. Releases that do not know this field ignore it."""
 
     @property
     def lineage(self) -> Lineage:

@@ -63,6 +63,7 @@ class Content(NamedTuple):
     users: Users = Users()
     current_values: Iterable[pa.Table] = ()
     """The rows of redacted keys at the snapshot's position."""
+    settings: bytes = b""
 
     def is_in(self, backup: Backup) -> bool:
         """Whether nothing has changed since that backup."""
@@ -122,6 +123,7 @@ def add_backup(
             ancestors=snapshot.lineage.ancestors,
             is_continuous=is_continuous,
             inline=copier.inline,
+            settings=content.settings,
         )
         if not is_continuous:  # it may be the only one that is kept, so it gets a listing of its own
             directory.refresh()

@@ -13,7 +13,7 @@ in the range.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import count, takewhile
 from operator import methodcaller
 from pathlib import Path
@@ -23,10 +23,10 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
 
+from etcray_storage.control import ErasureRecord, with_redactions, within_limit
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history import times
-from etcray_storage.history.copying import with_missed
-from etcray_storage.history.erasures import NO_LIMIT, Erasure, within_limit, without_values
+from etcray_storage.history.erasures import Erasure, at_position, with_logged, without_values
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.merge import KEYS_SCHEMA, newest_of_each, sorted_by_key
 from etcray_storage.history.parts import row_groups, why_damaged, write_part
@@ -58,44 +58,17 @@ def request_erasure(
     return erasure
 
 
-def set_redacted(store: HistoryStore, prefixes: Sequence[bytes], now_ms: int) -> None:
-    """Redact exactly these prefixes from now on; `erase_due` removes their stored values. Raises
-    StorageFullError."""
+def adopt(
+    store: HistoryStore, logged: Sequence[ErasureRecord], redacted: Collection[bytes], now_ms: int
+) -> None:
+    """Record the log's erasures, and redact its prefixes and those in `redacted` from now on; `erase_due`
+    removes the values. Raises StorageFullError."""
     with store.changing:
-        known, position = store.manifest.erasures, store.position
-        in_force = {one.key for one in known if one.is_in_force}
-        if in_force == set(prefixes):
-            return
-        erasures = [
-            msgspec.structs.replace(one, before=position + 1)
-            if one.is_in_force and one.key not in prefixes
-            else one
-            for one in known
-        ]
-        erasures += [
-            Erasure(id=number, kind="redact", key=key, is_prefix=True, before=NO_LIMIT, revision=position)
-            for number, key in enumerate(sorted(set(prefixes) - in_force), _next_id(store, now_ms))
-        ]
-        store.amend(erasures=tuple(erasures))
-
-
-def adopt(store: HistoryStore, erasures: Sequence[Erasure]) -> None:
-    """Record these earlier erasures, except the ones that the store already has. Raises StorageFullError."""
-    with store.changing:
-        known = {one.id: one for one in store.manifest.erasures}
-        missing = {one.id: one for one in erasures if one.id not in known}
-        if missing:
-            store.amend(erasures=tuple(one for _, one in sorted((known | missing).items())))
-
-
-def adopt_missed(store: HistoryStore, others: Sequence[Erasure]) -> bool:
-    """Record the erasures that another copy has and this one lacks. True if there are any. Raises
-    StorageFullError."""
-    with store.changing:
-        merged = with_missed(store.manifest.erasures, others)
-        if is_changed := merged != store.manifest.erasures:
-            store.amend(erasures=merged)
-    return is_changed
+        prefixes = {*redacted, *(one.key for one in logged if one.is_in_force)}
+        merged = with_logged(store.manifest.erasures, logged)
+        erasures = with_redactions(merged, Erasure, prefixes, store.position, _next_id(store, now_ms))
+        if (erasures := at_position(within_limit(erasures), store.position)) != store.manifest.erasures:
+            store.amend(erasures=erasures)
 
 
 def _next_id(store: HistoryStore, now_ms: int) -> int:
@@ -173,8 +146,9 @@ def _erase(store: HistoryStore, erasure: Erasure, is_cancelled: Callable[[], boo
             _rewrite(store, part, erasure, kept, is_cancelled)
     if not is_cancelled():
         with store.changing:
-            before = next(one.before for one in store.manifest.erasures if one.id == erasure.id)
-            if before <= erasure.before:  # otherwise another copy's record has extended it meanwhile
+            if all(
+                one.before <= erasure.before for one in _now(store, erasure)
+            ):  # the log may have extended it
                 store.amend(erasures=_changed(store, erasure, state="done"))
 
 
@@ -198,7 +172,7 @@ def _rewrite(
     try:
         with store.changing:
             parts = tuple(new if one == part else one for one in store.manifest.parts)
-            values = next(one.values for one in store.manifest.erasures if one.id == erasure.id)
+            values = max((one.values for one in _now(store, erasure)), default=0)
             values += removed if erasure.state == "pending" else 0
             store.amend(parts=parts, erasures=_changed(store, erasure, values=values))
     except StorageFullError:
@@ -206,11 +180,19 @@ def _rewrite(
         raise
 
 
-def _changed(store: HistoryStore, erasure: Erasure, **fields: Any) -> tuple[Erasure, ...]:
-    return tuple(
-        msgspec.structs.replace(one, **fields) if one.id == erasure.id else one
+def _now(store: HistoryStore, erasure: Erasure) -> list[Erasure]:
+    """The erasure's current record, if any. A redaction gets a new ID when the log has it."""
+    return [
+        one
         for one in store.manifest.erasures
-    )
+        if one.identity == erasure.identity
+        or (one.is_in_force and erasure.is_in_force and one.key == erasure.key)
+    ]
+
+
+def _changed(store: HistoryStore, erasure: Erasure, **fields: Any) -> tuple[Erasure, ...]:
+    changed = {one: msgspec.structs.replace(one, **fields) for one in _now(store, erasure)}
+    return tuple(changed.get(one, one) for one in store.manifest.erasures)
 
 
 def _count(rows: pa.Table, erasure: Erasure, kept: pa.Table) -> int:

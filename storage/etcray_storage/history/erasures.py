@@ -11,38 +11,20 @@ A removed value is NULL in its row; the rest of the row stays. There are two kin
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final, Literal
+from typing import Literal
 
 import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
 
-HISTORY_ERASURES_MAX: Final = 10_000
-"""Finished erasures that the history remembers, newest first. Redactions are never forgotten."""
-
-NO_LIMIT: Final = 2**63 - 1
-"""`Erasure.before` of a redaction that is in force."""
+from etcray_storage.control import NO_LIMIT, ErasureRecord
 
 
-class Erasure(msgspec.Struct, frozen=True, kw_only=True):
-    """One request to remove values."""
+class Erasure(ErasureRecord, frozen=True, kw_only=True):
+    """A request to remove values, and one copy's progress with it."""
 
-    id: int
-    """Unique and increasing: the time of the request in microseconds."""
-    kind: Literal["erase", "redact"]
-    key: bytes
-    is_prefix: bool
-    before: int
-    """It covers the rows of lower revisions."""
-    revision: int
-    """The history's position at the request. An erasure keeps the values that were current then."""
-    requested_by: str = ""
-    values: int = 0
-    """How many it removed from the history's files."""
     state: Literal["pending", "done", "repeat"] = "pending"
-    """`repeat`: it was done, but its rows are being fetched from the members again."""
-    is_cut: bool = False
-    """The history was cut back to before the request, so a value that it removed may be current again."""
+    """`repeat`: its values were counted before, and it runs again on other files."""
 
     @property
     def time_ms(self) -> int:
@@ -55,15 +37,6 @@ class Erasure(msgspec.Struct, frozen=True, kw_only=True):
             return self.key + b"\0"
         trimmed = self.key.rstrip(b"\xff")
         return trimmed and trimmed[:-1] + bytes((trimmed[-1] + 1,))
-
-    @property
-    def is_in_force(self) -> bool:
-        """Whether it applies to new writes."""
-        return self.before == NO_LIMIT
-
-    @property
-    def removes_current_values(self) -> bool:
-        return self.kind == "redact" or self.is_cut
 
     def overlaps(self, start: bytes, end: bytes) -> bool:
         """Whether it covers a key from `start` to `end`. `end` is exclusive; empty means unbounded."""
@@ -116,10 +89,36 @@ def at_position(erasures: Iterable[Erasure], position: int) -> tuple[Erasure, ..
     )
 
 
-def within_limit(erasures: Sequence[Erasure]) -> tuple[Erasure, ...]:
-    finished = [one.id for one in erasures if one.state == "done" and not one.removes_current_values]
-    forgotten = set(finished[:-HISTORY_ERASURES_MAX])
-    return tuple(one for one in erasures if one.id not in forgotten)
+def with_logged(own: Sequence[Erasure], logged: Sequence[ErasureRecord]) -> list[Erasure]:
+    """This copy's erasures, with those of the log in the log's form. One that the copy began as a redaction
+    of its own, before the log had it, keeps its progress."""
+    merged = {one.identity: one for one in own}
+    identities = {one.identity for one in logged}
+    begun = {one.key: one for one in own if one.is_in_force and one.identity not in identities}
+    for record in logged:
+        known = merged.get(record.identity)
+        if known is None and record.is_in_force and record.key in begun:
+            known = merged.pop(begun.pop(record.key).identity)
+        fields = msgspec.structs.asdict(record)
+        if known is None:
+            fields["state"] = "repeat" if record.kind == "erase" else "pending"
+        else:
+            fields["state"] = known.state if record.before <= known.before else "repeat"
+            fields |= {"values": max(known.values, record.values), "is_cut": known.is_cut or record.is_cut}
+        merged[record.identity] = Erasure(**fields)
+    return [merged[identity] for identity in sorted(merged)]
+
+
+def unlogged(own: Sequence[Erasure], logged: Sequence[ErasureRecord]) -> list[ErasureRecord]:
+    """What this copy has to add to the log. Redactions that are in force come from the settings."""
+    values = {one.identity: one.values for one in logged}
+    records = (_as_record(one) for one in own if not one.is_in_force)
+    counted = (one if one.kind == "erase" else msgspec.structs.replace(one, values=0) for one in records)
+    return [one for one in counted if one.values > values.get(one.identity, -1)]
+
+
+def _as_record(erasure: Erasure) -> ErasureRecord:
+    return ErasureRecord(**{name: getattr(erasure, name) for name in ErasureRecord.__struct_fields__})
 
 
 def without_payloads(entries: pa.Table, erasures: Sequence[Erasure]) -> pa.Table:

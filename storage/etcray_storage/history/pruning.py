@@ -3,7 +3,7 @@
 Pruning is retention by size. It has to write the state at the cut before it can remove anything, so the
 history's directory holds a reserve (`Ballast`) that is released when the disk has no other space.
 
-Each pruning is recorded in `prunings.json`, so that the other copies of the history can repeat it.
+A copy lists the prunings that it has made in `prunings.json`, and repeats the others that the log has.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from etcray_storage.control import PRUNINGS_MAX, Pruning
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.files.disk_space import Ballast, free_bytes
 from etcray_storage.history.manifest import read_checked, write_checked
@@ -23,17 +24,6 @@ from etcray_storage.history.store import HistoryStore
 from etcray_storage.limits import BALLAST_BYTES, DISK_FREE_ENOUGH_BYTES
 
 PRUNINGS: Final = "prunings.json"
-PRUNINGS_MAX: Final = 16
-"""This many of the newest prunings are remembered."""
-
-
-class Pruning(msgspec.Struct, frozen=True):
-    """One request to prune."""
-
-    id: int
-    """Its time in microseconds."""
-    keep_bytes: int | None
-    """None: everything was dropped."""
 
 
 class _Prunings(msgspec.Struct, frozen=True):
@@ -42,12 +32,15 @@ class _Prunings(msgspec.Struct, frozen=True):
 
 
 def read_prunings(directory: Path) -> tuple[Pruning, ...]:
-    """The recorded prunings, oldest first. A missing or unreadable file counts as empty, so this copy then
-    repeats the prunings of other copies."""
+    """The recorded prunings, oldest first. A missing or unreadable file counts as empty."""
+    return _read(directory) or ()
+
+
+def _read(directory: Path) -> tuple[Pruning, ...] | None:
     try:
         return msgspec.json.decode(read_checked(directory / PRUNINGS), type=_Prunings).prunings
     except (OSError, StorageCorruptError, msgspec.MsgspecError):
-        return ()
+        return None if (directory / PRUNINGS).exists() else ()
 
 
 def record_pruning(directory: Path, pruning: Pruning) -> None:
@@ -59,6 +52,16 @@ def record_pruning(directory: Path, pruning: Pruning) -> None:
 def missed_prunings(own: Sequence[Pruning], others: Sequence[Pruning]) -> list[Pruning]:
     forgotten_before = own[0].id if len(own) >= PRUNINGS_MAX else 0
     return [one for one in others if one not in own and one.id > forgotten_before]
+
+
+def due_prunings(directory: Path, logged: Sequence[Pruning]) -> list[Pruning]:
+    """The log's prunings that this copy has to repeat. If its list is damaged, they count as made: repeating
+    an old one would drop newer revisions."""
+    if (own := _read(directory)) is not None:
+        return missed_prunings(own, logged)
+    with suppress(StorageFullError):
+        write_checked(directory / PRUNINGS, _Prunings(1, tuple(logged)))
+    return []
 
 
 def make_reserve(store: HistoryStore) -> None:

@@ -42,8 +42,10 @@ from etcray_storage.commands import (
     decode_prefix_quotas,
     decode_source_changes,
     decode_space_report,
+    decode_version,
     encode_level,
 )
+from etcray_storage.control import AddRemovals, SetSettings, decode_change
 from etcray_storage.errors import EtcdError, error_by_number
 from etcray_storage.limits import REQUEST_BYTES_MAX
 from etcray_storage.machine import plain, validate
@@ -52,6 +54,7 @@ from etcray_storage.machine.alarms import Alarms
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.budget import Budget
 from etcray_storage.machine.clock import Clock
+from etcray_storage.machine.control import ControlRecords
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.members import Members
 from etcray_storage.machine.operations import check_put_applies, execute_delete_range, execute_put
@@ -99,10 +102,11 @@ _TXN_OPS_UNLIMITED = REQUEST_BYTES_MAX
 may be set differently on every gateway, and members must not disagree about it."""
 
 _WRAPPERS: Final = frozenset((CommandKind.AS_USER, CommandKind.RECONFIGURE_AS_USER))
-_NOT_PLAIN: Final = frozenset({*_WRAPPERS, int(CommandKind.CLUSTER_VERSION), int(CommandKind.SOURCE_CHANGES)})
-"""Kinds that a client's command cannot run directly: the wrappers, and two kinds that only the cluster's own
-batches may use. CLUSTER_VERSION stops the member if the version is too new, and SOURCE_CHANGES writes at
-revisions of the sender's choice."""
+_ONLY_OWN: Final = (CommandKind.CLUSTER_VERSION, CommandKind.SOURCE_CHANGES, CommandKind.CONTROL)
+"""Only the cluster's own batches may use these, also without authentication. CLUSTER_VERSION stops the member
+if the version is too new, and SOURCE_CHANGES writes at revisions of the sender's choice."""
+_NOT_PLAIN: Final = frozenset({*_WRAPPERS, *map(int, _ONLY_OWN)})
+"""Kinds that a client's command cannot run directly."""
 _READ_WRAPPERS: Final = frozenset((ReadKind.AS_USER, ReadKind.KEY_AS_USER))
 _OWN: Final = ByUser(OWN, 0, 0, 0, 0, b"")
 
@@ -125,6 +129,7 @@ class Handlers:
         quotas: Quotas,
         version: Version,
         source: Source,
+        control: ControlRecords,
     ) -> None:
         self._store = store
         self._leases = leases
@@ -134,6 +139,7 @@ class Handlers:
         self._quotas = quotas
         self._version = version
         self._source = source
+        self._control = control
         self._access = Access(auth, store)
         self.budget = Budget(store)
         self.index = Index(0)
@@ -167,6 +173,7 @@ class Handlers:
             CommandKind.PREFIX_QUOTAS: (decode_prefix_quotas, may.own, self._quotas.set),
             CommandKind.CLUSTER_VERSION: (decode_cluster_version, may.own, self._version.raise_to),
             CommandKind.SOURCE_CHANGES: (decode_source_changes, may.own, self._source_changes),
+            CommandKind.CONTROL: (decode_change, may.own, self._change_control),
             CommandKind.AUTH_ENABLE: (decode_auth_enable, may.admin, auth.enable),
             CommandKind.AUTH_DISABLE: (AuthDisableRequest.FromString, may.admin, auth.disable),
             CommandKind.USER_ADD: (AuthUserAddRequest.FromString, may.admin, auth.add_user),
@@ -227,6 +234,7 @@ class Handlers:
             ReadKind.MAY: (decode_permission_check, may.check, lambda _check: b""),
             ReadKind.READABLE: (bytes, may.signed_in, may.readable),
             ReadKind.CHILDREN: (decode_level, may.signed_in, self._find_children),
+            ReadKind.CONTROL: (decode_version, may.own, self._control.newer_than),
         }
 
     # --- dispatch -----------------------------------------------------------------------------
@@ -387,6 +395,10 @@ class Handlers:
     def _source_changes(self, command: SourceChanges) -> bytes:
         self._refuse_write(needs_space=len(command.changes) > 0)
         return self._source.apply(command, self.index, self._clock.time_ms)
+
+    def _change_control(self, change: SetSettings | AddRemovals) -> bytes:
+        """No alarm refuses this, because a setting may be what ends the alarm."""
+        return self._control.apply(change, self._store.revision, self._clock.time_ms)
 
     def _refuse_write(self, needs_space: bool) -> None:
         if self._alarms.corrupt:

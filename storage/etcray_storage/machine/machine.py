@@ -26,11 +26,13 @@ from etcray_storage.commands import (
     decode_batch,
     decode_payload,
 )
+from etcray_storage.control import Control
 from etcray_storage.limits import CACHE_BYTES, MIB
 from etcray_storage.machine import (
     alarms,
     auth,
     clock,
+    control,
     leases,
     members,
     plain,
@@ -43,6 +45,7 @@ from etcray_storage.machine import (
 from etcray_storage.machine.alarms import Alarms
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.clock import Clock
+from etcray_storage.machine.control import ControlRecords
 from etcray_storage.machine.handlers import Handlers
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.members import ListedMember, Members
@@ -100,6 +103,7 @@ class StateMachine:
         self._quotas = Quotas(self._store)
         self._version = Version()
         self._source = Source(self._store, self.leases)
+        self._control = ControlRecords()
         self._handlers = Handlers(
             self._store,
             self.leases,
@@ -110,6 +114,7 @@ class StateMachine:
             self._quotas,
             self._version,
             self._source,
+            self._control,
         )
 
     @property
@@ -185,6 +190,11 @@ class StateMachine:
     def cluster_version(self) -> int:
         """See `versions`. May be read without the lock."""
         return self._version.value
+
+    @property
+    def control(self) -> Control:
+        """The control records. May be read without the lock."""
+        return self._control.value
 
     @property
     def state_hash(self) -> int:
@@ -471,6 +481,7 @@ class StateMachine:
             + self._quotas.take_items()
             + self._version.take_items()
             + self._source.take_items()
+            + self._control.take_items()
             + self._state_hash.take_items(),
             self.membership,
         )
@@ -502,6 +513,7 @@ class StateMachine:
         self._auth.restore(of_part.pop(auth.PART, []))
         self._quotas.restore(of_part.pop(quotas.PART, []))
         self._source.restore(of_part.pop(source.PART, []))
+        self._control.restore(of_part.pop(control.PART, []))
         if applied_index:
             self._state_hash.restore(next(iter(of_part.pop(state_hash.PART, [])), None))
         assert not of_part, f"state items of unknown parts: {', '.join(sorted(of_part))}"

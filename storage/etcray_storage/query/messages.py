@@ -56,6 +56,8 @@ class Query(msgspec.Struct, frozen=True):
     """The revision at which `readable` was checked. Newer rows are hidden. Ignored without `readable`."""
     only_columns: bool = False
     """Do not run it: the result has its columns, and no rows."""
+    withheld: str = ""
+    """If set, a query that reads a value fails with this text."""
     postgres: dict[str, str] | None = None
     """The settings of the PostgreSQL session that it comes from, which also gives it PostgreSQL's catalog."""
     warning: str = ""

@@ -77,6 +77,7 @@ from etcray_storage.query.schema import (
     ROOT_ONLY,
     TABLE_FUNCTIONS,
     TABLES,
+    WITHHELD_MARK,
     GapTime,
     statements,
 )
@@ -288,6 +289,7 @@ class Sandbox:
             position=run.position,
             gaps=run.unknown,
             has_pairs="pairs" in relations,
+            withheld=run.query.withheld,
             unknown_times=unknown_times,
             suspects=run.timeline.suspects,
         )
@@ -397,6 +399,8 @@ class Sandbox:
             )
         if error.failure is Failure.DENIED:
             return REFUSED, f"queries may only read the history tables: {message}"
+        if run.query.withheld and WITHHELD_MARK in message:
+            return UNAVAILABLE, run.query.withheld
         if RETENTION_MARK in message:
             return RETENTION, message.partition(RETENTION_MARK)[2]
         return INVALID, message

@@ -37,6 +37,8 @@ from etcray_storage.query.sql_tokens import literal
 from etcray_storage.timeline import Suspect
 
 RETENTION_MARK: Final = "etcray history: "
+WITHHELD_MARK: Final = "etcray values: "
+"""Begins the error for a value that `Query.withheld` hides."""
 
 LAST_TIME_MS: Final = 253_370_764_800_000
 """The year 9999. It and all later times, such as 'infinity', stand for the newest revision."""
@@ -177,6 +179,7 @@ def statements(
     unknown_times: Sequence[UnknownTime] = (),
     has_pairs: bool = False,
     suspects: Sequence[Suspect] = (),
+    withheld: str = "",
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -213,6 +216,8 @@ def statements(
         decoded = "decoded" if exported else "decode_kubernetes(value, main)"
         chosen.insert(0, _json_macro("value_json", "value, main, decoded", decoded))
     rows = _exported_rows(exported) if exported else _rows(parts) if gap_times is None else _READABLE_ROWS
+    if withheld:  # the optimizer drops the column, and so the error, if the query does not need it
+        rows = rows.replace(_SHOWN["value"], f"error({literal(WITHHELD_MARK + withheld)})::BLOB AS value")
     return [rows, _dated(suspects), *_revisions(position, gaps, gap_times, unknown_times), *chosen]
 
 

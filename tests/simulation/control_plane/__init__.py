@@ -6,7 +6,8 @@
 
 What is real
     `ControlLoop` with everything below it, `identity.decide`, the placement of a new cluster, the replicated
-    member list, and the leader's rules for membership changes.
+    member list and control records, the leader's rules for membership changes, and the history's
+    `ControlCache`.
 
 What is simulated
     *Ray* (`world`) implements the supervisor's `Runtime`. Time advances in steps of one second. Calls are
@@ -15,14 +16,16 @@ What is simulated
     missed within one step. Members reach each other only at the addresses that the supervisor has pushed.
     *Faults* (`scenario`): actors and the supervisor crash; hosts pause, reboot, are renamed, drained and
     lost; volumes are mounted late, wiped, damaged, cloned or read-only; the whole Ray cluster is lost, and
-    starts again before its disks are back. An operator resizes the cluster and changes its settings.
+    starts again before its disks are back. An operator resizes the cluster, changes its settings and
+    redactions, also by a start's options, and erases keys. Some clusters begin at an earlier cluster version.
 
 What is checked
     One cluster for each name: no launch opens one cluster while another's writes are visible, unless the
     operator selects it. No acknowledged write is lost. No intact copy is destroyed: only the directories of
     removed members are set aside, the most complete history is never discarded, no member with an intact disk
     is replaced before `--replace-after`, and none is built on a machine whose volume is awaited. In the end
-    the membership is full and spread, the history has its copies, and every actor has the current state.
+    the membership is full and spread, the history has its copies, and every actor has the current state. No
+    acknowledged setting, redaction or erasure is undone, in the log or in a copy (`promises`).
 
 Out of scope
     Raft itself (`tests.simulation`), partitions between live nodes, the autoscaler, and real files.

@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
+from contextlib import nullcontext
 from dataclasses import dataclass, field
+from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from etcray.history.links import NoAnswerError
+from etcray.history.maintenance.control import ControlCache
 from etcray.member.consensus.reconfiguration import LeaderView, check_change
 from etcray.protocol import member as api
 from etcray.protocol.counts import Durations, MemberCounts, PeerCounts
@@ -15,9 +21,18 @@ from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.history import CopyStatus, HistoryStatus
 from etcray.protocol.spec import ClusterSpec, decode_spec, encode_spec, peer_url
 from etcray.support.process_usage import ProcessUsage
-from etcray_storage import commands
+from etcray_storage import commands, control, versions
 from etcray_storage.commands import BatchAnswer, CommandKind
-from etcray_storage.errors import DataDirectoryError, EtcdError, QuarantinedError
+from etcray_storage.control import NO_LIMIT, Control
+from etcray_storage.errors import (
+    NOT_CAPABLE,
+    DataDirectoryError,
+    EtcdError,
+    QuarantinedError,
+    error_by_number,
+)
+from etcray_storage.history.erasing import request_erasure
+from etcray_storage.history.erasures import Erasure
 from etcray_storage.machine.members import ListedMember, Members
 
 if TYPE_CHECKING:
@@ -45,9 +60,11 @@ class ViolationError(AssertionError):
 
 @dataclass(eq=False)
 class Entry:
-    """A committed log entry, with the member list after it."""
+    """A committed log entry, with the replicated state after it."""
 
     members: Members
+    control: Control
+    version: int
 
 
 @dataclass(eq=False)
@@ -62,6 +79,7 @@ class Directory:
     written_at: float = 0.0
     spec: ClusterSpec | None = None
     is_damaged: bool = False
+    erasures: tuple[Erasure, ...] = ()
 
 
 @dataclass
@@ -127,6 +145,7 @@ class Actor:
 class Gateway(Actor):
     history: Any = None
     urls: tuple[str, ...] = ()
+    supported_version = versions.NEWEST
 
     def __init__(self, world: World, host: Host, ray_name: str, _spec: bytes) -> None:
         super().__init__(world, host, ray_name, b"")
@@ -145,16 +164,73 @@ class Gateway(Actor):
         pass
 
     def status(self) -> bytes:
-        return api.encode(GatewayStatus(index=0, endpoint="", process_id=self.process_id, counters=None))
+        return api.encode(
+            GatewayStatus(
+                index=0,
+                endpoint="",
+                process_id=self.process_id,
+                counters=None,
+                supported_version=self.supported_version,
+            )
+        )
+
+
+class Store:
+    """What `ControlCache` needs of a history's store."""
+
+    directory = Path("/nonexistent")
+    changing = nullcontext()
+
+    def __init__(self, directory: Directory) -> None:
+        self.manifest = directory
+
+    @property
+    def position(self) -> int:
+        return len(self.manifest.log)
+
+    def snapshot(self) -> Any:
+        return SimpleNamespace(release=lambda: None, sealed=(), tail=(), erasures=self.manifest.erasures)
+
+    def amend(self, erasures: tuple[Erasure, ...]) -> None:
+        self.manifest.erasures = erasures
 
 
 class History(Actor):
+    """It runs the real `ControlCache`, and is that cache's way to the leader."""
+
     is_active = False
+    control: Any = None
 
     def open(self) -> bytes:
         self._open_directory(0)
         self.is_open = True
+        self.control = self.control or ControlCache(self.cluster, Store(self.directory), self, bool)
         return self.status()
+
+    def configure(self, spec: bytes) -> None:
+        self.control.configure(decode_spec(spec))
+
+    def erase(self, key: bytes) -> bool:
+        """True if it is acknowledged."""
+        request_erasure(
+            Store(self.directory), key, is_prefix=False, before=NO_LIMIT, requested_by="", now_ms=0
+        )
+        return not self.control.confirm() and not self.control.propose_own()
+
+    def read(self, questions: list[tuple[int, bytes]], *_options: object) -> Any:
+        records = self._leader().log[-1].control
+        return SimpleNamespace(
+            bodies=[b"" if questions[0][1] == control.encode(records.version) else control.encode(records)]
+        )
+
+    def propose(self, _kind: int, request: bytes, _is_cancelled: object) -> None:
+        self._leader().change_control(request)
+
+    def _leader(self) -> Member:
+        for member in self.world.running(Member):
+            if self.addresses.get(member.id) == member.process_id and member.has_quorum:
+                return member
+        raise NoAnswerError("there is no leader")
 
     def set_peers(self, _peers: dict[str, Any], is_active: bool, _is_one_starting: bool) -> None:
         self.is_active = is_active
@@ -168,10 +244,14 @@ class History(Actor):
         self.is_open = False
 
     def follow(self, members: list[Member]) -> None:
+        if self.world.time % 10 == 0 and not self.control.confirm():
+            self.world.check_copy(self)
+            self.control.propose_own()
         for member in members:
-            if self.addresses.get(member.id) == member.process_id and len(member.log) > len(
+            is_ahead = self.addresses.get(member.id) == member.process_id and len(member.log) > len(
                 self.directory.log
-            ):
+            )
+            if is_ahead and not self.control.require(member.log[-1].control.version):
                 self.directory.log, self.directory.written_at = member.log, self.world.time
 
     def status(self) -> bytes:
@@ -192,6 +272,7 @@ class History(Actor):
             problem="",
             damage=[],
             copy=CopyStatus(),
+            supported_version=versions.NEWEST,
             **dict.fromkeys(zeros, 0),
         )
         return api.encode(status)
@@ -219,7 +300,16 @@ class Member(Actor):
 
     @property
     def members(self) -> Members:
-        return self.log[-1].members if self.log else self._founders
+        return self.last.members
+
+    @property
+    def last(self) -> Entry:
+        return self.log[-1] if self.log else Entry(self._founders, Control(), versions.FIRST)
+
+    @property
+    def has_quorum(self) -> bool:
+        is_current = all(one.directory.term <= self.directory.term for one in self._followers())
+        return self.leader == self.id and is_current and self._is_quorum(self._followers())
 
     def open(self) -> bytes:
         """Refuses what `member.recovery` refuses."""
@@ -274,6 +364,10 @@ class Member(Actor):
             peers=tuple(api.PeerView(one.id, len(one.log), 0.0, False) for one in self.peers if leads),
             counts=self._counts() if self.is_open else None,
             stream=api.StreamAddress(hostname=self.host.name, unix_path="", port=self.process_id),
+            cluster_version=self.last.version,
+            supported_version=versions.NEWEST,
+            settings_version=self.last.control.settings_version,
+            settings=self.last.control.settings,
         )
         return api.encode(status)
 
@@ -290,19 +384,28 @@ class Member(Actor):
             return api.encode(api.ProposeReply(api.Outcome.NOT_LEADER, 0, 0, self.id, None))
         matched = {one.id: len(one.log) for one in self._followers()}
         view = LeaderView(self.id, self.members.all, len(self.log), matched, frozenset([self.id, *matched]))
-        apply, decode = COMMANDS[kind]
         try:
-            if (error := check_change(kind, request, view)) is not None:
+            if kind == CommandKind.CONTROL:
+                self.change_control(request)
+            elif (error := check_change(kind, request, view)) is not None:
                 raise error
-            changed = copy.copy(self.members)
-            apply(changed, decode(request))
+            else:
+                apply, decode = COMMANDS[kind]
+                apply(changed := copy.copy(self.members), decode(request))
+                self.world.check_change(self, decode(request))
+                self._commit(self._followers(), members=changed)
         except EtcdError as error:
             number = error.number
-        else:
-            self.world.check_change(self, decode(request))
-            self._commit(changed, self._followers())
         answer = BatchAnswer(0, 0, [0], [number], [b""])
         return api.encode(api.ProposeReply(api.Outcome.ANSWERED, self.id, 0, self.id, answer))
+
+    def change_control(self, request: bytes) -> None:
+        if self.last.version < versions.CONTROL_RECORDS:
+            raise error_by_number(NOT_CAPABLE.number)
+        change, now_ms = control.decode_change(request), int(self.world.time * 1000)
+        self._commit(
+            self._followers(), control=control.changed(self.last.control, change, len(self.log), now_ms)
+        )
 
     def transfer_leadership(self, request: bytes) -> bytes:
         target, outcome = api.decode_transfer_request(request).target, api.Outcome.NOT_LEADER
@@ -320,7 +423,7 @@ class Member(Actor):
         term = 1 + max(one.directory.term for one in (self, *voters))
         for one in (self, *voters):
             one.directory.term, one.leader = term, self.id
-        self._commit(self.members, voters)
+        self._commit(voters)
         return True
 
     def lead(self) -> None:
@@ -330,10 +433,13 @@ class Member(Actor):
         if not (is_current and self._is_quorum(followers) and self.id in self.members.membership.voters):
             self.leader = 0
             return
+        wanted = self.cluster.upkeep.cluster_version
+        if wanted > self.last.version and len(followers) + 1 == len(self.members.all):
+            self._commit(followers, version=wanted)
         if not self.world.has_clients and all(one.log is self.log for one in followers):
             return
         quick = [one for one in followers if self.world.random.random() < 0.8]
-        self._commit(self.members, quick if self.world.has_clients and self._is_quorum(quick) else followers)
+        self._commit(quick if self.world.has_clients and self._is_quorum(quick) else followers)
 
     def _followers(self) -> list[Member]:
         listed = {one.id for one in self.members.all}
@@ -343,8 +449,8 @@ class Member(Actor):
         voters = self.members.membership.voters
         return 2 * sum(one.id in voters for one in (self, *others)) > len(voters)
 
-    def _commit(self, members: Members, followers: list[Member]) -> None:
-        log = (*self.log, Entry(members))
+    def _commit(self, followers: list[Member], **changes: Any) -> None:
+        log = (*self.log, dataclasses.replace(self.last, **changes))
         self.world.acknowledge(self.cluster.cluster_id, log)
         for one in (self, *followers):
             one.leader = self.id

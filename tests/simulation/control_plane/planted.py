@@ -6,6 +6,10 @@ from collections.abc import Collection, Iterable
 from typing import Any, NamedTuple
 from unittest import mock
 
+from msgspec.structs import replace
+
+from etcray.protocol import logged_settings
+from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import identity
 from etcray.supervisor.placement import locating
 from etcray.supervisor.spec_store import SpecStore
@@ -31,6 +35,10 @@ def _formed_only_with_all(store: SpecStore, unopened: Collection[str]) -> None:
         _formed(store, unopened)
 
 
+def _spec_wins(spec: ClusterSpec, version: int, _stored: bytes) -> ClusterSpec:
+    return replace(spec, settings_version=version)
+
+
 _decide, _formed = identity.decide, SpecStore.formed
 
 PLANTED = {
@@ -40,5 +48,8 @@ PLANTED = {
     "late founder": Planted(mock.patch.object(SpecStore, "formed", _formed_only_with_all), "did not heal"),
     "late volume": Planted(
         mock.patch.object(locating, "_awaits_volume", return_value=False), "before --replace-after"
+    ),
+    "outdated spec": Planted(
+        mock.patch.object(logged_settings, "with_logged", _spec_wins), "acknowledged setting is undone"
     ),
 }

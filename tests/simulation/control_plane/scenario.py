@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import dataclasses
+import json
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from msgspec.structs import replace
 
+from etcray.config.gateway_plan import gateways_on
 from etcray.config.option_table import LaunchOptions
+from etcray.config.settings import changed
 from etcray.errors import OptionsError
 from etcray.protocol.goals import Goal, Lead, Resize
 from etcray.protocol.history_copies import copies_of
 from etcray.protocol.spec import (
+    DEFAULT_UPKEEP,
     ClusterSpec,
     GatewayPlan,
     HistorySpec,
@@ -24,11 +29,9 @@ from etcray.protocol.spec import (
     derive_cluster_id,
 )
 from etcray.supervisor.control_loop import ControlLoop
-from etcray.supervisor.gateways.gateway_plan import gateways_on
 from etcray.supervisor.membership.controller import UNFIT_SECONDS, PendingGoal
 from etcray.supervisor.placement.matching import pin_of, pins_of, place_members
 from etcray.supervisor.settings import Request
-from etcray.supervisor.spec_store import settings_in
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.lineage import Ancestor
 from tests.simulation.control_plane import launcher
@@ -46,6 +49,7 @@ class Scenario:
         self.random = world.random
         self.voters, self._gateways = voters, gateways
         self.replicas = 0
+        self.has_launch_options = False
         self.placement = Placement()
         self.counts = Counter[str]()
         self.loop: ControlLoop | None = None
@@ -55,6 +59,12 @@ class Scenario:
         """Of the cluster that the operator wants."""
         self._was_resized = False
         self._is_restarted = False
+        self.upkeep = DEFAULT_UPKEEP
+        """That of a new cluster."""
+        self._requests: list[tuple[Request, float, Callable[[], None]]] = []
+        self._launch: Callable[[], None] | None = None
+        """Called when a start with options serves."""
+        world.intents = lambda: self.loop.spec_store.spec.intents if self.loop else ()
         for _ in range(hosts or self.random.randint(3, 4)):
             world.boot(world.add_host())
         self.head = world.hosts[0]
@@ -100,6 +110,10 @@ class Scenario:
         spec = replace(
             spec, gateways=gateways, gateway_plan=plan, founders=spec.first_members, version=spec.version + 1
         )
+        spec, self._launch = replace(spec, launch_id=f"launch{next(world.numbers)}", launch_options=""), None
+        if self.has_launch_options and self.random.random() < 0.5:
+            options, self._launch = self._change(spec.cluster_id)
+            spec = replace(changed(spec, json.dumps(options)), launch_options=json.dumps(options))
         host.disk.spec = self.first_spec = spec
         self._is_restarted = False
         world.own_node, self.cluster_id = host.node, self.cluster_id or spec.cluster_id
@@ -117,6 +131,7 @@ class Scenario:
             replace_after_seconds=REPLACE_AFTER,
             replicas=self.replicas,
             placement=self.placement,
+            upkeep=self.upkeep,
         )
         spec = place_members(spec, self.world.live_nodes(), self.placement, first_is_here=False)
         return replace(spec, history=HistorySpec(directory=f"{DIRECTORY}/history", pin=spec.members[0].pin))
@@ -144,6 +159,7 @@ class Scenario:
         self.loop.machines.poll()
         self.loop.turn()
         self.loop.answer()
+        self._note_answers()
         with suppress(SupervisorLostError):
             self.loop.lifecycle.wait()
 
@@ -161,7 +177,7 @@ class Scenario:
         if not log:
             return "nothing was committed"
         listed, running = log[-1].members.all, {one.id: one for one in self.world.running(Member)}
-        roles = Counter((one.is_learner, one.is_replica) for one in listed if "?" not in one.peer_urls[0])
+        roles = Counter((one.is_learner, one.is_replica) for one in listed)
         wanted = Counter({(False, False): self.voters, (True, True): self.replicas})
         if roles != wanted or len(listed) != wanted.total():
             return f"the members are {listed}"
@@ -196,11 +212,15 @@ class Scenario:
             if isinstance(actor, Gateway):
                 is_current = actor.history is active[0] and set(actor.urls) == urls
             else:
-                is_current = settings_in(actor.cluster)[0] == spec.upkeep
+                is_current = (
+                    actor.control.spec if isinstance(actor, History) else actor.cluster
+                ).upkeep == spec.upkeep
             if isinstance(actor, Member):
                 is_current &= actor.directory.spec is not None and actor.directory.spec.upkeep == spec.upkeep
             if not is_current or actor.addresses != addresses:
                 return f"{actor.name} has outdated state"
+        if not (self.loop.settings.is_committed or spec.upkeep.is_version_held):
+            return "the settings are not committed"
         status = self.loop.status()
         reported = {one.name: one.node for one in status.actors}
         stored = {one.name: one.pin for one in (*spec.members, *copies_of(spec))}
@@ -309,11 +329,66 @@ class Scenario:
                 self.pursue(Lead(member.id), 5.0)
 
     def configure(self, _host: Host) -> None:
+        self._request(*self._change())
+
+    def configure_and_lose_supervisor(self, host: Host) -> None:
+        """The next supervisor starts from the launch's spec, on a new host, while no member answers."""
+        world = self.world
+        self.configure(host)
+        self.run(self.random.randint(1, 8))
+        lost = world.host_of(world.own_node)
+        if lost is not None and lost is not self.head and not lost.bare:
+            self.reboot(lost, 15)
+            world.nodes.pop(world.own_node, None)
+        world.boot(new := world.add_host())
+        self.loop, world.own_node = None, new.node
+        for other in world.hosts:
+            if other.node and not other.is_paused:
+                self.pause(other)
+
+    def erase(self, _host: Host) -> None:
+        key = b"/erased/%d" % next(self.world.numbers)
+        for copy in self.world.running(History):
+            if copy.is_active and copy.erase(key):
+                self.counts["acknowledged erasures"] += 1
+                self.world.promises[copy.cluster.cluster_id].erased.add(key)
+
+    def _change(self, cluster: int = 0) -> tuple[dict[str, Any], Callable[[], None]]:
+        """Options, and a function to call if they are acknowledged."""
+        cluster = cluster or self.cluster_id
+        number, promises = next(self.world.numbers), self.world.promises[cluster]
+        ended = sorted(promises.redacted)[: self.random.random() < 0.3]
+        promises.redacted -= set(ended)
+        words = [f"/{number}/", *(f"{one.decode()}=off" for one in ended)]
+
+        def acknowledge() -> None:
+            self.counts["acknowledged settings"] += 1
+            promises.keep_revisions = max(promises.keep_revisions, number)
+            promises.redacted.add(words[0].encode())
+            promises.ended.update(ended)
+            self.world.check_promises(cluster)
+
+        compaction = {"auto_compaction_mode": "revision", "auto_compaction_retention": str(number)}
+        return {**compaction, "history_redact": words}, acknowledge
+
+    def _request(self, options: dict[str, Any], acknowledge: Callable[[], None] = lambda: None) -> None:
         if self.loop is not None:
-            upkeep, history = before = settings_in(self.loop.spec_store.spec)
-            self.loop.settings.submit(
-                Request(before, (replace(upkeep, keep_revisions=next(self.world.numbers)), history))
-            )
+            request = Request(json.dumps(options))
+            self.loop.settings.submit(request)
+            self._requests.append((request, self.world.time + 20, acknowledge))
+
+    def _note_answers(self) -> None:
+        for waiting in list(self._requests):
+            request, deadline, acknowledge = waiting
+            if request.done.is_set() and not request.refusal:
+                acknowledge()
+            if request.done.is_set() or self.world.time > deadline:
+                request.done.set()
+                self._requests.remove(waiting)
+        if self._launch is not None and not self.loop.settings.awaits_launch and self.loop.status().serving:
+            self._launch, acknowledge = None, self._launch
+            if self.loop.spec_store.spec.settings_version:  # below cluster version 9 nothing is promised
+                acknowledge()
 
     def lose_ray(self, _host: Host) -> None:
         """All hosts go down. The operator may start the cluster on a new head before the others are back."""
@@ -395,6 +470,8 @@ class Scenario:
                 self.resize,
                 self.move_leader,
                 self.configure,
+                self.configure_and_lose_supervisor,
+                self.erase,
             ),
             self.lose_ray,
         ]
@@ -419,11 +496,18 @@ def run_seed(seed: int) -> Scenario:
         scenario.replicas = int(random.random() < 0.2)
         if random.random() < 0.2:
             scenario.placement = Placement(leader_on=(random.choice(world.hosts).name,))
+        if random.random() < 0.2:
+            scenario.counts["earlier cluster version"] += 1
+            scenario.upkeep = replace(
+                DEFAULT_UPKEEP, cluster_version=7, is_version_held=random.random() < 0.5
+            )
+        scenario.has_launch_options = True
         scenario.up()
         scenario.run(random.randint(1, 12))
         world.call_loss = random.choice((0.0, 0.02, 0.1))
         for _ in range(random.randint(2, 5)):
             scenario.strike()
+            random.choice((scenario.configure, scenario.erase))(scenario.head)
             scenario.run(random.choice((0, 1, 3, 8, 20)))
         scenario.heal()
     except Exception as error:

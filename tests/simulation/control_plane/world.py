@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ from typing import Any
 
 from ray.exceptions import ActorDiedError, ActorUnavailableError
 
-from etcray.protocol.spec import ClusterSpec, MemberSpec
+from etcray.protocol.spec import ClusterSpec, Intent, MemberSpec
 from etcray.supervisor.calls import Method
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord
 from etcray_storage.commands import MemberAdd
@@ -27,6 +27,7 @@ from tests.simulation.control_plane.actors import (
     Member,
     ViolationError,
 )
+from tests.simulation.control_plane.promises import Promises
 
 REPLACE_AFTER = 20.0
 KINDS = {MemberRecord: Member, GatewayRecord: Gateway, HistoryRecord: History}
@@ -79,6 +80,10 @@ class World:
         """The supervisor's calls, by kind of actor and method."""
         self.acknowledged: dict[int, tuple[Entry, ...]] = {}
         """The committed log, by cluster ID."""
+        self.promises = defaultdict[int, Promises](Promises)
+        """By cluster ID."""
+        self.intents: Callable[[], Sequence[Intent]] = tuple
+        """Those that the supervisor has now."""
         self._booted: dict[str, Host] = {}
         self._calls: list[_Call] = []
         self._timers: list[tuple[float, Callable[[], object]]] = []
@@ -212,6 +217,17 @@ class World:
                 f"acknowledged writes are lost: the leader has {len(log) - 1} of {len(before)}"
             )
         self.acknowledged[cluster] = log
+        if before and log[-1].control is not before[-1].control:
+            self.check_promises(cluster)
+
+    def check_promises(self, cluster: int) -> None:
+        if problem := self.promises[cluster].broken_by_log(self.acknowledged[cluster][-1].control):
+            raise ViolationError(problem)
+
+    def check_copy(self, copy: History) -> None:
+        """A copy that has just confirmed the records has them all."""
+        if problem := self.promises[copy.cluster.cluster_id].broken_by(copy.directory.erasures):
+            raise ViolationError(f"in {copy.name}, {problem}")
 
     def _is_awaited(self, directory: Directory) -> bool:
         """Whether this is an intact directory of a voter that must not be replaced yet."""
@@ -224,7 +240,8 @@ class World:
 
     def check_change(self, leader: Member, command: Any) -> None:
         self.note("commits", leader=leader.name, command=command)
-        if isinstance(command, MemberAdd) and (old := command.peer_urls[0].partition("?replaces=")[2]):
+        added = command.id if isinstance(command, MemberAdd) else None
+        for old in [f"{one.replaces:x}" for one in self.intents() if one.member == added and one.replaces]:
             is_back = any(f"{one.id:x}" == old for one in self.running(Member))  # too lately to be known
             for directory in self.directories():
                 if f"{directory.member:x}" == old and self._is_awaited(directory) and not is_back:

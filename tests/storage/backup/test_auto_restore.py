@@ -92,7 +92,7 @@ def test_the_first_backup_of_a_restored_cluster_is_complete(model: Model, tmp_pa
     model.change({b"/secret": b"current"})
     store = open_store(tmp_path / "history")
     store.append(model.batch(1, model.revision))
-    erasing.set_redacted(store, [b"/secret"], now_ms=1)
+    erasing.adopt(store, (), [b"/secret"], now_ms=1)
     erasing.erase_due(store)
     values = model.batch(model.revision - 1, model.revision).rows.cast(ROWS_SCHEMA)
     content = Content(Origin("jobs", "cafe"), store.snapshot(), 1, (), Users(revision=7), [values])

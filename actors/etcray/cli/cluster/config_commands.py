@@ -116,7 +116,7 @@ def change(
     Names and values are those of `etcray up`, as in `etcray config set quota-backend-bytes=8G`. The change is
     stored, so later starts keep it unless their options say otherwise.
     """
-    from etcray.operations.reconfiguring import check_changeable
+    from etcray.config.settings import check_changeable
 
     options = parse_settings(settings)
     check_changeable(options)

@@ -366,8 +366,8 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
             lines.append(status.history.follow.text)
     lines.append(f"supervisor, {process_of(status, status.supervisor)}")
     lines.append(f"transport {status.transport}, cluster version {status.cluster_version}")
-    if (newest := status.supported_version) > max(status.cluster_version, status.configured_version):
-        lines[-1] += f"; to finish the upgrade: etcray config set cluster-version={newest}"
+    if status.is_version_held and (newest := status.supported_version) > status.configured_version:
+        lines[-1] += f", held back; to finish the upgrade: etcray config set cluster-version={newest}"
     lines += deviations(status.tuning)
     return lines + how_to_connect(status)
 

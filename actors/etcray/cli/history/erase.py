@@ -6,7 +6,6 @@ import getpass
 import os
 import shlex
 import socket
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
@@ -16,17 +15,13 @@ import msgspec
 
 from etcray.cli.history.prune import ask_history, stopped_history, sync_copies
 from etcray.cli.options import Running
-from etcray.cluster import CONFIGURE_SECONDS, Cluster
+from etcray.cluster import Cluster
 from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
 from etcray.operations.backing_up import wait_for_history
-from etcray.operations.reconfiguring import store_erasure
 from etcray.protocol.erasing import EraseReply, EraseRequest, decode_erase_reply
 from etcray.protocol.history import SyncReply, encode
-from etcray.protocol.spec import supervisor_actor_name
 from etcray.protocol.status import HistoryReport
-from etcray.runtime import ray_runtime
 from etcray.support.quantities import show_key
-from etcray.support.terminal import say
 from etcray_storage import urls
 
 
@@ -50,13 +45,6 @@ def _by_actor(request: EraseRequest, cluster: Cluster) -> EraseReply | None:
         return None
     reply = decode_erase_reply(answer)
     if not reply.problem:
-        supervisor = ray_runtime.find_actor(supervisor_actor_name(cluster.name))
-        if problem := store_erasure(supervisor, request, reply, CONFIGURE_SECONDS):
-            say(
-                f"Warning: the erasure is not in the cluster's settings ({problem}). It will not be repeated "
-                "if the history loses its directory before the members compact",
-                sys.stderr,
-            )
         places = [place for copy, synced in sync_copies(cluster) for place in _places(copy, synced)]
         reply = msgspec.structs.replace(reply, other_places=places)
     return reply
@@ -109,7 +97,7 @@ def _in_directory(request: EraseRequest, data_dir: str, name: str) -> EraseReply
     reply = max(replies, key=lambda reply: (bool(reply.problem), reply.revision))
     here, plan = {directory.name for directory in directories}, spec.history and spec.history.backups
     places = [
-        f"{copy.name} on {copy.pin.name}, until it runs together with a copy of this machine"
+        f"{copy.name} on {copy.pin.name}, until it runs together with a copy of this machine and a quorum"
         for copy in spec.history_copies
         if copy.name not in here and copy.pin is not None
     ]

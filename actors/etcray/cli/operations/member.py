@@ -127,12 +127,27 @@ def update(
 
 
 @app.command()
-def restart(*, at: Changing) -> None:
+def restart(
+    hold_cluster_version: Annotated[
+        bool,
+        typer.Option(
+            "--hold-cluster-version",
+            help="Do not raise the cluster version, so that a rollback stays possible.",
+        ),
+    ] = False,
+    *,
+    at: Changing,
+) -> None:
     """Do a rolling restart of all processes, for example to upgrade, while the cluster serves clients.
 
     Install the new version on every machine first. The timeout applies to each process.
     """
-    _show(at, lambda cluster: cluster.restart(timeout=at.timeout, tell=at.tell))
+    _show(
+        at,
+        lambda cluster: cluster.restart(
+            timeout=at.timeout, tell=at.tell, hold_cluster_version=hold_cluster_version
+        ),
+    )
 
 
 def _show(at: Running, change: Callable[[Cluster], object]) -> None:

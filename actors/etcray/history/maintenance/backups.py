@@ -25,6 +25,7 @@ from etcray.history.cluster_reads import ClusterReads
 from etcray.history.fetcher import Fetcher
 from etcray.history.links import NoAnswerError
 from etcray.history.maintenance.backup_schedule import Schedule, advised
+from etcray.history.maintenance.control import ControlCache
 from etcray.history.maintenance.current_values import current_values
 from etcray.history.threads import Threads
 from etcray.protocol.history import BackupReply, BackupStatus
@@ -81,7 +82,9 @@ class Backups:
         role: ActiveRole,
         receipts: Receipts,
         threads: Threads,
+        control: ControlCache | None = None,
     ) -> None:
+        self._control = control
         self._cluster = cluster
         self._store = store
         self._fetcher = fetcher
@@ -257,6 +260,9 @@ class Backups:
         time_ms, deadline, is_closing = wall_ms(), time.monotonic() + FRESH_SECONDS, self._threads.is_stopping
         revision, leases = self._leases(deadline)
         users = self._reads.users(deadline, is_closing)
+        if self._control is not None and (problem := self._control.confirm(deadline)):
+            raise _NotNowError(problem)
+        settings = b"" if self._control is None else self._control.records.settings
         if not self._fetcher.wait_for(revision, deadline, is_closing):
             raise _NotNowError(self._fetcher.why_not_at(revision))
         if is_scheduled and not self._role.wait_until_entitled(deadline, is_closing):
@@ -282,7 +288,7 @@ class Backups:
                 )
             values = current_values(self._reads, snapshot.erasures, snapshot.position, is_closing)
             yield Content(
-                self._cluster, snapshot, time_ms, [*map(Lease._make, leases.items())], users, values
+                self._cluster, snapshot, time_ms, [*map(Lease._make, leases.items())], users, values, settings
             )
         finally:
             snapshot.release()

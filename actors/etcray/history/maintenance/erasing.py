@@ -14,23 +14,23 @@ import pyarrow.compute as compute
 from etcray.history.cluster_reads import ClusterReads
 from etcray.history.fetcher import Fetcher
 from etcray.history.links import NoAnswerError
+from etcray.history.maintenance.control import ControlCache
 from etcray.history.replication.copying import Copying
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import SyncReply
-from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
+from etcray.protocol.spec import HISTORY_NAME
 from etcray.runtime.state_file import ASIDE
 from etcray.support.tick_clock import wall_ms
+from etcray_storage.control import NO_LIMIT
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history.erasing import (
     UnknownTimeError,
-    adopt,
     current_rows,
     erase_due,
     request_erasure,
     revision_at,
-    set_redacted,
 )
-from etcray_storage.history.erasures import NO_LIMIT, Erasure
+from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 
@@ -45,37 +45,16 @@ LOOK_SECONDS: Final = 0.02
 _UNFINISHED: Final = "The erasure is recorded, and the history finishes it as soon as it can"
 
 
-def follow_spec(store: HistoryStore, cluster: ClusterSpec) -> None:
-    """Record the spec's redacted prefixes and erasures. Raises StorageFullError."""
-    assert cluster.history is not None, f"cluster {cluster.name} has no history"
-    set_redacted(store, [prefix.encode() for prefix in cluster.history.redact], wall_ms())
-    erasures = [
-        Erasure(
-            id=one.id,
-            kind="erase",
-            key=one.key,
-            is_prefix=one.is_prefix,
-            before=one.before_revision,
-            revision=one.revision,
-            requested_by=one.requested_by,
-            values=one.erased_values,
-            state="repeat",
-        )
-        for one in cluster.history.erasures
-        if one.cluster_id == cluster.cluster_id
-    ]
-    adopt(store, erasures)
-
-
 def erase_running(
     request: EraseRequest,
     store: HistoryStore,
     fetcher: Fetcher,
     reads: ClusterReads,
+    control: ControlCache,
     is_closed: Callable[[], bool],
 ) -> EraseReply:
     """Erase in an open store, covering every write acknowledged before the call. Returns when the files are
-    rewritten.
+    rewritten, and the log has the erasure.
     """
     deadline = time.monotonic() + FRESH_SECONDS
     try:
@@ -85,7 +64,14 @@ def erase_running(
     if not fetcher.wait_for(revision, deadline, is_closed):
         return EraseReply(problem=f"nothing was erased: {fetcher.why_not_at(revision)}")
 
-    return _erase(request, store, lambda: _wait_until_removed(store, fetcher, is_closed))
+    def work() -> str:
+        control.propose_own()  # the other copies begin at once
+        problem = _wait_until_removed(store, fetcher, is_closed)
+        if not problem and (problem := control.propose_own()):  # with the number of values
+            return f"the values are erased in this copy, but the Raft log lacks the erasure: {problem}"
+        return problem
+
+    return _erase(request, store, work)
 
 
 def finish_erasures(

@@ -1,17 +1,19 @@
-"""Comparing this copy with the others: it repeats their erasures and prunings, and notices if they have
-revisions that it has lost. That is how a request reaches a copy that was down when it was made. It also
-learns which backups they have made."""
+"""The periodic work that keeps a copy in step with the cluster. It confirms the control records (`control`)
+and repeats the prunings in them. From the other copies it learns which backups they have made, and whether
+they have revisions that it has lost."""
 
 from __future__ import annotations
 
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from etcray.history.fetcher import Fetcher
+from etcray.history.maintenance.control import ControlCache
 from etcray.history.maintenance.pruning import prune_running
 from etcray.history.replication.copying import Copying
 from etcray.history.replication.peers import (
@@ -25,16 +27,16 @@ from etcray.history.replication.peers import (
 )
 from etcray.support.event_log import Note, nothing
 from etcray_storage.backup.receipts import Receipts
-from etcray_storage.errors import StorageFullError
 from etcray_storage.extents import has_more_than
-from etcray_storage.history.copying import to_compare
-from etcray_storage.history.erasing import adopt_missed
-from etcray_storage.history.pruning import missed_prunings, read_prunings
+from etcray_storage.history.copying import newest_erasure
+from etcray_storage.history.pruning import due_prunings, read_prunings
 from etcray_storage.history.receiving import extent_in, make_offer, read_piece
 from etcray_storage.history.store import HistoryStore
 
 SYNC_SECONDS: Final = 10.0
-"""The interval between comparisons. A change in the set of copies triggers one at once."""
+"""The interval between steps. A change of the copies or of the control records triggers one at once."""
+START_SECONDS: Final = 0.1
+"""The interval until the control records are first confirmed."""
 REVISION_SECONDS: Final = 2.0
 """How long the answer to a `Describe` waits for this copy to reach the requested revision."""
 
@@ -49,6 +51,7 @@ class Syncing:
         copying: Copying,
         peers: Peers,
         receipts: Receipts,
+        control: ControlCache,
         is_closing: Callable[[], bool],
     ) -> None:
         self._store = store
@@ -56,35 +59,36 @@ class Syncing:
         self._copying = copying
         self._peers = peers
         self._receipts = receipts
+        self._control = control
         self._is_closing = is_closing
         self.note: Note = nothing
         self.problem = ""
-        """Why this copy could not repeat another's erasure or pruning."""
+        """Why this copy could not repeat a pruning."""
         self._position = store.position
         """The store's position at the last comparison."""
         self._syncing = threading.Lock()
 
     def step(self) -> float:
-        if self._peers.are_known:
-            self.sync()
+        if not self._peers.are_known:
+            return SYNC_SECONDS
+        self.sync()
+        if self._copying.may_follow != self._control.is_known:
             self._copying.may_follow = True
             self._fetcher.wake()
-        return SYNC_SECONDS
+        return SYNC_SECONDS if self._control.is_known else START_SECONDS
 
     def sync(self) -> str:
-        """Compare now. Returns why that was incomplete, or an empty string."""
+        """Take a step now. Returns why this copy may lack an erasure or pruning, or an empty string."""
         with self._syncing:
-            problem = unreachable = ""
+            unconfirmed = self._control.confirm()
+            self.problem = self._prune()
+            if not unconfirmed:
+                self._control.propose_own()
             for name in self._peers.names:
-                try:
-                    other = self._peers.describe(name)
-                except PeerUnreachableError as error:
-                    unreachable = f"it cannot reach {name}: {error}"
-                    continue
-                if not self._is_closing():
-                    problem = self._repeat(other) or problem
-            self.problem, self._position = problem, self._store.position
-            return problem or unreachable
+                with suppress(PeerUnreachableError):
+                    self._compare(self._peers.describe(name))
+            self._position = self._store.position
+            return self.problem or unconfirmed
 
     def answer(self, request: Describe | ListParts | ReadPart | ReportDamage) -> bytes:
         """Answer a request of another copy."""
@@ -95,9 +99,10 @@ class Syncing:
                 deadline = time.monotonic() + REVISION_SECONDS
                 self._fetcher.wait_for(request.revision, deadline, self._is_closing)
             prunings, manifest = read_prunings(store.directory), store.manifest
-            erasures, size = to_compare(manifest.erasures), store.status().part_bytes
-            receipts = self._receipts.all
-            response = Description(extent_in(store), erasures, manifest.is_erasing, prunings, size, receipts)
+            newest, size = newest_erasure(manifest.erasures), store.status().part_bytes
+            response = Description(
+                extent_in(store), newest, manifest.is_erasing, prunings, size, self._receipts.all
+            )
         elif isinstance(request, ListParts):
             response = make_offer(store)
         elif isinstance(request, ReadPart):
@@ -106,19 +111,15 @@ class Syncing:
             self._fetcher.suspect_damage()
         return msgspec.msgpack.encode(response)
 
-    def _repeat(self, other: Description) -> str:
-        store = self._store
-        self._receipts.adopt(other.receipts)
-        try:
-            if adopt_missed(store, other.erasures):
-                self._fetcher.wake()
-        except StorageFullError as error:
-            return f"it cannot record an erasure of another copy: {error}"
-        for pruning in missed_prunings(read_prunings(store.directory), other.prunings):
-            reply = prune_running(store, self._fetcher, pruning, self._is_closing)
+    def _prune(self) -> str:
+        for pruning in due_prunings(self._store.directory, self._control.records.prunings):
+            reply = prune_running(self._store, self._fetcher, pruning, self._is_closing)
             if reply.problem:
                 return reply.problem
             self.note("pruned", revision=reply.first_revision, size_bytes=reply.size_bytes)
-        if has_more_than(other.extent, extent_in(store)) and other.extent.position >= self._position:
-            self._copying.may_repair = True
         return ""
+
+    def _compare(self, other: Description) -> None:
+        self._receipts.adopt(other.receipts)
+        if has_more_than(other.extent, extent_in(self._store)) and other.extent.position >= self._position:
+            self._copying.may_repair = True

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Callable
 from typing import Final
 
 from etcray.history.replication.peers import Description, Peers, PeerUnreachableError
@@ -15,7 +16,7 @@ from etcray.support.event_log import Note, nothing
 from etcray.support.quantities import show_size
 from etcray_storage.extents import EVERYTHING, Extent, continues, repairs
 from etcray_storage.files.disk_space import DISK_FREE_WARNING_BYTES, check_free_space
-from etcray_storage.history.copying import knows, to_compare
+from etcray_storage.history.copying import newest_erasure
 from etcray_storage.history.pruning import missed_prunings, read_prunings
 from etcray_storage.history.receiving import DamagedTransferError, Receiver, extent_in
 from etcray_storage.history.store import HistoryStore
@@ -30,11 +31,15 @@ DAMAGE_SECONDS: Final = 5.0
 class Copying:
     """Used by the fetcher thread; other threads read `doing` and set the two flags."""
 
-    def __init__(self, store: HistoryStore, peers: Peers) -> None:
+    def __init__(
+        self, store: HistoryStore, peers: Peers, confirm_erasures: Callable[[], str] | None = None
+    ) -> None:
+        """`confirm_erasures` is `ControlCache.confirm`."""
+        self._confirm_erasures = confirm_erasures or str
         self._store = store
         self._peers = peers
         self.note: Note = nothing
-        self.may_follow = peers.are_known
+        self.may_follow = confirm_erasures is None
         """False until this copy has learnt of the erasures that it has missed."""
         self.may_repair = False
         """Another copy seems to have revisions that this one has lost."""
@@ -52,7 +57,7 @@ class Copying:
         """A description of the current activity; empty while it follows the members."""
         receiver, source = self._receiver, self._source
         if not self.may_follow:
-            return "comparing itself with the other copies"
+            return "reading the cluster's erasures"
         if receiver is not None and source:
             done, total = show_size(receiver.received_bytes), show_size(receiver.total_bytes)
             return f"copying from {source}: {done} of {total}"
@@ -146,8 +151,10 @@ class Copying:
         return EVERYTHING if repairs(own, other) else None
 
     def _may_hold_erased_values(self, other: Description) -> bool:
-        newest = [one for one in to_compare(self._store.manifest.erasures) if one.kind == "erase"][-1:]
-        return other.is_erasing or not all(knows(other.erasures, one) for one in newest)
+        known = max((one.id for one in other.erasures), default=0)
+        return other.is_erasing or any(
+            one.id > known for one in newest_erasure(self._store.manifest.erasures)
+        )
 
     def _begin(self, name: str, own: Extent, other: Description) -> bool:
         if self._receiver is None:  # the disk is a member's too, and must not be filled
@@ -155,6 +162,8 @@ class Copying:
             needed = other.part_bytes - kept
             check_free_space(self._store.directory, needed + min(needed, DISK_FREE_WARNING_BYTES))
         offer = self._peers.list_parts(name)
+        if problem := self._confirm_erasures():  # a redaction may have ended within the offered rows
+            raise PeerUnreachableError(problem)
         if (after := self._after(own, offer.extent)) is None:
             return False
         if self._receiver is None:

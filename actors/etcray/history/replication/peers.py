@@ -10,11 +10,11 @@ import msgspec
 
 from etcray.protocol.history import RequestsNote
 from etcray_storage.backup.receipts import Receipt
+from etcray_storage.control import Pruning
 from etcray_storage.extents import Extent
 from etcray_storage.history.copying import Offer
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import Part
-from etcray_storage.history.pruning import Pruning
 
 CALL_SECONDS: Final = 10.0
 NOTE_SECONDS: Final = 2.0
@@ -39,6 +39,7 @@ class Describe(msgspec.Struct, frozen=True, tag=True):
 class Description(msgspec.Struct, frozen=True):
     extent: Extent
     erasures: tuple[Erasure, ...]
+    """See `newest_erasure`."""
     is_erasing: bool
     prunings: tuple[Pruning, ...]
     part_bytes: int

@@ -21,9 +21,9 @@ NO_COMMAND: Final = 0
 
 _WRAPPERS: Final = bytes([CommandKind.AS_USER, CommandKind.RECONFIGURE_AS_USER])
 _WHILE_SUPERSEDED: Final = frozenset(
-    (*_WRAPPERS, *RECONFIGURATIONS, CommandKind.ALARM, CommandKind.MEMBER_PUBLISH)
+    (*_WRAPPERS, *RECONFIGURATIONS, CommandKind.ALARM, CommandKind.MEMBER_PUBLISH, CommandKind.CONTROL)
 )
-"""These keep the cluster running, and change nothing that a backup holds."""
+"""These keep the cluster running, and change no key."""
 
 
 @cache

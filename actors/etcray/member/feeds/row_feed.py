@@ -188,6 +188,7 @@ class RowFeed:
             return HistoryRowsReply(
                 Outcome.ANSWERED, self._member, state.term, state.leader, revision,
                 max(found.through, after), compact_revision, complete_from, rows, is_open,
+                control_version=machine.control.version,
             )  # fmt: skip
         return self._none(Outcome.BUSY)
 

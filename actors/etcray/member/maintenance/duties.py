@@ -10,6 +10,7 @@ from etcray.member.consensus.cluster_version import PeerVersions
 from etcray.member.consensus.internal_commands import InternalCommands
 from etcray.member.maintenance.alarms import AlarmMonitor
 from etcray.member.maintenance.compactor import Compactor
+from etcray.protocol.logged_settings import upkeep_in
 from etcray.protocol.spec import Upkeep
 from etcray_storage.commands import CommandKind, PrefixQuotas, encode_cluster_version, encode_prefix_quotas
 from etcray_storage.machine.machine import StateMachine
@@ -28,6 +29,7 @@ class LeaderDuties:
         alarms: AlarmMonitor,
         upkeep: Upkeep,
         clock: Callable[[], float],
+        settings_version: int = 0,
     ) -> None:
         self.member = member
         self.applier = applier
@@ -36,10 +38,12 @@ class LeaderDuties:
         self._commands = commands
         self._clock = clock
         self._upkeep = upkeep
+        self._of_spec = settings_version, upkeep
         self.compactor = Compactor(self._upkeep, clock())
 
     def poll(self) -> None:
         """Call often, from one thread."""
+        self._follow_settings()
         self.alarms.do_round()
         machine = self.applier.machine
         self._limit_prefixes(machine)
@@ -49,8 +53,16 @@ class LeaderDuties:
             request = CompactionRequest(revision=at).SerializeToString()
             self._commands.propose("compaction", CommandKind.COMPACT, request)
 
-    def set_upkeep(self, upkeep: Upkeep) -> None:
-        """Change the quota and compaction settings, from any thread. The next `poll` acts on them."""
+    def set_upkeep(self, upkeep: Upkeep, settings_version: int = 0) -> None:
+        """Take the quota and compaction settings of the supervisor's spec, from any thread. The next `poll`
+        acts on them, unless the log has newer ones."""
+        self._of_spec = settings_version, upkeep
+        self._follow_settings()
+
+    def _follow_settings(self) -> None:
+        (version, upkeep), control = self._of_spec, self.applier.machine.control
+        if control.settings_version > version:
+            upkeep = upkeep_in(control.settings)
         before, self._upkeep = self._upkeep, upkeep
         self.alarms.quota_bytes = upkeep.quota_bytes
         if (upkeep.keep_seconds, upkeep.keep_revisions) != (before.keep_seconds, before.keep_revisions):

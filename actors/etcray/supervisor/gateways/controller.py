@@ -6,8 +6,8 @@ from collections import defaultdict
 from math import inf
 from typing import Final
 
+from etcray.config.gateway_plan import gateways_on
 from etcray.protocol.spec import NodePin
-from etcray.supervisor.gateways.gateway_plan import gateways_on
 from etcray.supervisor.gateways.idle_machines import IdleMachines, Machine
 from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.placement.autoscaling import Usage

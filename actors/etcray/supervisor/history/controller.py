@@ -4,7 +4,7 @@ Gateways send queries to the active copy, and it alone makes scheduled backups. 
 usable copies, in case the supervisor is lost with it.
 
 A lost copy stays in the spec after it was replaced: if its disk returns, it is opened, repeats the erasures
-that it has missed, gives the others what they lack, and then one copy is surplus.
+that the log has, gives the others what they lack, and then one copy is surplus.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from etcray.health.supervised import Copies
 from etcray.protocol.history import SILENT_SECONDS
 from etcray.protocol.history_copies import copies_of, copy_name
-from etcray.protocol.spec import HISTORY_NAME, HistoryCopy, NodePin
+from etcray.protocol.spec import HISTORY_NAME, HistoryCopy, HistorySpec, NodePin
 from etcray.supervisor.calls import DISCARD, CallError
 from etcray.supervisor.history.history_plan import (
     CopyRole,
@@ -81,13 +81,18 @@ class HistoryController:
         self.roles: dict[str, CopyRole] = {}
         """By copy, as of the last turn."""
         self._discarding = ""
+        self._adding = ("", "")
+        """The name and the Ray node of the copy that was last added to the spec."""
 
-    def turn(self) -> None:
+    def turn(self, *, is_current: bool = True) -> None:
+        """Copies are added and removed only while the spec `is_current`; see `supervisor.settings`."""
         history = self._spec_store.spec.history
         if history is None:
             return
         self._now = self._lifecycle.clock()
         self._sample_revision()
+        if is_current:
+            self._follow_spec(history)
         copies = {one.name: one for one in self._copies()}
         places = self._member_places()
         self._seen = seen = [self._observe(one, places) for one in copies.values()]
@@ -100,8 +105,9 @@ class HistoryController:
             role = "active" if copy.name == self._active else "lost" if is_replaced else "standby"
             self.roles[copy.name] = CopyRole(role, copy.is_usable)
             self._lifecycle.repeat_search(copies[copy.name], not is_replaced)
-        self._resize(copies, history.replicas)
-        self._store()
+        if is_current:
+            self._store()
+            self._resize(copies, history.replicas)
 
     def active(self) -> ActorRecord | None:
         """The active copy; None while none serves."""
@@ -214,6 +220,18 @@ class HistoryController:
                 self._note("history_active", who=name)
             self._active = name
 
+    def _follow_spec(self, history: HistorySpec) -> None:
+        spec, lifecycle = self._spec_store.spec, self._lifecycle
+        listed = {copy.name: copy for copy in copies_of(spec)}
+        for record in [one for one in self._copies() if one.name not in listed]:
+            self._remove(record.name)
+        for copy in [one for one in listed.values() if one.name not in lifecycle.records]:
+            node = self._adding[1] if copy.name == self._adding[0] else ""
+            lifecycle.adopt(HistoryRecord(spec.name, history, copy), node, self._machines.living)
+            if node:
+                self._new.add(copy.name)
+                self._note("history_added", who=copy.name, node=copy.pin.name if copy.pin else "")
+
     def _on_discarded(self, record: HistoryRecord, result: CallError | None) -> None:
         if record.is_serving:
             if result is not None:
@@ -243,16 +261,12 @@ class HistoryController:
         homes = {one.pin: one.placed_on for one in members if one.pin and one.placed_on in staying}
         pin = place_to_add(self._seen, list(homes), wanted)
         spec = self._spec_store.spec
-        if pin is None or spec.history is None:
-            return
-        number = spec.last_history_copy + 1
-        while copy_name(number) in lifecycle.records:
-            number += 1
-        copy = HistoryCopy(name=copy_name(number), pin=pin)
-        self._spec_store.record_history((*copies_of(spec), copy), number)
-        lifecycle.adopt(HistoryRecord(spec.name, spec.history, copy), homes[pin], self._machines.living)
-        self._new.add(copy.name)
-        self._note("history_added", who=copy.name, node=pin.name)
+        if pin is not None:
+            number = spec.last_history_copy + 1
+            self._adding = copy_name(number), homes[pin]
+            self._spec_store.record_history(
+                (*copies_of(spec), HistoryCopy(name=copy_name(number), pin=pin)), number
+            )
 
     def _remove(self, name: str) -> None:
         self._lifecycle.dismiss(name, seconds=0.0)
@@ -260,10 +274,14 @@ class HistoryController:
         self._new.discard(name)
         self._discarding = ""
         self._note("history_removed", who=name)
+        spec = self._spec_store.spec
+        self._spec_store.record_history(
+            tuple(one for one in copies_of(spec) if one.name != name), spec.last_history_copy
+        )
 
     def _store(self) -> None:
         """Store where each copy last opened."""
-        spec, records = self._spec_store.spec, self._lifecycle.records.values()
-        copies = tuple(HistoryCopy(name=w.name, pin=w.home) for w in records if isinstance(w, HistoryRecord))
+        spec, records = self._spec_store.spec, self._lifecycle.records
+        copies = tuple(HistoryCopy(name=one.name, pin=records[one.name].home) for one in copies_of(spec))
         if copies != copies_of(spec):
             self._spec_store.record_history(copies, spec.last_history_copy)

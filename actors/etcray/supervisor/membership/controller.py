@@ -5,13 +5,12 @@ a time, and the next is decided only after the list shows its effect."""
 
 from __future__ import annotations
 
-import random
 import threading
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from etcray.protocol.goals import Change, Goal, HandOver, Replace, StartActor, StopActor
+from etcray.protocol.goals import Change, Goal, HandOver, RecordIntents, Replace, StartActor, StopActor
 from etcray.protocol.member import (
     Outcome,
     ProposeReply,
@@ -34,7 +33,7 @@ from etcray.supervisor.report import find_leader, newest_status
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
 from etcray_storage import errors
-from etcray_storage.commands import INTERNAL_SESSION, Batch, encode_batch, encode_member_command
+from etcray_storage.commands import encode_member_command
 from etcray_storage.errors import error_by_number
 from etcray_storage.types import NOBODY, MemberId
 
@@ -106,7 +105,6 @@ class MembershipController:
         """When each live Ray node was first seen."""
         self._missing: frozenset[str] = frozenset()
         self._store_at = 0.0
-        self._random = random.Random()
         self._in_flight: _ChangeInFlight | None = None
         self._refused: Change | None = None
         """The last change that the leader refused with a final error."""
@@ -158,7 +156,8 @@ class MembershipController:
 
     # --- a turn -------------------------------------------------------------------------------
 
-    def turn(self) -> None:
+    def turn(self, *, is_current: bool = True) -> None:
+        """The membership is changed only while the spec `is_current`; see `supervisor.settings`."""
         self._note_nodes()
         self._store_minimums()
         self.facts = facts = self._facts()
@@ -178,7 +177,8 @@ class MembershipController:
             if now < in_flight.until:
                 return
         self._in_flight = None
-        self._follow(decided, pending, now, facts)
+        if is_current or facts.leader == NOBODY:
+            self._follow(decided, pending, now, facts)
 
     def _follow(self, decided: Plan, pending: PendingGoal | None, now: float, facts: Facts) -> None:
         self.doing = decided.doing
@@ -289,7 +289,7 @@ class MembershipController:
             replicas_wanted=spec.replicas,
             nodes=self._nodes(),
             node_count=len(self._machines.living),
-        )
+        ).with_intents(spec.intents)
 
     def _observe(self, member: Any, record: MemberRecord | None) -> ObservedMember:
         status = record.status if record is not None else None
@@ -395,6 +395,9 @@ class MembershipController:
     # --- changes ------------------------------------------------------------------------------
 
     def _begin(self, change: Change, now: float, facts: Facts) -> None:
+        if isinstance(change, RecordIntents):
+            self._spec_store.record_intents(change.intents)
+            return
         leader = next(m for m in members_of(self._lifecycle.records) if m.spec.id == facts.leader)
         self._in_flight = _ChangeInFlight(change, facts.leader, now + CHANGE_SECONDS)
         then = partial(self._on_reply, leader, self._in_flight)
@@ -402,10 +405,8 @@ class MembershipController:
             request = encode(TransferRequest(change.to))
             self._lifecycle.call(leader, calls.TRANSFER_LEADERSHIP, request, then=then)
             return
-        request = encode_member_command(change.content)
-        sequence = self._random.getrandbits(62)
-        batch = Batch(INTERNAL_SESSION, sequence, 0, bytes([change.kind]), [request])
-        self._lifecycle.call(leader, calls.PROPOSE, encode_batch(batch), then=then)
+        batch = calls.own_batch(change.kind, encode_member_command(change.content))
+        self._lifecycle.call(leader, calls.PROPOSE, batch, then=then)
 
     def _on_reply(
         self,

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from etcray.protocol.goals import Change, Forecast, Goal, HandOver, StartActor
+from etcray.protocol.goals import Change, Forecast, Goal, HandOver, Propose, RecordIntents, StartActor
 from etcray.supervisor.facts import Facts, ObservedMember
 from etcray.supervisor.membership.reconciler import plan
 from etcray.supervisor.placement.spread import node_for
@@ -43,8 +43,7 @@ def _described(before: Facts, after: Facts, change: Change) -> Iterator[str]:
     """Describe a change, unless it is internal bookkeeping."""
     if isinstance(change, HandOver):
         yield f"{_name(before, change.to)} takes over from {_name(before, before.leader)} as the leader."
-        return
-    match change.content:
+    match change.content if isinstance(change, Propose) else None:
         case MemberAdd(name=name):
             yield f"{name} is added as a learner, starts, and copies all data."
         case MemberPromote(id=member):
@@ -52,7 +51,7 @@ def _described(before: Facts, after: Facts, change: Change) -> Iterator[str]:
         case MemberRemove(id=member):
             gone, where = _name(before, member), "Its directory is set aside, and its name cannot be reused."
             yield f"{gone} is removed: {_majority(after)}. {where}"
-        case MemberUpdate(id=member, peer_urls=urls) if not _has_intent(before, member):
+        case MemberUpdate(id=member, peer_urls=urls):
             yield f"{_name(before, member)} is listed with {', '.join(urls)}."
 
 
@@ -65,11 +64,6 @@ def _majority(facts: Facts) -> str:
 def _name(facts: Facts, member_id: Any) -> str:
     member = facts.member(member_id)
     return (member.name or member.actor) if member is not None else f"{member_id:x}"
-
-
-def _has_intent(facts: Facts, member_id: Any) -> bool:
-    member = facts.member(member_id)
-    return member is not None and bool(member.intent)
 
 
 def _started(facts: Facts, start: Any) -> Facts:
@@ -92,12 +86,14 @@ def _with(facts: Facts, member_id: Any, **changes: Any) -> Facts:
 def _changed(facts: Facts, change: Change) -> Facts:
     if isinstance(change, HandOver):
         return replace(facts, leader=change.to)
+    if isinstance(change, RecordIntents):
+        return facts.with_intents(change.intents)
     match change.content:
         case MemberAdd(id=member, name=name, peer_urls=urls, is_learner=is_learner):
             added = ObservedMember(
                 id=member, name=name, is_learner=is_learner, peer_urls=urls, client_urls=()
             )
-            return replace(facts, members=(*facts.members, added))
+            return replace(facts, members=(*facts.members, added)).with_intents(facts.intents)
         case MemberRemove(id=member):
             left = tuple(one for one in facts.members if one.id != member)
             return replace(facts, members=left, removed=facts.removed | {member})

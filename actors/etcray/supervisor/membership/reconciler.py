@@ -1,17 +1,17 @@
 # etcray: pure
 """Decides the next step that makes the actors, the replicated member list and the user's goal agree.
 
-The reconciler keeps no state between calls. The replicated list records the progress of a change, so a new
-supervisor continues where the last one stopped.
+The reconciler keeps no state between calls. The replicated list and the intents in the cluster's settings
+record the progress of a change, so a new supervisor continues where the last one stopped.
 
 Replacing a lost member:
 1. A voter is lost: its disk is damaged, or no Ray node has had its directory for longer than the deadline.
-2. A learner with a new id, name and directory is added. Its peer URL says which voter it replaces.
+2. An intent says which voter a new id replaces. Then a learner with that id is added.
 3. An actor is created for it, on the node that `spread` chooses. It catches up.
 4. The lost voter is removed, and the learner is promoted.
 Until 4 the number of voters does not change, and between the two halves of 4 the quorum shrinks with it:
 no step makes a majority harder to reach than it was. If the voter comes back before it was removed, the
-learner is removed instead. If the learner is lost between the two halves, the leader's peer URL records the
+learner is removed instead. If the learner is lost between the two halves, an intent records the
 vacancy until the next learner is in the list.
 
 When a node is drained, its leader hands over at once. Its voter is replaced in the same way, while it still
@@ -23,6 +23,7 @@ that the cluster tolerates as many failures throughout.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -35,6 +36,7 @@ from etcray.protocol.goals import (
     Lead,
     Promote,
     Propose,
+    RecordIntents,
     Remove,
     Replace,
     Resize,
@@ -42,7 +44,7 @@ from etcray.protocol.goals import (
     StopActor,
     Update,
 )
-from etcray.protocol.spec import derive_member_id, peer_url
+from etcray.protocol.spec import Intent, derive_member_id, peer_url
 from etcray.supervisor.facts import Facts, ObservedMember
 from etcray.supervisor.placement import spread
 from etcray_storage.commands import (
@@ -56,12 +58,10 @@ from etcray_storage.commands import (
 from etcray_storage.errors import BAD_LEADER_TRANSFEREE
 from etcray_storage.types import NOBODY, MemberId
 
-_VOTER: Final = "?voter"
-_REPLACES: Final = "?replaces="
-_MOVES: Final = "?moves="
-"""Endings of the peer URL of a learner that is to become a voter; see `ObservedMember.intent`."""
-_VACANCY: Final = "?vacancy="
-"""Ending of the peer URL of a voter, while another voter is missing; see `ObservedMember.vacancy`."""
+INTENTS_MAX: Final = 16
+"""Earlier intents that are kept. One change runs at a time, so nearly all of them are of no use."""
+_INTENT_IN_URL: Final = re.compile(r"(ray://[^?]*)\?(?:voter|(replaces|moves|vacancy)=([0-9a-f]{1,16}))")
+"""Releases before cluster version 9 kept intents in peer URLs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +93,7 @@ def plan(facts: Facts, goal: Goal | None) -> Plan:
     actors = _actors_due(facts)
     if facts.leader == NOBODY:
         return Plan(actors, doing="waiting for a leader" if goal else "")
-    urgent = _leave_drained_node(facts) or _publication(facts)
+    urgent = _leave_drained_node(facts) or _publication(facts) or _intent_from_url(facts)
     if urgent is not None:
         return Plan(actors, urgent, urgent.reason)
     step = _next(facts, goal)
@@ -162,18 +162,26 @@ def _id_of(facts: Facts, name: str) -> MemberId:
 
 
 def _publication(facts: Facts) -> Propose | None:
-    """Publish a serving member's name and client URLs, and clear the intent from a new voter's peer URL."""
+    """Publish a serving member's name and client URLs."""
     for member in facts.members:
-        if not member.serves:
-            continue
-        if (member.name, member.client_urls) != (member.actor, facts.client_urls):
+        if member.serves and (member.name, member.client_urls) != (member.actor, facts.client_urls):
             content = MemberPublish(member.id, member.actor, facts.client_urls)
             return Propose(
                 CommandKind.MEMBER_PUBLISH, content, f"publishing the client URL of {member.actor}"
             )
-        has_arrived = not member.is_learner and facts.member(member.predecessor) is None
-        if has_arrived and member.intent and not member.vacancy:
-            return _url_update(facts, member, "", f"{member.name} has become a voter")
+    return None
+
+
+def _intent_from_url(facts: Facts) -> Change | None:
+    """Record an intent that an earlier release has left in a peer URL, and then remove it there."""
+    for member in facts.members:
+        if found := _INTENT_IN_URL.fullmatch(" ".join(member.peer_urls)):
+            url, kind, other = found[1], found[2], MemberId(int(found[3] or "0", 16))
+            intent = Intent(member.id, moves=other) if kind == "moves" else Intent(member.id, other)
+            intent = Intent(NOBODY, other) if kind == "vacancy" else intent
+            reason = "taking over a membership change from the previous release"
+            update = Propose(CommandKind.MEMBER_UPDATE, MemberUpdate(member.id, (url,)), reason)
+            return _recording(facts, intent.member, intent, reason) or update
     return None
 
 
@@ -205,33 +213,29 @@ def _heal(facts: Facts) -> _Step | None:
     # Lost voters first: one on a draining node still counts towards a majority.
     going = sorted(filter(facts.has_to_go, facts.voters), key=lambda voter: not facts.is_lost(voter))
     lost = [voter for voter in going if spread.can_replace(facts, voter)]
-    recording = next((voter for voter in facts.voters if voter.vacancy), None)
     for learner in facts.learners:
         # A learner that the user added stays in the list, unless it blocks a new voter.
-        if facts.is_lost(learner) and (learner.is_coming or lost or recording):
-            leader = facts.member(facts.leader)
-            if learner.replaces in facts.removed and recording is None and leader is not None:
+        if facts.is_lost(learner) and (learner.is_coming or lost or facts.vacancy):
+            if learner.replaces in facts.removed and not facts.vacancy:
                 reason = f"recording that {learner.name} is lost and a voter is missing"
-                return _Step(_url_update(facts, leader, f"{_VACANCY}{learner.replaces:x}", reason))
+                return _Step(_recording(facts, NOBODY, Intent(NOBODY, learner.replaces), reason))
             return _Step(_removal(learner, f"removing {learner.name}, which was lost before it could vote"))
-    if recording is not None:
-        return _fill_vacancy(facts, recording)
+    if facts.vacancy:
+        return _fill_vacancy(facts)
     for coming in facts.learners:
         if coming.is_coming:
             return _give_up(facts, coming) or _bring_in(facts, coming)
     return _replace(facts, lost[0]) if lost else None
 
 
-def _fill_vacancy(facts: Facts, recording: ObservedMember) -> _Step:
+def _fill_vacancy(facts: Facts) -> _Step:
     if not facts.learners:
         name = next_name(facts)
         reason = f"adding {name} in place of the missing voter"
-        return _Step(_addition(facts, name, f"{_REPLACES}{recording.vacancy:x}", reason))
+        return _Step(_addition(facts, name, Intent(NOBODY, facts.vacancy), reason))
     learner = facts.learners[0]
     if learner.is_coming:
-        return _Step(
-            _url_update(facts, recording, "", f"{learner.name} takes the place of the missing voter")
-        )
+        return _Step(_recording(facts, NOBODY, None, f"{learner.name} takes the place of the missing voter"))
     return _Step(
         doing=f"a voter is missing; promote or remove the learner {learner.name} to let one be added"
     )
@@ -256,7 +260,7 @@ def _respread(facts: Facts) -> _Step | None:
     if crowded is not None:
         name = next_name(facts)
         reason = f"adding {name} to spread the members: it takes over from {crowded.name}"
-        return _Step(_addition(facts, name, f"{_MOVES}{crowded.id:x}", reason))
+        return _Step(_addition(facts, name, Intent(NOBODY, moves=crowded.id), reason))
     replica = spread.replica_to_move(facts)
     if replica is not None:
         return _Step(
@@ -286,7 +290,7 @@ def _replace(facts: Facts, lost: ObservedMember) -> _Step:
             doing=f"{lost.name} is lost; promote or remove the learner {in_the_way} to let it be replaced"
         )
     name = next_name(facts)
-    return _Step(_addition(facts, name, f"{_REPLACES}{lost.id:x}", f"adding {name} to replace {lost.name}"))
+    return _Step(_addition(facts, name, Intent(NOBODY, lost.id), f"adding {name} to replace {lost.name}"))
 
 
 def _bring_in(facts: Facts, coming: ObservedMember) -> _Step:
@@ -321,7 +325,7 @@ def _replicate(facts: Facts) -> _Step | None:
         return _Step(_removal(spare, f"removing {spare.name}, a surplus replica"))
     if surplus < 0:
         name = next_name(facts)
-        return _Step(_addition(facts, name, "", f"adding the replica {name}", is_replica=True))
+        return _Step(_addition(facts, name, None, f"adding the replica {name}", is_replica=True))
     return None
 
 
@@ -341,15 +345,24 @@ def _place_leader(facts: Facts) -> _Step | None:
     )
 
 
-def _addition(facts: Facts, name: str, intent: str, reason: str, *, is_replica: bool = False) -> Propose:
-    url = peer_url(facts.cluster, name) + intent
-    content = MemberAdd(_id_of(facts, name), name, (url,), True, is_replica)
-    return Propose(CommandKind.MEMBER_ADD, content, reason)
+def _addition(
+    facts: Facts, name: str, why: Intent | None, reason: str, *, is_replica: bool = False
+) -> Change:
+    """Record the new member's intent, or that it has none, and then add it."""
+    member = _id_of(facts, name)
+    content = MemberAdd(member, name, (peer_url(facts.cluster, name),), True, is_replica)
+    intent = why and Intent(member, why.replaces, why.moves)
+    return _recording(facts, member, intent, reason) or Propose(CommandKind.MEMBER_ADD, content, reason)
 
 
-def _url_update(facts: Facts, member: ObservedMember, intent: str, reason: str) -> Propose:
-    url = peer_url(facts.cluster, member.actor or member.name) + intent
-    return Propose(CommandKind.MEMBER_UPDATE, MemberUpdate(member.id, (url,)), reason)
+def _recording(facts: Facts, member: MemberId, intent: Intent | None, reason: str) -> RecordIntents | None:
+    """None if the member has that intent. Intents that have served are dropped on the way. One whose learner
+    was never added stays, because a delayed proposal may still add it."""
+    if intent == next((one for one in facts.intents if one.member == member), None):
+        return None
+    arrived = {one.id for one in facts.voters if facts.member(one.predecessor) is None}
+    kept = [one for one in facts.intents if one.member not in {member, *arrived, *facts.removed}]
+    return RecordIntents((*kept[-INTENTS_MAX:], *([intent] if intent else ())), reason)
 
 
 def _removal(member: ObservedMember, reason: str) -> Propose:
@@ -430,7 +443,9 @@ def _add(facts: Facts, goal: Add) -> _Step | None:
         return _Step(refusal=f"the name {goal.name} belonged to a removed member: choose another name")
     if facts.learners:
         return _Step(refusal=f"{facts.learners[0].name} is still a learner; promote or remove it first")
-    return _Step(_addition(facts, goal.name, "" if goal.is_learner else _VOTER, f"adding {goal.name}"))
+    return _Step(
+        _addition(facts, goal.name, None if goal.is_learner else Intent(NOBODY), f"adding {goal.name}")
+    )
 
 
 def _exchange(facts: Facts, goal: Replace) -> _Step | None:

@@ -50,9 +50,11 @@ def locate(
         record.move_to(found, pin_of(living[found]), living)
         record.is_at_home = found in nodes_at(record.home, nodes)
     if isinstance(record, MemberRecord):
-        statuses = [one.status for one in others if isinstance(one, MemberRecord) and one.status is not None]
+        members = [one for one in others if isinstance(one, MemberRecord)]
+        statuses = [one.status for one in members if one.status is not None]
+        starting = [one.spec.id for one in members if one.status is None and one.state.is_alive]
         is_checked = not record.is_at_home and cluster.tuning.durability is Durability.SYNCED
-        record.index_for_copy = implied_index(record.spec.id, statuses) if is_checked else 0
+        record.index_for_copy = implied_index(record.spec.id, statuses, starting) if is_checked else 0
     record.pin = pin_of(living[record.placed_on])  # an actor that was taken over may have an older pin
     return record.placed_on
 
