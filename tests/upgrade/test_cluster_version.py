@@ -141,3 +141,14 @@ def test_a_member_uses_the_logs_quota_and_not_that_of_an_outdated_spec(tmp_path)
         assert member.status().quota_bytes == 1 << 33
         member.configure(msgspec.structs.replace(current, upkeep=Upkeep(quota_bytes=1 << 34)))
         assert member.status().quota_bytes == 1 << 34
+
+
+def test_a_new_cluster_does_not_wait_for_a_founder_that_is_down(tmp_path):
+    with LocalCluster(tmp_path, upkeep=FIRST) as cluster:
+        spec = msgspec.structs.replace(cluster.spec, founding_version=versions.NEWEST)
+    with LocalCluster(tmp_path, spec=spec, upkeep=FIRST) as cluster:
+        cluster.stop(next(one for one in cluster.board.members if one != cluster.leader().spec.id))
+        leader = cluster.leader()
+        leader._require_open().duties.versions.supported = lambda _peers, _now: versions.FIRST
+        leader.configure(msgspec.structs.replace(spec, upkeep=NEWEST))
+        cluster.wait_for_version(versions.NEWEST)

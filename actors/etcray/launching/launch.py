@@ -84,6 +84,7 @@ from etcray.supervisor.placement.matching import pin_of, place_members, suited
 from etcray.support.job_paths import lasting
 from etcray.support.periodic import Periodic
 from etcray.support.processes import boot_id, process_started, wait_until_gone
+from etcray_storage import versions
 
 SUPERVISOR_CONCURRENCY: Final = 16
 COPIES_SECONDS: Final = 30.0
@@ -461,6 +462,7 @@ def _new_spec(options: LaunchOptions, directory: Path) -> ClusterSpec:
         cluster_id=derive_cluster_id(options.name, token),
         members=compose_members(options.name, token, str(directory), pins),
         gateways=(),
+        founding_version=versions.NEWEST,
     )
     return restoring.founded_by_first(new) if options.has_past else new
 

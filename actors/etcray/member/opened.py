@@ -220,9 +220,7 @@ class OpenMember:
             cluster.upkeep.quota_bytes,
             clock,
         )
-        self.duties = LeaderDuties(
-            member, applier, commands, self.alarms, cluster.upkeep, clock, cluster.settings_version
-        )
+        self.duties = LeaderDuties(member, applier, commands, self.alarms, cluster, clock)
         write_seconds_max = PROPOSAL_WRITE_SECONDS_MAX[cluster.transport]
         self.calls = Calls(
             member,

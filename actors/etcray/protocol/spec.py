@@ -477,6 +477,8 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The stored `--history`."""
     version: int = 0
     """Incremented with every change of this spec; see `age`."""
+    founding_version: int = versions.FIRST
+    """The highest cluster version of the release that created the cluster, which every member supports."""
     intents: tuple[Intent, ...] = ()
     settings_version: int = 0
     """The version of the log's settings that this spec has; see `logged_settings`."""

@@ -434,7 +434,8 @@ class Member(Actor):
             self.leader = 0
             return
         wanted = self.cluster.upkeep.cluster_version
-        if wanted > self.last.version and len(followers) + 1 == len(self.members.all):
+        is_supported = wanted <= self.cluster.founding_version or len(followers) + 1 == len(self.members.all)
+        if wanted > self.last.version and is_supported:
             self._commit(followers, version=wanted)
         if not self.world.has_clients and all(one.log is self.log for one in followers):
             return

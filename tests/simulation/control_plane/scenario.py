@@ -132,6 +132,7 @@ class Scenario:
             replicas=self.replicas,
             placement=self.placement,
             upkeep=self.upkeep,
+            founding_version=self.upkeep.cluster_version,
         )
         spec = place_members(spec, self.world.live_nodes(), self.placement, first_is_here=False)
         return replace(spec, history=HistorySpec(directory=f"{DIRECTORY}/history", pin=spec.members[0].pin))
@@ -336,6 +337,8 @@ class Scenario:
         world = self.world
         self.configure(host)
         self.run(self.random.randint(1, 8))
+        if self.loop is None or not self.loop.spec_store.spec.settings_version:
+            return  # below cluster version 9, the spec's copies are all there is
         lost = world.host_of(world.own_node)
         if lost is not None and lost is not self.head and not lost.bare:
             self.reboot(lost, 15)

@@ -11,7 +11,7 @@ from etcray.member.consensus.internal_commands import InternalCommands
 from etcray.member.maintenance.alarms import AlarmMonitor
 from etcray.member.maintenance.compactor import Compactor
 from etcray.protocol.logged_settings import upkeep_in
-from etcray.protocol.spec import Upkeep
+from etcray.protocol.spec import ClusterSpec, Upkeep
 from etcray_storage.commands import CommandKind, PrefixQuotas, encode_cluster_version, encode_prefix_quotas
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.proto.rpc_pb2 import CompactionRequest
@@ -27,9 +27,8 @@ class LeaderDuties:
         applier: Applier,
         commands: InternalCommands,
         alarms: AlarmMonitor,
-        upkeep: Upkeep,
+        cluster: ClusterSpec,
         clock: Callable[[], float],
-        settings_version: int = 0,
     ) -> None:
         self.member = member
         self.applier = applier
@@ -37,8 +36,9 @@ class LeaderDuties:
         self.versions = PeerVersions()
         self._commands = commands
         self._clock = clock
-        self._upkeep = upkeep
-        self._of_spec = settings_version, upkeep
+        self._upkeep = cluster.upkeep
+        self._of_spec = cluster.settings_version, cluster.upkeep
+        self._founding_version = cluster.founding_version
         self.compactor = Compactor(self._upkeep, clock())
 
     def poll(self) -> None:
@@ -71,7 +71,8 @@ class LeaderDuties:
     def _raise_version(self, machine: StateMachine) -> None:
         if self._upkeep.cluster_version > machine.cluster_version and self._commands.leads:
             peers = [member.id for member in machine.members if member.id != self.member]
-            version = min(self._upkeep.cluster_version, self.versions.supported(peers, self._clock()))
+            supported = max(self._founding_version, self.versions.supported(peers, self._clock()))
+            version = min(self._upkeep.cluster_version, supported)
             if version > machine.cluster_version:
                 self._commands.propose(
                     "version", CommandKind.CLUSTER_VERSION, encode_cluster_version(version)
