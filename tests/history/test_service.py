@@ -137,7 +137,7 @@ def test_two_queries_of_one_id_do_not_meet(service: HistoryService) -> None:
 
 
 def test_two_processes_never_have_one_store(service: HistoryService, cluster: LocalCluster) -> None:
-    directory = Path(service._spec.directory)
+    directory = service._directory
     with pytest.raises(DataDirectoryInUseError), serving_history(cluster, directory):
         pass
 

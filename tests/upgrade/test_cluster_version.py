@@ -63,8 +63,8 @@ def test_the_version_rises_only_when_every_member_supports_it_and_then_stays(tmp
 
 def test_a_silent_member_may_have_been_rolled_back():
     peers = cluster_version.PeerVersions()
-    peers.heard(1, 2, now=0.0)
-    peers.heard(2, 9, now=0.0)
+    peers.record(1, 2, now=0.0)
+    peers.record(2, 9, now=0.0)
     assert peers.supported([1, 2], now=1.0) == 2
     assert peers.supported([1, 2, 3], now=1.0) == 1
     assert peers.supported([1, 2], now=60.0) == 1

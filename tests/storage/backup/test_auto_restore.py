@@ -10,6 +10,7 @@ import pytest
 
 from etcray.config.option_table import options_from
 from etcray.config.options import check_options, in_force
+from etcray.config.restore_options import RestoreOptions
 from etcray.errors import OptionsError
 from etcray.launching import auto_restore, outdated_data, restoring
 from etcray.launching.launch import checked
@@ -43,7 +44,9 @@ def new_spec(tmp_path: Path) -> ClusterSpec:
 
 
 def restore(tmp_path: Path) -> ClusterSpec:
-    return auto_restore.restore(new_spec(tmp_path), tmp_path / "data" / "jobs", [], False, lambda line: None)
+    return auto_restore.restore(
+        new_spec(tmp_path), tmp_path / "data" / "jobs", [], RestoreOptions(), lambda line: None
+    )
 
 
 def test_only_an_empty_location_leads_to_a_new_cluster(store, tmp_path: Path) -> None:

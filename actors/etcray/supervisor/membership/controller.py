@@ -385,11 +385,13 @@ class MembershipController:
 
     def on_opened(self) -> None:
         """Store that a member has opened. The cluster is formed as soon as a majority of its founders has:
-        they can acknowledge writes, so none of them may start empty again, and the others can be replaced."""
+        they can acknowledge writes, so none of them may start empty again, and the others can be replaced. A
+        committed entry proves the same to a supervisor that was restarted with the spec of the launch."""
         members = members_of(self._lifecycle.records)
         self._spec_store.record(members)
         late = {one.name for one in members if not one.has_opened and not one.minimum.incarnation}
-        if 2 * len(late) < len(members):
+        has_committed = any(one.status is not None and one.status.commit_index for one in members)
+        if 2 * len(late) < len(members) or has_committed:
             self._spec_store.formed(late - {one.name for one in members if one.is_in_doubt})
 
     # --- changes ------------------------------------------------------------------------------

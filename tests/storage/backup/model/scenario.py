@@ -30,6 +30,7 @@ import pyarrow.parquet as parquet
 
 from etcray.config.option_table import options_from
 from etcray.config.options import in_force
+from etcray.config.restore_options import RestoreOptions
 from etcray.errors import OptionsError
 from etcray.history.maintenance import backup_schedule
 from etcray.history.maintenance import backups as backups_module
@@ -363,7 +364,9 @@ class Scenario:
             one.members.has_rival = True
         try:
             if auto_restore.should_restore(options):
-                spec = auto_restore.restore(spec, directory, [], self.rng.random() < 0.5, told.append)
+                spec = auto_restore.restore(
+                    spec, directory, [], RestoreOptions(accept_data_loss=self.rng.random() < 0.5), told.append
+                )
             else:
                 spec = auto_restore.create(spec, told.append)
         except (OptionsError, DataDirectoryError, Crash) as error:
