@@ -11,6 +11,7 @@ PARTS: Final = {
         "cluster/test_dashboard.py",
         "maps/test_map",
     ),
+    "results": ("maps/test_object_stores.py",),
     "hosts": (
         "cluster/test_autoscaling.py",
         "cluster/test_kuberay.py",

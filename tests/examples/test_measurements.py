@@ -19,6 +19,7 @@ SMALLER = {
     "programs sessions": "--sessions 200 --ttl 6",
     "programs busy": "--seconds 6 --sessions 10",
     "programs maps": "--items 100 --turns 1 --streamed 1000",
+    "programs vectors": "--items 1000",
     "programs queues": "--items 100 --turns 1",
 }
 sizes = pytest.mark.parametrize("size", ["smaller", "printed"])

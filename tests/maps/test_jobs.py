@@ -7,6 +7,7 @@ import itertools
 import json
 import math
 import os
+import re
 import subprocess
 import threading
 import time
@@ -145,10 +146,11 @@ def test_failing_items_are_retried_with_growing_pauses_or_collected_and_run_agai
     def listed(*flags):
         return CliRunner().invoke(app, ["map", "ls", "--endpoints", local.endpoints[0], *flags]).stdout
 
-    assert listed().splitlines()[1].split()[:4] == ["j", "failed", "3/5", "2"]
+    assert listed().splitlines()[1].split()[:4] == ["j", "done", "3/5", "2"]
     assert "ConnectionError: 2" in listed()
     with pytest.raises(MapError, match="KeyError: 3"):
         jobs.map(fetch, range(5), **{**options, "retry_delay": 60})
+    assert listed().splitlines()[1].split()[:3] == ["j", "failed", "3/5"]
     broken.clear()
     assert jobs.map(fetch, range(5), **options) == list(range(5))
     assert [len(one) for one in times.values()] == [1, 3, 5, 3, 1]
@@ -168,7 +170,7 @@ def test_a_class_gets_batches_and_a_bad_item_does_not_fail_its_batch(jobs):
     assert sizes == [3, 3, 1, 1, 1, 1]
     for function, text in [
         (lambda items: items[1:], "1 results for a batch of 2"),
-        (dict.fromkeys, "not dict"),
+        (dict.fromkeys, "the column 'a' must be a list"),
     ]:
         with pytest.raises(MapError, match=text):
             jobs.map(function, "ab", name="shape", batch_size=2, on_change="restart", on_error="collect")
@@ -227,7 +229,7 @@ def test_a_message_is_not_acknowledged_for_a_coroutine_or_generator(local, hidde
     assert queue.stats().ready == 1
 
 
-def test_a_class_that_needs_an_argument_is_a_plain_function(jobs):
+def test_a_model_that_needs_an_argument_is_not_created_for_each_item(jobs):
     @dataclass
     class Scale:
         factor: int
@@ -235,7 +237,23 @@ def test_a_class_that_needs_an_argument_is_a_plain_function(jobs):
         def __call__(self, number):
             return number * self.factor
 
-    assert jobs.map(Scale, [3], name="j", codec="pickle")[0](2) == 6
+    with pytest.raises(TypeError, match=r"functools.partial.*lambda item: Scale\(item\)"):
+        jobs.map(Scale, [3], name="j", codec="pickle")
+    assert jobs.map(partial(Scale, 3), [2], name="j") == [6]
+    assert jobs.map(Label, [3], name="plain", codec="pickle") == [Label(3)]
+
+
+def test_a_key_may_be_a_tuple(jobs):
+    items = [("a", 1), ("a", "1"), ("a,1",), ("ü", numpy.int8(2))]
+    assert jobs.map(len, items, name="j", key=tuple) == [2, 2, 1, 2]
+    assert {tuple(json.loads(key)) for key, _ in jobs.map_results("j")} == set(items)
+
+
+def test_a_notebook_without_widgets_shows_the_progress(jobs, monkeypatch, capsys):
+    monkeypatch.setattr("rich.console._is_jupyter", lambda: True)
+    monkeypatch.setattr(driver, "find_spec", lambda name: None)
+    jobs.map(abs, [1, 2], name="j")
+    assert re.search(r"(?s)0/2.*\r.*2/2", capsys.readouterr().err)
 
 
 def test_numeric_results_work_and_the_advised_codec_keeps_the_others(jobs):
@@ -250,30 +268,11 @@ def test_numeric_results_work_and_the_advised_codec_keeps_the_others(jobs):
         jobs.map(values.__getitem__, range(6), name="j", on_change="keep")
 
 
-@pytest.mark.parametrize("form", [str, Path.as_uri])
-def test_large_results_go_to_files_that_end_with_their_job(jobs, local, tmp_path, form):
-    def run(sizes, **options):
-        return jobs.map(bytes, sizes, name="j", codec="pickle", **options)
-
-    sizes, storage = [3, 2_000_000], form(tmp_path)
+def test_a_result_that_is_too_large_for_the_store_is_refused_with_advice(jobs, tmp_path):
+    sizes = [3, 2_000_000]
     with pytest.raises(MapError, match=r"(?s)item 1.*pass storage="):
-        run(sizes)
-    assert run(sizes, storage=storage) == run(sizes) == list(map(bytes, sizes))
-    assert sum(len(pair.value) for pair in local.get_prefix("/etcray/maps/j/results/")) < 500
-    (first,) = tmp_path.glob("*/*")
-    first.write_bytes(b"other")
-    with pytest.raises(MapError, match=r"results/0000000001: .* is damaged. Delete that key"):
-        run(sizes)
-    local.delete("/etcray/maps/j/results/0000000001")
-    assert run(sizes, storage=storage)[1] == bytes(sizes[1])
-    run([50_000], storage=storage, on_change="restart")
-    (second,) = tmp_path.glob("*/*")
-    assert not first.parent.exists()
-    (foreign := second.with_name("notes.txt")).touch()
-    local.put("/etcray/maps/j/folders/z", str(tmp_path))
-    with pytest.raises(MapError, match="is not the folder of a job"):
-        jobs.delete_map("j")
-    assert list(tmp_path.glob("*/*")) == [foreign]
+        jobs.map(bytes, sizes, name="j", codec="pickle")
+    assert jobs.map(bytes, sizes, name="j", codec="pickle", storage=tmp_path) == list(map(bytes, sizes))
 
 
 def test_an_iterator_holds_a_bounded_number_of_items_and_leaves_a_partial_job(jobs, monkeypatch):
@@ -353,6 +352,7 @@ def test_a_deletion_compacts_only_when_asked_or_when_space_is_short(jobs, local,
         ({"batch_size": 0}, ValueError, "batch_size must be"),
         ({"ray_options": {"max_restarts": 1}}, ValueError, "cannot set max_restarts"),
         ({"items": [threading.Lock()]}, TypeError, "cannot hash a lock in an item.*key="),
+        ({"storage": Path("s3://bucket/a")}, MapError, "pass a URL as a str"),
         ({"storage": "nowhere://x", "on_change": "restart"}, MapError, "cannot use storage="),
     ],
 )

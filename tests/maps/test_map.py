@@ -14,6 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 from importlib.util import find_spec
 from pathlib import Path
 
+import duckdb
+import numpy
 import pytest
 import ray
 from hypothesis import given, settings
@@ -80,6 +82,20 @@ def test_a_job_stops_at_a_failure_resumes_and_notices_changes(own, tmp_path, cap
         with pytest.raises(MapError, match="deleted or redefined"):
             run(lambda _: kv.delete("/etcray/maps/job/job").deleted, [1], client=kv)
         assert not kv.get_prefix("/etcray/maps/job/results/")
+
+
+def test_the_files_have_each_result_once_although_workers_die(own, tmp_path):
+    def embed(numbers):
+        if numbers[0] % 100 == 50 and not (marker := tmp_path / str(numbers[0])).exists():
+            marker.touch()
+            os._exit(1)
+        return numpy.full((len(numbers), 384), numpy.array(numbers)[:, None], "float32")
+
+    vectors = own.map(embed, range(200), name="files", batch_size=10, storage=tmp_path / "results")
+    assert [(one.dtype, one[383]) for one in vectors] == [("float32", n) for n in range(200)]
+    assert own.map_files("files") == list(map(str, tmp_path.glob("results/*/*")))
+    rows = duckdb.read_parquet(own.map_files("files")).select("item_index, result[1]").fetchall()
+    assert sorted(rows) == [(n, n) for n in range(200)]
 
 
 def test_an_item_that_crashes_its_worker_uses_up_its_retries(own):
@@ -267,7 +283,8 @@ def test_a_queue_is_drained_although_a_worker_dies(own):
         queue.delete()
 
 
-def test_the_manuals_pages_run_as_printed(own):
+def test_the_manuals_pages_run_as_printed(own, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     names = {"__name__": "__main__"}
     for block in (*examples("map.md", "python"), *examples("ray-programs.md", "python")):
         exec(block.replace('connect("jobs")', f"connect({own.name!r})"), names)
@@ -278,7 +295,7 @@ def test_the_manuals_pages_run_as_printed(own):
         held[0].nack("bounced")
         (timings,), (query,) = examples("map.md", "sql"), examples("ray-programs.md", "sql")
         jobs = {job: (done, errors) for job, done, errors, *_ in kv.sql(timings).fetchall()}
-        assert jobs["inverses"] == (2, 1)
+        assert (jobs["inverses"], jobs["vectors"]) == ((2, 1), (3, 0))
         rows = [(state, items, error) for _, state, items, _, error in kv.sql(query).fetchall()]
     assert rows == [("active", 2, None), ("dead", 1, "bounced"), ("ready", 6, None), ("scheduled", 1, None)]
 

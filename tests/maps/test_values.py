@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import copy
+import datetime
 import json
 import pickle
 import threading
@@ -14,6 +16,7 @@ import time
 
 import numpy
 import pandas
+import pyarrow
 import pytest
 import ray
 from hypothesis import given, settings
@@ -21,7 +24,17 @@ from hypothesis import strategies as st
 
 from etcray.client import CodecError
 from etcray.client.objects import codecs
-from etcray.maps import MapChangedError, MapError, arguments, causes, driver, results
+from etcray.maps import (
+    MapChangedError,
+    MapError,
+    arguments,
+    batches,
+    causes,
+    columns,
+    driver,
+    encoding,
+    files,
+)
 from etcray.maps.inputs import Inputs
 from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.maps import values
@@ -107,7 +120,7 @@ def is_documented_conversion(value, read):
 
 
 def read_back(value, codec):
-    return codecs.decode(results.encode(value, codec, None, {}), codec, b"key")
+    return codecs.decode(encoding.encode(value, codec, {}), codec, b"key")
 
 
 @settings(max_examples=200, deadline=None)
@@ -130,6 +143,98 @@ def test_a_result_reads_back_or_is_refused_with_the_codec_that_works(value):
 )
 def test_json_refuses_none_of_its_own_values(value):
     assert repr(read_back(value, "json")) == repr(value)
+
+
+def through_files(results, codec, per_task=2):
+    """The results that are not refused, by position, after the steps of tasks, commits and a merge."""
+    parts, layouts = [], []
+    for start in range(0, len(results), per_task):
+        builder = columns.Builder(codec, {}, layouts)
+        for index, result in enumerate(results[start : start + per_task], start):
+            try:
+                builder.add(b"%010d" % index, result)
+            except CodecError as error:
+                if codec == "pickle" or 'use codec="pickle"' not in str(error):
+                    raise
+        for rows in builder.take(has_keys=False):
+            columns.place(layouts, rows.layout)
+            parts.append(as_parquet(columns.unpacked(*columns.packed(rows))))
+    found = [
+        (int(item_id), result)
+        for rows in map(as_parquet, columns.joined(parts))
+        for item_id, result in columns.results_of(rows, lambda key, data: codecs.decode(data, codec, key))
+    ]
+    assert len(found) == len(dict(found))
+    return dict(found)
+
+
+def as_parquet(rows):
+    return files._decoded(pyarrow.BufferReader(files._encoded(rows)))
+
+
+def is_same(value, read):
+    return described(through_ray(copy.deepcopy(value))) == described(through_ray(read))
+
+
+@settings(max_examples=150, deadline=None)
+@given(st.lists(VALUES | values.TYPED | values.records_of(VALUES | values.TYPED), min_size=1, max_size=5))
+def test_a_result_in_a_file_reads_back_or_is_refused_with_the_codec_that_works(results):
+    for index, read in through_files(results, "json").items():
+        value = results[index]
+        is_record = type(value) is dict and type(read) is dict and list(value) == list(read)
+        pairs = zip(value.values(), read.values(), strict=True) if is_record else [(value, read)]
+        assert all(is_same(*pair) or is_documented_conversion(*pair) for pair in pairs)
+    pickled = through_files(results, "pickle")
+    assert all(is_same(value, pickled[index]) for index, value in enumerate(results))
+
+
+@settings(max_examples=150, deadline=None)
+@given(values.COLUMNS, st.booleans(), st.integers(1, 4))
+def test_values_of_one_type_are_not_converted_and_share_a_file(column, is_record, per_task):
+    results = [{"a": one, "b.c": 1} for one in column] if is_record else column
+    found = through_files(results, "json", per_task)
+    assert [described(found[index]) for index in range(len(results))] == [
+        described(copy.deepcopy(one)) for one in results
+    ]
+    builder = columns.Builder("json", {})
+    for index, result in enumerate(results):
+        builder.add(b"%d" % index, result)
+    empty_shapes = {one.shape for one in column if isinstance(one, numpy.ndarray) and not one.size}
+    assert len(builder.take(has_keys=False)) == max(1, len(empty_shapes))
+
+
+def test_a_result_is_stored_as_it_was_when_its_call_returned(jobs, tmp_path):
+    array, numbers = numpy.zeros(2), [[0]]
+
+    def refill(n):
+        array[:] = numbers[0][0] = n
+        return {"array": array, "list": numbers}
+
+    found = jobs.map(refill, range(9), name="j", version=1, storage=tmp_path)
+    assert [(one["array"][0], one["list"]) for one in found] == [(n, [[n]]) for n in range(9)]
+
+
+def test_a_batch_in_each_of_ray_datas_formats_gives_the_same_records(jobs, tmp_path):
+    noon, vectors = datetime.datetime(2020, 1, 2, 12, tzinfo=datetime.UTC), numpy.eye(2, 3, dtype="f4")
+    table = {
+        "n": numpy.arange(2, dtype="i2"),
+        "label": ["a", None],
+        "at": [noon, None],
+        "vector": list(vectors),
+    }
+    expected = described([{name: column[row] for name, column in table.items()} for row in range(2)])
+    expected = expected.replace("True", "W").replace("False", "W")
+    tensors = pyarrow.FixedShapeTensorArray.from_numpy_ndarray(vectors)
+    forms = [
+        {**table, "vector": vectors},
+        pyarrow.table(table),
+        pyarrow.record_batch({**table, "vector": tensors}),
+    ]
+    for form in (*forms, pandas.DataFrame(table).astype({"label": "string"})):
+        found = through_files(batches.results_of(form, 2), "json")
+        assert described(list(found.values())).replace("True", "W") == expected
+    found = jobs.map(lambda items: {"text": numpy.array(items)}, "abc", name="j", batch_size=2)
+    assert found == [{"text": one} for one in "abc"]
 
 
 class PickyError(Exception):
@@ -158,19 +263,31 @@ def test_a_row_of_a_tensor_is_stored_without_its_batch():
     torch = pytest.importorskip("torch")
     batch = torch.arange(256 * 384.0).reshape(256, 384)
     for view in (batch[7], batch[:, 3], (batch.clone().requires_grad_() * 2)[1], batch.bfloat16()[2]):
-        assert len(results.encode({"row": view}, "pickle", None, {})) < 2 * 384 * 4
+        assert len(encoding.encode({"row": view}, "pickle", {})) < 2 * 384 * 4
         read = read_back({"row": view}, "pickle")["row"]
         assert (read.equal(view), read.dtype, read.requires_grad) == (True, view.dtype, view.requires_grad)
         assert read_back(view, "json") == view.tolist()
+        (row,) = through_files([{"row": view}], "json").values()
+        assert (row["row"].equal(view), row["row"].dtype, row["row"].requires_grad) == (
+            True,
+            view.dtype,
+            False,
+        )
     assert read_back(batch[:2].to_sparse(), "pickle").to_dense().equal(batch[:2])
+    assert through_files([batch[:2].to_sparse()], "pickle")[0].to_dense().equal(batch[:2])
 
 
 @pytest.mark.parametrize(
     ("function", "text"),
     [
-        (lambda items: (["cat", "dog"], [0.9, 0.8]), r"not tuple.*list\(zip"),
+        (lambda items: (["cat", "dog"], [0.9, 0.8]), r'not tuple.*return {"label"'),
+        (lambda items: [["cat"] * len(items), [0.9] * len(items)], "2 results for a batch of 1"),
+        (lambda items: numpy.array([items, items]), "2 results for a batch of 1"),
+        (lambda items: {str(one): [0.1, 0.2] for one in items}, "2 values of '2' for a batch of 1"),
         (lambda items: values.Point([1, 2], [3, 4]), "not Point"),
-        (lambda items: pandas.DataFrame({"a": items, "b": items}), "not DataFrame"),
+        (lambda items: pandas.DataFrame({"a": items}).sort_values("a"), "index is not the items' positions"),
+        (lambda items: {"a": pandas.Series(items).sort_values()}, "index is not the items' positions"),
+        (lambda items: pandas.DataFrame([items, items]), "distinct strings as names"),
         (lambda items: pandas.Series(items).sort_values(), "index is not the items' positions"),
         (lambda items: dict.fromkeys(items).keys(), "not dict_keys"),
         (lambda items: numpy.array(1), "not ndarray"),
@@ -183,6 +300,8 @@ def test_a_batch_that_may_not_be_in_the_order_of_its_items_commits_nothing(jobs,
     assert not list(jobs.map_results("j"))
     for rows in (list, numpy.array, pandas.Series):
         assert jobs.map(rows, [2, 1], name=rows.__name__, version=1, batch_size=2) == [2, 1]
+    pairs = jobs.map(lambda items: [[n, -n] for n in items], [2, 1], name="pairs", version=1, batch_size=2)
+    assert pairs == [[2, -2], [1, -1]]
 
 
 @pytest.mark.timeout(60, method="thread")  # the call's limit takes SIGALRM

@@ -64,6 +64,38 @@ VALUES = st.recursive(
 )
 
 
+def _arrays(dtype, dimensions):
+    shapes = arrays.array_shapes(min_dims=dimensions, max_dims=dimensions, min_side=0, max_side=3)
+    return arrays.arrays(dtype, shapes)
+
+
+_NUMBER_DTYPES = ("?", "i1", "u2", "i4", "i8", "u8", "f2", "f4", "f8")
+_PLAIN = (
+    st.booleans(),
+    st.integers(-(2**63), 2**63 - 1),
+    st.floats(),
+    st.text(max_size=3),
+    st.binary(max_size=3),
+)
+TYPES = st.one_of(
+    st.sampled_from([*_PLAIN, st.dates(), st.datetimes().map(lambda one: one.replace(fold=0))]),
+    st.just(st.datetimes().map(lambda one: one.replace(tzinfo=datetime.UTC, fold=0))),
+    st.sampled_from(_PLAIN).map(lambda plain: st.lists(st.none() | plain, max_size=3)),
+    st.sampled_from(_PLAIN).map(lambda plain: st.lists(st.none() | st.lists(plain, max_size=2), max_size=2)),
+    st.sampled_from(_NUMBER_DTYPES).map(numpy.dtype).map(arrays.from_dtype),
+    st.builds(_arrays, st.sampled_from(_NUMBER_DTYPES), st.integers(0, 3)),
+    st.just(st.lists(st.fixed_dictionaries({"entity": st.text(max_size=2)}), max_size=2)),
+)
+"""Strategies, each for the values of one column of a file."""
+TYPED = TYPES.flatmap(lambda values: values)
+COLUMNS = TYPES.flatmap(lambda values: st.lists(st.none() | values, min_size=1, max_size=6))
+
+
+def records_of(values):
+    names = st.sampled_from(["a", "A", "b.c", "", "item_index", "result", "\udcff"])
+    return st.dictionaries(names, values, max_size=3)
+
+
 def described(value, seen=None):
     """Text with the types and the content of a value, which of its lists are one object, and which of its
     arrays can be written."""

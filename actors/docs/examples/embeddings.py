@@ -1,8 +1,8 @@
-"""Embeds the lines of a text file with a real model. Kill it, add lines, and start it again: it computes
-only the embeddings that it does not have.
+"""Embeds the lines of a text file with a real model, into Parquet files in a directory or an object store.
+Kill it, add lines, and start it again: it computes only the embeddings that it does not have.
 
     pip install onnxruntime 'tokenizers>=1' huggingface_hub numpy
-    python embeddings.py texts.txt embeddings.npy
+    python embeddings.py texts.txt ./embeddings    # or s3://bucket/embeddings
 """
 
 import hashlib
@@ -37,26 +37,24 @@ class Embedder:
         mask = np.array([one.attention_mask for one in encoded])
         inputs = {"input_ids": ids, "attention_mask": mask, "token_type_ids": np.zeros_like(ids)}
         sums = (self.model.run(None, inputs)[0] * mask[:, :, None].astype(np.float32)).sum(axis=1)
-        return sums / np.linalg.norm(sums, axis=1, keepdims=True)
+        return {"text": texts, "vector": sums / np.linalg.norm(sums, axis=1, keepdims=True)}
 
 
-source, target = sys.argv[1:]
-lines = Path(source).read_text().splitlines()
-texts = list(dict.fromkeys(lines))
+source, storage = sys.argv[1:]
+texts = list(dict.fromkeys(Path(source).read_text().splitlines()))
 
 with Cluster.launch(nodes=1, name="embeddings", listen="127.0.0.1:0") as cluster:
-    vectors = cluster.map(
+    for _ in cluster.imap(  # unlike map, it does not collect the results in memory
         Embedder,
         texts,
         name="embeddings",
         key=lambda text: hashlib.sha256(text.encode()).hexdigest(),
         version=MODEL,
         batch_size=32,
-        codec="pickle",
-    )
+        storage=storage,
+    ):
+        pass
     with cluster.client() as kv:
         run = kv.dict("/etcray/maps/embeddings/")["run"]
-
-by_text = dict(zip(texts, vectors, strict=True))
-np.save(target, np.array([by_text[line] for line in lines]))
-print(f"{len(texts)} texts, of which this run computed {run['items']}")
+    print(f"{len(texts)} texts, of which this run computed {run['items']}. They are in:")
+    print(*cluster.map_files("embeddings"), sep="\n")

@@ -2,12 +2,14 @@
 
 What it promises
 ----------------
-- Each item's result is committed exactly once, by the task that computed it, if its key does not exist yet.
-- The function runs at least once per item: a crash loses the results of about the last second of each task.
+- Each item's result is committed exactly once: in the store by the task that computed it, if its key does not
+  exist yet, or with `storage` in a file by the driver.
+- The function runs at least once per item: a crash loses the results of the last second or two.
 - A run with another function or other items is refused, unless the caller says what to do. Tasks of an
   earlier run can commit nothing once a new one has begun.
 - Each call gets what `f.remote(item)` would give it when the item is read.
-- A result is committed only if it reads back, with no conversion but those of `json_values.exact`.
+- A result is committed only if it reads back, with no conversion but those of `json_values.exact`,
+  `batches`, and the move of a tensor to the CPU.
 - A worker runs the code that the driver has, or the job stops.
 
 Modules
@@ -18,10 +20,13 @@ Modules
     jobs          one driver at a time; whether the stored results belong to this call
     fingerprints  hashes of functions and items; format1: those of jobs that earlier releases stored
     records       the keys of a job, as protocols of `etcray.client.objects` (pure)
-    results       results to bytes and files; space: deletion and compaction
-    pool          Ray tasks or actors; actor: their entry points; output: what they print
+    outputs       how the driver gets the results; results: how other readers do
+    encoding      a result to bytes; columns: results to Arrow tables; batches: a batch to results
+    files         Parquet files: their commits, merges and clean-up; folders: their bytes
+    space         a job's share of the quota; deletion and compaction
+    pool          Ray tasks or actors; actor: their entry points; printing: what they print
     sources       compares the user's modules in the driver and in a worker
-    task          one batch, in a worker; causes: its exceptions, on their way to the driver
+    task          some items, in a worker; causes: its exceptions, on their way to the driver
     draining      `Cluster.drain`: the same pool, over a queue
 """
 

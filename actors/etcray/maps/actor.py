@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import ray
 
-from etcray.maps import causes, output, sources
+from etcray.maps import causes, printing, sources
 from etcray.maps.errors import MapError
 from etcray.maps.options import is_worker_class
 
@@ -53,7 +53,7 @@ _loaded: dict[str, _Loaded] = {}
 
 def execute(program: Program, work: Any) -> Any:
     """Returns the handler's result, `Stopped`, or None if the task has to be sent again."""
-    with output.forwarded(program.run_id) if program.forwards_output else nullcontext():
+    with printing.forwarded(program.run_id) if program.forwards_output else nullcontext():
         try:
             return _execute(program, work)
         except MapError as error:

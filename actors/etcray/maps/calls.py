@@ -11,6 +11,7 @@ from typing import (
     Final,
     Generic,
     Literal,
+    Protocol,
     Required,
     TypeAlias,
     TypedDict,
@@ -31,6 +32,16 @@ Function: TypeAlias = Callable[[Item], Result] | Callable[[], Callable[[Item], R
 """A function, or a class whose instances are one."""
 BatchFunction: TypeAlias = Function[list[Item], Iterable[Result]]
 
+
+class Table(Protocol):
+    @property
+    def columns(self) -> Any: ...
+
+
+TableFunction: TypeAlias = Function[list[Item], Mapping[str, Any] | Table]
+"""Tried first, since a dictionary and a DataFrame also iterate over strings. Its results have the type `Any`,
+because a function that returns `Any` fits too."""
+
 MAP_TIMEOUT_SECONDS: Final = 10.0
 """The timeout of the client that `map` creates. Its retries last six times as long."""
 
@@ -39,7 +50,7 @@ class MapKeywords(TypedDict, Generic[Item], total=False):
     """The options of `map` that do not change the types of its function and its results."""
 
     name: Required[str]
-    key: Callable[[Item], str | int] | None
+    key: Callable[[Item], str | int | tuple[str | int, ...]] | None
     version: str | int | None
     codec: Literal["json", "pickle"]
     storage: str | PathLike[str] | None
@@ -89,6 +100,17 @@ class Programs:
     @overload
     def map(
         self,
+        function: TableFunction[Item],
+        items: Iterable[Item],
+        *,
+        batch_size: int,
+        on_error: Literal["raise", "collect"] = "raise",
+        **options: Unpack[MapKeywords[Item]],
+    ) -> list[Any]: ...
+
+    @overload
+    def map(
+        self,
         function: BatchFunction[Item, Result],
         items: Iterable[Item],
         *,
@@ -114,7 +136,7 @@ class Programs:
         items: Iterable[Item],
         *,
         name: str,
-        key: Callable[[Item], str | int] | None = None,
+        key: Callable[[Item], str | int | tuple[str | int, ...]] | None = None,
         version: str | int | None = None,
         codec: Literal["json", "pickle"] = "json",
         storage: str | PathLike[str] | None = None,
@@ -135,7 +157,7 @@ class Programs:
         its side effects, may run more than once for an item. A second call waits for a running one.
 
         `function` may be a class with `__call__`: each worker makes one instance. With `batch_size`, it takes
-        a list of at most so many items and returns as many results.
+        a list of at most so many items, and returns as many results or a table with as many rows.
 
         `key(item)` names an item, so that items can be added, removed and reordered; `version` names the
         code. Without them, both are hashed. If the job `name` was started with others, `on_change` decides:
@@ -146,9 +168,10 @@ class Programs:
         TimeoutError. An item that fails for good raises MapError (see `etcray.maps`); with
         `on_error="collect"`, that error takes the place of its result.
 
-        Results are stored with `codec` until `delete_map`; large ones in `storage`, a directory or URL that
-        all nodes share. At most `max_tasks` tasks are submitted at once; `ray_options` are theirs, such as
-        `{"num_gpus": 1}`. `client` stores the results as another user, or in another store.
+        Results stay until `delete_map`: in the store, encoded with `codec`, or with `storage`, a directory or
+        URL, in Parquet files (see `map_files`). At most `max_tasks` tasks are submitted at once;
+        `ray_options` are theirs, such as `{"num_gpus": 1}`. `client` commits as another user, or in another
+        store.
         """
         from etcray.maps.options import Options
 
@@ -195,6 +218,17 @@ class Programs:
         on_error: Literal["raise", "collect"],
         **options: Unpack[MapKeywords[Item]],
     ) -> Generator[tuple[Item, Result | MapError], None, None]: ...
+
+    @overload
+    def imap(
+        self,
+        function: TableFunction[Item],
+        items: Iterable[Item],
+        *,
+        batch_size: int,
+        on_error: Literal["raise", "collect"] = "raise",
+        **options: Unpack[MapKeywords[Item]],
+    ) -> Generator[tuple[Item, Any], None, None]: ...
 
     @overload
     def imap(
@@ -279,6 +313,14 @@ class Programs:
 
         with self._store(client) as store:
             yield from results.stored(store, name, codec)
+
+    def map_files(self, name: str, *, client: Client | None = None) -> list[str]:
+        """The Parquet files of a job with `storage`, which hold each committed result exactly once: paths, or
+        URLs without options and credentials. A run of the job may replace them. Raises MapError."""
+        from etcray.maps import results
+
+        with self._store(client) as store:
+            return results.committed_files(store, name)
 
     def delete_map(self, name: str, *, compact: bool | None = None, client: Client | None = None) -> None:
         """Delete a job of `map` and its files. A run that is under way fails.

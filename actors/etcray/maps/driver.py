@@ -1,16 +1,15 @@
-"""The driver of a job: reads items ahead, keeps Ray's workers busy, and yields results from the store."""
+"""The driver of a job: reads items ahead, keeps Ray's workers busy, and yields the committed results."""
 
 from __future__ import annotations
 
 import heapq
 import random
 import time
-import zlib
 from collections import deque
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
 from functools import partial
+from importlib.util import find_spec
 from typing import Any, Final
 
 import msgspec
@@ -22,11 +21,12 @@ from etcray.client import Client, EtcrayError, ExhaustedError, Put
 from etcray.client.core import steps
 from etcray.client.core.requests import Operation
 from etcray.client.generated.object_base import run
-from etcray.maps import causes, jobs, records, results, task
-from etcray.maps.arguments import Argument, Packer
+from etcray.maps import causes, folders, jobs, outputs, records, task
+from etcray.maps.arguments import Packer
 from etcray.maps.errors import MapError
 from etcray.maps.inputs import Inputs, Piece
 from etcray.maps.options import Options
+from etcray.maps.outputs import Entry, FileOutput, Finished, StoreOutput
 from etcray.maps.pool import WAIT_SECONDS, Lost, Pool, RayAccess
 from etcray.maps.records import Failure, RunStats
 from etcray.maps.task import Failed, Outcome
@@ -41,80 +41,81 @@ DELAYED_MAX: Final = 10_000
 """While so many items wait for a retry, no more are read."""
 RETRY_DELAY_MAX: Final = 60.0
 REPORT_SECONDS: Final = 5.0
-
-Finished = tuple[int, Any, Any]
-"""An index, its item, and the result or a collected MapError."""
-
-
-@dataclass(slots=True, order=True)
-class _Entry:
-    index: int
-    id: bytes = field(compare=False)
-    item: Any = field(compare=False)
-    argument: Argument | None = field(compare=False)
-    """None if the item cannot change, and is serialized when it is sent."""
-    failures: int = field(default=0, compare=False)
+PROGRESS_SECONDS: Final = 0.1
 
 
 def run_map(
     access: RayAccess, client: Client, function: Any, inputs: Inputs, name: str, options: Options
 ) -> Generator[Finished, None, None]:
     if options.storage is not None:  # before a restart discards anything
-        results.create_storage(options.storage)
+        folders.check(options.storage)
     first = inputs.read()
     definition = jobs.define(function, inputs, options)
     try:
         with jobs.as_only_driver(client, name):
             opened = jobs.OpenJob(client, name, definition, function, inputs, first, options)
+            output = outputs.open_output(client, opened, options)
             settings = task.Settings(
                 client,
                 opened.job,
                 options.codec,
-                _folder(client, opened, options),
+                opened.definition.has_keys,
                 options.batch_size,
                 options.timeout,
                 options.retried,
                 options.on_error == "raise",
             )
             pool = Pool(access, f"map:{name}", function, partial(task.Handler, settings), options.max_tasks)
-            driver = _Run(client, opened, pool, inputs, first, options)
+            driver = _Run(client, opened, output, pool, inputs, first, options)
             del first
             with closing(pool), closing(driver.finish()) as finished, _progress_bar(name, options) as bar:
-                line = bar.add_task(name, total=inputs.total)
-                for one in finished:
-                    bar.update(line, advance=1, total=inputs.total)
-                    yield one
+                yield from _counted(finished, bar, name, inputs)
     except ExhaustedError as error:
-        raise task.store_is_full(name, error) from error
+        raise task.store_is_full(name, error, has_storage=options.storage is not None) from error
+
+
+def _counted(
+    finished: Iterator[Finished], bar: bars.Progress, name: str, inputs: Inputs
+) -> Iterator[Finished]:
+    """`Progress.update` is too slow for each result, and only its estimate of the remaining time needs it."""
+    bar.add_task(name, total=inputs.total)
+    (line,), sampled, sampled_at = bar.tasks, 0, 0.0
+    for count, one in enumerate(finished, 1):
+        if time.monotonic() - sampled_at >= PROGRESS_SECONDS or count == inputs.total:
+            line.completed = sampled
+            bar.update(line.id, completed=count, total=inputs.total)
+            sampled, sampled_at = count, time.monotonic()
+        line.completed = count
+        yield one
+    bar.update(line.id, total=inputs.total)
 
 
 def _progress_bar(name: str, options: Options) -> bars.Progress:
+    console = Console(stderr=True)
+    if console.is_jupyter and find_spec("ipywidgets") is None:  # a notebook also shows a terminal's line
+        console = Console(stderr=True, force_jupyter=False, force_terminal=True, force_interactive=True)
     return bars.Progress(
         bars.RenderableColumn(Text(name)),
         bars.BarColumn(),
         bars.MofNCompleteColumn(),
         bars.TimeRemainingColumn(elapsed_when_finished=True),
-        console=Console(stderr=True),
+        console=console,
         disable=not options.progress,
         redirect_stdout=False,
         redirect_stderr=False,
     )
 
 
-def _folder(client: Client, opened: jobs.OpenJob, options: Options) -> str | None:
-    if options.storage is None:
-        return None
-    job, job_id = opened.job, opened.definition.id
-    folder = results.folder_in(options.storage, job_id)
-    results.create_folder(folder)
-    key = job.prefix + b"folders/%s-%08x" % (job_id.encode(), zlib.crc32(folder.encode()))
-    run(client, records.write(client._objects, job, Put(key, folder)))
-    return folder
-
-
 class _Run:
     def __init__(
-        self, client: Client, opened: jobs.OpenJob, pool: Pool, inputs: Inputs, first: Piece, options: Options
+        self,
+        client: Client,
+        opened: jobs.OpenJob,
+        output: StoreOutput | FileOutput,
+        pool: Pool,
+        inputs: Inputs,
+        first: Piece,
+        options: Options,
     ) -> None:
         self._client = client
         self._opened = opened
@@ -122,16 +123,17 @@ class _Run:
         self._pool = pool
         self._inputs = inputs
         self._options = options
-        self._decoder = results.Decoder(client, opened.job.name, options.codec)
+        self._output = output
         self._packer = Packer()
         self._piece, self._offset = first, 0
         """The current piece of input, and the offset of its first unread item."""
-        self._waiting: deque[_Entry] = deque()
-        self._suspects: deque[list[_Entry]] = deque()
+        self._waiting: deque[Entry] = deque()
+        self._suspects: deque[list[Entry]] = deque()
         """Parts of batches that raised, or whose worker died."""
-        self._delayed: list[tuple[float, _Entry]] = []
+        self._delayed: list[tuple[float, Entry]] = []
         self._step = options.batch_size or 1
         self._batch_items = self._step
+        self._task_bytes = 0
         self._stats = RunStats()
         self._started = self._reported_at = time.monotonic()
 
@@ -146,22 +148,18 @@ class _Run:
             return 0
         return max(0, self._pool.size * self._batch_items - len(self._waiting))
 
+    @property
+    def _has_work(self) -> bool:
+        return bool(
+            self._has_unread or self._waiting or self._suspects or self._delayed or self._pool.running
+        )
+
     def finish(self) -> Generator[Finished, None, None]:
         try:
-            while self._has_unread or self._waiting or self._suspects or self._delayed or self._pool.running:
-                if self._shortage:
-                    yield from self._read_ahead()
-                self._submit()
-                ended = self._pool.collect(self._seconds_to_wait())
-                for (batch, submit_seconds), outcome in ended:
-                    if isinstance(outcome, Outcome) and outcome.items:
-                        self._resize(outcome, submit_seconds / len(batch))
-                if all(isinstance(outcome, Outcome) and not outcome.failures for _, outcome in ended):
-                    self._submit()  # workers need not wait for the reads below
-                for (batch, _), outcome in ended:
-                    yield from self._settle(batch, outcome)
-                if time.monotonic() - self._reported_at > REPORT_SECONDS:
-                    self._write()
+            with closing(self._output):
+                while self._has_work or self._output.holds_entries:
+                    yield from self._turn()
+                self._output.finish()
         except MapError as error:
             try:
                 self._write(
@@ -173,6 +171,25 @@ class _Run:
                 pass  # the job is no longer this run's
             raise
         with suppress(ExhaustedError):  # every result is stored
+            self._write()
+
+    def _turn(self) -> Iterator[Finished]:
+        if self._shortage:
+            yield from self._read_ahead()
+        self._submit()
+        ended = self._pool.collect(self._seconds_to_wait())
+        for (batch, submit_seconds), outcome in ended:
+            if isinstance(outcome, Outcome):
+                self._output.accept(batch, outcome)
+                if outcome.timing.items:
+                    self._resize(outcome, submit_seconds / len(batch))
+        if all(isinstance(outcome, Outcome) and not outcome.failures for _, outcome in ended):
+            self._submit()  # workers need not wait for the reads below
+        for (batch, _), outcome in ended:
+            yield from self._settle(batch, outcome)
+        lost = yield from self._output.advance(is_last=not self._has_work)
+        self._waiting += lost
+        if time.monotonic() - self._reported_at > REPORT_SECONDS:
             self._write()
 
     def _seconds_to_wait(self) -> float:
@@ -193,14 +210,14 @@ class _Run:
     def _read_ahead(self) -> Iterator[Finished]:
         if self._offset == len(self._piece.items):
             self._piece, self._offset = self._inputs.read(min(self._shortage, PIECE_ITEMS_MAX)), 0
-            self._opened.admit(self._piece)
+            self._opened.admit(self._piece, self._output.discard_from)
         piece, start = self._piece, self._offset
         self._offset = min(start + PIECE_ITEMS_MAX, len(piece.items))
         entries = [
-            _Entry(piece.start + at, piece.id_at(at), piece.items[at], piece.argument_at(at))
+            Entry(piece.start + at, piece.id_at(at), piece.items[at], piece.argument_at(at))
             for at in range(start, self._offset)
         ]
-        self._waiting += entries if self._opened.is_new else (yield from self._stored(entries))
+        self._waiting += entries if self._opened.is_new else (yield from self._output.look_up(entries))
 
     def _submit(self) -> None:
         while self._delayed and self._delayed[0][0] <= time.monotonic():
@@ -214,42 +231,33 @@ class _Run:
             else:  # smaller towards the end, so that all workers finish together
                 size = min(self._batch_items, -(-calls // self._pool.size) * self._step, len(self._waiting))
                 batch = [self._waiting.popleft() for _ in range(size)]
+            self._task_bytes = self._output.task_bytes(self._pool.size)
             started = time.thread_time()
             tag = [batch, 0.0]
-            self._pool.submit([(one.id, one.argument or self._packer.pack(one.item)) for one in batch], tag)
+            items = [(one.id, one.argument or self._packer.pack(one.item)) for one in batch]
+            self._pool.submit(task.Work(items, self._task_bytes, self._output.layouts), tag)
             tag[1] = time.thread_time() - started
 
     def _resize(self, outcome: Outcome, submit_seconds_per_item: float) -> None:
-        self._stats.items += outcome.items
-        self._stats.item_seconds += outcome.seconds
+        timing = outcome.timing
+        self._stats.items += timing.items
+        self._stats.item_seconds += timing.seconds
         fitting = min(
-            outcome.items * BATCH_SECONDS / max(outcome.seconds, 1e-6),
+            timing.items * BATCH_SECONDS / max(timing.seconds, 1e-6),
+            timing.items * self._task_bytes / max(outcome.result_bytes, 1),
             SUBMIT_SECONDS / max(submit_seconds_per_item, 1e-9),
             self._batch_items * BATCH_GROWTH_MAX,
             BATCH_ITEMS_MAX,
         )
         self._batch_items = max(1, int(fitting // self._step)) * self._step
 
-    # --- results from the store -------------------------------------------------------------------
+    # --- outcomes of tasks ------------------------------------------------------------------------
 
-    def _stored(self, entries: Iterable[_Entry]) -> Generator[Finished, None, list[_Entry]]:
-        """Yields those that have a result, and returns the others."""
-        missing, has_keys = [], self._opened.definition.has_keys
-        for some in steps.batches(entries, lambda _: 0):
-            ids = [entry.id for entry in some]
-            found = run(self._client, records.fetch(self._client._objects, self._job, ids, has_keys=has_keys))
-            for entry in some:
-                if entry.id in found:
-                    yield entry.index, entry.item, self._decoder.decode(entry.id, found.pop(entry.id))
-                else:
-                    missing.append(entry)
-        return missing
-
-    def _settle(self, batch: list[_Entry], outcome: Outcome | Lost | None) -> Iterator[Finished]:
-        missing = yield from self._stored(batch)
+    def _settle(self, batch: list[Entry], outcome: Outcome | Lost | None) -> Iterator[Finished]:
+        missing = yield from self._output.settle(batch)
         if isinstance(outcome, Outcome) and outcome.store_error:
             outcome = Lost(outcome.store_error)
-        given_up: list[tuple[_Entry, Failed]] = []
+        given_up: list[tuple[Entry, Failed]] = []
         if not isinstance(outcome, Lost):
             failures, suspects = (outcome.failures, outcome.suspects) if outcome else ({}, set())
             self._suspects.extend([entry] for entry in missing if entry.id in suspects)
@@ -271,7 +279,7 @@ class _Run:
                 given_up.append((entry, Failed(text)))
         yield from self._give_up(given_up)
 
-    def _retry(self, entry: _Entry, *, may_retry: bool) -> bool:
+    def _retry(self, entry: Entry, *, may_retry: bool) -> bool:
         entry.failures += 1
         if not may_retry or entry.failures > self._options.retries:
             return False
@@ -280,7 +288,7 @@ class _Run:
         heapq.heappush(self._delayed, (time.monotonic() + delay * random.uniform(1, 1.25), entry))
         return True
 
-    def _give_up(self, failed: Sequence[tuple[_Entry, Failed]]) -> Iterator[Finished]:
+    def _give_up(self, failed: Sequence[tuple[Entry, Failed]]) -> Iterator[Finished]:
         folder = self._job.prefix + b"errors/"
         puts = (records.failure_put(folder + e.id, Failure(e.index, f.text, e.failures)) for e, f in failed)
         for some in steps.batches(puts, lambda put: put.message.ByteSize()):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import operator
 from collections.abc import Callable, Collection, Iterable, Sized
 from dataclasses import dataclass, field
@@ -10,6 +11,7 @@ from typing import Any, Final
 
 from etcray.maps import fingerprints, records
 from etcray.maps.arguments import Argument, Packer
+from etcray.maps.options import Key
 from etcray.maps.records import CHUNK_ITEMS
 
 KEY_BYTES_MAX: Final = 1_024
@@ -39,9 +41,7 @@ class Piece:
 class Inputs:
     """Unless `is_stream`, the first piece has all items, so that they are all checked before any runs."""
 
-    def __init__(
-        self, items: Iterable[Any], key: Callable[[Any], str | int] | None, *, is_stream: bool
-    ) -> None:
+    def __init__(self, items: Iterable[Any], key: Callable[[Any], Key] | None, *, is_stream: bool) -> None:
         if isinstance(items, set | frozenset) and key is None:
             raise TypeError("the order of a set differs between runs: pass sorted(items), or key=")
         self.total = len(items) if isinstance(items, Sized) else None
@@ -88,9 +88,10 @@ class Inputs:
         return first.items + rest
 
     def _checked(self, key: Any) -> bytes:
-        if not isinstance(key, str) and not hasattr(key, "__index__"):
-            raise TypeError(f"key must return a str or an int, not {type(key).__name__}")
-        name = key.encode() if isinstance(key, str) else b"%d" % operator.index(key)
+        if isinstance(key, tuple):
+            name = json.dumps(list(map(_key_part, key)), ensure_ascii=False, separators=(",", ":")).encode()
+        else:
+            name = key.encode() if isinstance(key, str) else str(_key_part(key)).encode()
         if len(name) > KEY_BYTES_MAX:
             raise ValueError(
                 f"a key has {len(name):,} bytes, and the limit is {KEY_BYTES_MAX:,}: use its hash"
@@ -99,3 +100,9 @@ class Inputs:
             raise ValueError(f"two items have the key {key!r}")
         self._key_hashes.add(hash(name))
         return name
+
+
+def _key_part(part: Any) -> str | int:
+    if not isinstance(part, str) and not hasattr(part, "__index__"):
+        raise TypeError(f"key must return a str or an int, or a tuple of them, not {type(part).__name__}")
+    return part if isinstance(part, str) else int(operator.index(part))

@@ -7,7 +7,7 @@ import secrets
 import socket
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice
@@ -85,7 +85,7 @@ def define(function: Any, inputs: Inputs, options: Options) -> Definition:
     """The definition of this run's job. Call it after the first piece was read. Raises MapError."""
     named = function.func if isinstance(function, partial) else function
     definition = Definition(
-        format=records.FORMAT,
+        format=records.STORE_FORMAT,
         id=secrets.token_hex(8),
         nonce=secrets.token_hex(8),
         function=getattr(named, "__qualname__", type(named).__qualname__),
@@ -152,7 +152,7 @@ class OpenJob:
         job = f"the job {self.job.name!r}"
         if stored is None:
             raise self._changed(f"{self.job.prefix.decode()}job is not a job definition")
-        if stored.format > records.FORMAT:
+        if stored.format > records.FILES_FORMAT:
             raise MapError(f"{job} has format {stored.format}, which needs a newer etcray")
         if stored.has_keys != wanted.has_keys:
             raise self._changed(f"{job} was started {'with' if stored.has_keys else 'without'} key=")
@@ -182,7 +182,13 @@ class OpenJob:
             self._run(records.write_digests(context, self.job, 0, digests, 0))
             self._count = None
             return wanted
-        return replace(wanted, id=stored.id, item_classes={**stored.item_classes, **wanted.item_classes})
+        classes = {**stored.item_classes, **wanted.item_classes}
+        return replace(wanted, format=stored.format, id=stored.id, folder=stored.folder, item_classes=classes)
+
+    def use_files(self, folder: str) -> None:
+        """Make it a job of format 3. This deletes its results in the store."""
+        self.definition = replace(self.definition, format=records.FILES_FORMAT, folder=folder)
+        self.job = self._run(records.define(self._client._objects, self.job, self.definition, discards=False))
 
     def _other_items(self, how: str, advice: str = "") -> MapChangedError:
         advice = advice or "To add, remove or reorder items, start a job with key="
@@ -204,8 +210,9 @@ class OpenJob:
         self._check_count(piece.end, is_last=piece.is_last)
         return len(stored)
 
-    def admit(self, piece: Piece) -> None:
-        """Check and record the next items, before any of them runs."""
+    def admit(self, piece: Piece, discard_from: Callable[[int], None] = lambda _: None) -> None:
+        """Check and record the next items, before any of them runs. `discard_from(index)` deletes results
+        that are not in the store."""
         context, key = self._client._objects, self.job.prefix + b"count"
         if not self.definition.has_keys:
             try:
@@ -213,6 +220,7 @@ class OpenJob:
             except MapChangedError:
                 if self._on_change != "restart":
                     raise
+                discard_from(piece.start)
                 self._run(records.discard_from(context, self.job, piece.start))
                 self.is_new, stored = True, 0
             self._run(records.write_digests(context, self.job, piece.start, piece.digests, stored))

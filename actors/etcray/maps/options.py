@@ -14,6 +14,7 @@ from etcray.client.objects import codecs
 
 OnChange = Literal["error", "restart", "keep"]
 OnError = Literal["raise", "collect"]
+Key = str | int | tuple[str | int, ...]
 
 _OWN_RAY_OPTIONS: Final = frozenset(
     {"max_retries", "retry_exceptions", "num_returns", "max_restarts", "max_task_retries", "max_concurrency"}
@@ -24,7 +25,7 @@ _OWN_RAY_OPTIONS: Final = frozenset(
 class Options:
     """See `Cluster.map`."""
 
-    key: Callable[[Any], str | int] | None = None
+    key: Callable[[Any], Key] | None = None
     version: str | int | None = None
     codec: codecs.Codec = "json"
     storage: str | PathLike[str] | None = None
@@ -76,10 +77,14 @@ DEFERRED: Final = (
 )
 
 
+def _makes_callables(target: Any) -> bool:
+    return isinstance(target, type) and any("__call__" in vars(base) for base in target.__mro__)
+
+
 def is_worker_class(function: Any) -> bool:
     """Whether it is a class, or a `functools.partial` of one, that makes callables without arguments."""
     target = function.func if isinstance(function, partial) else function
-    if not isinstance(target, type) or not any("__call__" in vars(base) for base in target.__mro__):
+    if not _makes_callables(target):
         return False
     try:
         inspect.signature(function).bind()
@@ -91,8 +96,13 @@ def is_worker_class(function: Any) -> bool:
 def check_function(function: object, ray_options: Mapping[str, Any]) -> None:
     if not callable(function) or hasattr(function, "remote"):
         raise TypeError("pass a plain function or class, not @ray.remote, and Ray's options as ray_options=")
-    target = function.func if isinstance(function, partial) else function
+    target: Any = function.func if isinstance(function, partial) else function
     owner: Any = target if is_worker_class(function) else type(target)
+    if owner is not target and _makes_callables(target) and inspect.isfunction(target.__call__):
+        raise TypeError(
+            f"workers create {target.__name__} without arguments: bind them with functools.partial. To "
+            f"create an instance from each item, pass lambda item: {target.__name__}(item)"
+        )
     kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
     if any(is_kind(body) for body in (target, owner.__call__) for is_kind in kinds):
         raise TypeError(DEFERRED)

@@ -21,7 +21,7 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from etcray.errors import ClusterNotFoundError
-from etcray.maps import actor, causes, output, sources
+from etcray.maps import actor, causes, printing, sources
 from etcray.maps.errors import MapError
 from etcray.maps.options import is_worker_class
 
@@ -189,8 +189,8 @@ class Pool:
                     ended.append((tag, result))
                 if worker is not None and not isinstance(result, Lost):
                     self._idle.append(worker)
-            if self._access.forwards_output and time.monotonic() - self._shown_at > output.SEND_SECONDS:
-                output.show(self._program.run_id, self._label)
+            if self._access.forwards_output and time.monotonic() - self._shown_at > printing.SEND_SECONDS:
+                printing.show(self._program.run_id, self._label)
                 self._shown_at = time.monotonic()
             is_working = ended or (self._has_actors and (self._running or self._idle))
         if is_working:
@@ -268,4 +268,4 @@ class Pool:
             for worker in (*self._idle, *self._starting.values()):
                 ray.kill(worker)
             if self._access.forwards_output:
-                output.show(self._program.run_id, self._label)
+                printing.show(self._program.run_id, self._label)

@@ -1,5 +1,6 @@
 # etcray: pure
-"""The keys of a job, below /etcray/maps/NAME/. This is format 2; format 1 had only the first three.
+"""The keys of a job, below /etcray/maps/NAME/. A job of format 2 has its results in the store, and one of
+format 3 in files. Format 1 had only the first three keys.
 
 job          the `Definition`. Each run writes it, and its mod revision fences the tasks of earlier runs
 results/ID   one result, never overwritten. ID is the item's key, or its index with ten digits
@@ -12,7 +13,9 @@ timings/ID   the duration of the items of one commit, which begins with that ite
 run          the `RunStats` of the last run
 driver       the `Driver` that is running the job, on its lease
 classes/ID   a class that pickled results refer to
-folders/ID   the URI of a folder with large results, written before its files
+folders/ID   the path or URL of a folder in `storage`, written before its files
+files/NAME   format 3, in place of `results/`: a committed `File`
+committed    written with each change of `files/`
 """
 
 from __future__ import annotations
@@ -35,7 +38,8 @@ from etcray.maps.errors import MapError
 T = TypeVar("T")
 
 MAPS: Final = b"/etcray/maps/"
-FORMAT: Final = 2
+STORE_FORMAT: Final = 2
+FILES_FORMAT: Final = 3
 CHUNK_ITEMS: Final = 100
 CHUNK_BYTES: Final = CHUNK_ITEMS * 8
 CHUNKS_PER_READ: Final = 1_000
@@ -59,6 +63,18 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     items: int = 0
     items_hash: str = ""
     """Only format 1 uses this and `items`."""
+    folder: str = ""
+    """In format 3: where new files go."""
+
+
+class File(msgspec.Struct, frozen=True):
+    folder: str
+    rows: int
+    data_bytes: int
+    """The size of its rows in memory."""
+    crc32: int
+    outline_crc32: int
+    """Of its layout and its ids, which are read without the rest."""
 
 
 class Driver(msgspec.Struct, frozen=True):
@@ -81,6 +97,12 @@ class Timing(msgspec.Struct):
     seconds: float = 0.0
     slowest: str = ""
     slowest_seconds: float = 0.0
+
+    def add(self, other: Timing) -> None:
+        self.items += other.items
+        self.seconds += other.seconds
+        if other.slowest_seconds >= self.slowest_seconds:
+            self.slowest, self.slowest_seconds = other.slowest, other.slowest_seconds
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -137,11 +159,12 @@ def read(context: Context, job: Job, *ranges: Range) -> Steps[list[RangeResult]]
 
 
 def define(context: Context, before: Job, definition: Definition, *, discards: bool) -> Steps[Job]:
-    """Begin a run. `before` has the revision of the stored definition, or 0."""
+    """Begin a run, or change its format. `before` has the revision of the stored definition, or 0."""
     prefix, value = before.prefix, msgspec.json.encode(definition)
     names = [b"errors/", b"failure", b"run"]
+    names += [] if discards else [b"results/" if definition.format == FILES_FORMAT else b"files/"]
     if discards:
-        names += b"results/", b"items/", b"count", b"timings/", b"classes/"
+        names += b"results/", b"files/", b"items/", b"count", b"timings/", b"classes/"
     deletes = (Delete(prefix + name, prefix=True) for name in names)
     defining = when(before.is_current).then(Put(prefix + b"job", value), *deletes)
     answer, _ = yield from steps.commit(context, defining.otherwise(Range(prefix + b"job")))
@@ -203,15 +226,54 @@ def commit_results(
     timing: Timing,
     classes: Mapping[str, bytes],
 ) -> Steps[None]:
-    for name, definition in classes.items():
-        yield from write(context, job, _put_if_new(job.prefix + b"classes/" + name.encode(), definition))
+    yield from commit_classes(context, job, classes)
     if not results:
         return
-    extra = [Put(job.prefix + b"timings/" + results[0][0], msgspec.json.encode(timing))]
+    extra = [timing_put(job, results[0][0], timing)]
     pairs = [(job.prefix + b"results/" + name, data) for name, data in results]
     for batch in steps.batches(pairs, lambda pair: 2 * len(pair[0]) + len(pair[1])):
         yield from write(context, job, *(_put_if_new(*pair) for pair in batch), *extra)
         extra = []
+
+
+def commit_classes(context: Context, job: Job, classes: Mapping[str, bytes]) -> Steps[None]:
+    for name, definition in classes.items():
+        yield from write(context, job, _put_if_new(job.prefix + b"classes/" + name.encode(), definition))
+
+
+def timing_put(job: Job, first_id: bytes, timing: Timing) -> Put:
+    return Put(job.prefix + b"timings/" + first_id, msgspec.json.encode(timing))
+
+
+def change_files(context: Context, job: Job, previous: int, operations: Sequence[Operation]) -> Steps[int]:
+    """Commit the operations once, and return the next call's `previous`; the first is the job's revision.
+    Without the marker, a late copy of this request would bring back a file that has been merged since."""
+    marker = job.prefix + b"committed"
+    once = Nested(when(ModRevision(marker) < previous + 1).then(*operations, Put(marker, b"")))
+    answer, _ = yield from steps.commit(context, when(job.is_current).then(once))
+    if not answer.succeeded:
+        raise job.replaced()
+    return answer.revision
+
+
+def files_in(page: RangeResult) -> dict[str, File]:
+    """By name. Raises MapError."""
+    files = {}
+    for pair in page:
+        if (file := decoded(pair, File)) is None or file.rows < 1:
+            raise MapError(f"{pair.key_text} does not describe a file of results: delete that key")
+        files[pair.key_text.rpartition("/")[2]] = file
+    return files
+
+
+def read_files(context: Context, job: Job) -> Steps[dict[str, File]]:
+    (page,) = yield from read(context, job, Range(job.prefix + b"files/", prefix=True))
+    return files_in(page)
+
+
+def folders(context: Context, job: Job) -> Steps[list[str]]:
+    (page,) = yield from read(context, job, Range(job.prefix + b"folders/", prefix=True))
+    return [pair.text for pair in page]
 
 
 def _put_if_new(key: bytes, value: bytes) -> Nested:
@@ -227,7 +289,7 @@ def failure_put(key: bytes, failure: Failure) -> Put:
 class Summary:
     name: str
     state: str
-    """running, done, failed or stopped."""
+    """running, done (also with collected errors), failed or stopped."""
     done: int
     total: int | None
     errors: int
@@ -240,9 +302,10 @@ class Summary:
 
 def summarize(context: Context, name: str) -> Steps[Summary | None]:
     prefix = prefix_of(name)
-    results, errors, *singles = yield from steps.read(
+    results, files, errors, *singles = yield from steps.read(
         context,
         Range(prefix + b"results/", prefix=True, count_only=True),
+        Range(prefix + b"files/", prefix=True),
         Range(prefix + b"errors/", prefix=True, limit=1),
         *(Range(prefix + key) for key in (b"job", b"count", b"run", b"driver", b"failure")),
     )
@@ -251,10 +314,10 @@ def summarize(context: Context, name: str) -> Steps[Summary | None]:
         return None
     total = definition.items if definition.format == 1 else decoded(count, int)
     stats, error = decoded(run, RunStats), decoded(failure or next(iter(errors), None), Failure)
-    is_done = total is not None and results.count >= total
-    state = "running" if driver else "failed" if error else "done" if is_done else "stopped"
+    in_files = sum(file.rows for pair in files if (file := decoded(pair, File)))
+    done = in_files if definition.format == FILES_FORMAT else results.count
+    is_done = total is not None and done + errors.count >= total
+    state = "running" if driver else "failed" if failure else "done" if is_done else "stopped"
     per_item = stats.item_seconds / stats.items if stats and stats.items else None
     seconds = stats.seconds if stats else None
-    return Summary(
-        name, state, results.count, total, errors.count, seconds, per_item, error.error if error else ""
-    )
+    return Summary(name, state, done, total, errors.count, seconds, per_item, error.error if error else "")

@@ -1,4 +1,4 @@
-"""Deletes jobs, and gives their space back."""
+"""Keeps jobs from filling the store, deletes them, and gives their space back."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from etcray.client.core import calls, steps
 from etcray.client.core.steps import when
 from etcray.client.generated.object_base import run
 from etcray.client.values import prefix_end
-from etcray.maps import records, results
+from etcray.maps import folders, records
+from etcray.maps.errors import MapError
+from etcray.maps.records import Job
+from etcray_storage.limits import MIB
 
 QUOTA_SHARE: Final = 0.5
 """Discarding results compacts the store if at least this share of the quota is used."""
@@ -20,6 +23,59 @@ WATCH_GRACE_SECONDS: Final = 1.0
 """Time for watchers to receive the deletions before they are compacted."""
 ALARM_SECONDS_MAX: Final = 30.0
 ALARM_POLL_SECONDS: Final = 0.2
+STOP_SHARE: Final = 0.7
+"""A job with results in the store stops when so much of the quota is used. The store warns at 80 %."""
+SMALL_JOB_SHARE: Final = 0.01
+"""A job with less of the quota does not stop: the space is others'."""
+RUNNING_SHARE: Final = 0.05
+"""What the running tasks may commit together, before the driver looks again."""
+STATUS_SECONDS: Final = 5.0
+REVISION_BYTES: Final = 57
+"""What the quota counts for a revision, besides its key and value."""
+SAMPLE_RESULTS: Final = 10
+
+
+class Budget:
+    """The space that a job's results may take in the store. Without a known quota there is no limit.
+
+    The store's figure lags, so what the run has committed is added to the figure at its start."""
+
+    def __init__(self, client: Client, job: Job) -> None:
+        self._client = client
+        self._job = job
+        self._quota = self._reported = self._added = 0
+        self._ask()
+        self._at_start = self._reported
+        sample = Range(job.prefix + b"results/", prefix=True, limit=SAMPLE_RESULTS)
+        (page,) = run(client, records.read(client._objects, job, sample))
+        sizes = [len(pair.key) + len(pair.value) + REVISION_BYTES for pair in page]
+        self._earlier = page.count * sum(sizes) // max(len(sizes), 1)
+        self._key_bytes = len(job.prefix + b"results/") + REVISION_BYTES
+
+    def _ask(self) -> None:
+        self._asked_at = time.monotonic()
+        with suppress(AccessDeniedError):
+            status = run(self._client, steps.send(self._client._objects, calls.status()))
+            self._quota, self._reported = status.db_size_quota, status.db_size_in_use
+
+    def count(self, item_id: bytes, data: bytes) -> None:
+        self._added += self._key_bytes + len(item_id) + len(data)
+
+    def share(self, tasks: int) -> int | None:
+        """The bytes that each of so many tasks may commit. Raises MapError if the job has to stop."""
+        if time.monotonic() - self._asked_at > STATUS_SECONDS:
+            self._ask()
+        if self._quota <= 0:
+            return None
+        used, own = max(self._reported, self._at_start + self._added), self._earlier + self._added
+        if used >= self._quota * STOP_SHARE and own >= self._quota * SMALL_JOB_SHARE:
+            raise MapError(
+                f"the job {self._job.name!r} has stopped, to leave space for the store's other clients: "
+                f"{used / self._quota:.0%} of the quota of {self._quota / MIB:,.0f} MiB is used, about "
+                f"{own / MIB:,.0f} MiB by its results. Call it again with storage=, a directory or URL: that "
+                "moves its results to files and computes the rest. Or free space, or raise the quota"
+            )
+        return int(self._quota * RUNNING_SHARE / tasks)
 
 
 def delete(client: Client, name: str, compact: bool | None) -> None:
@@ -38,7 +94,7 @@ def remove_folders(client: Client, name: str, spared_id: str | None = None) -> N
     (found,) = run(client, steps.read(client._objects, Range(prefix, prefix=True)))
     for pair in found:
         if spared_id is None or not pair.key.startswith(prefix + spared_id.encode()):
-            results.remove_folder(pair.text, pair.key_text)
+            folders.remove_all(pair.text, pair.key_text)
             run(client, steps.commit(client._objects, when().then(Delete(pair.key))))
 
 

@@ -1,4 +1,5 @@
-"""One batch of a job, as it runs in a Ray worker."""
+"""One task of a job, as it runs in a Ray worker. It commits its results to the store, or returns them to the
+driver, which writes the files."""
 
 from __future__ import annotations
 
@@ -7,8 +8,8 @@ import signal
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator, MutableSequence, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, NoReturn
 
@@ -16,19 +17,30 @@ from etcray.client import Client, CodecError, ExhaustedError, NotAnsweredError, 
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
 from etcray.client.objects import codecs
-from etcray.maps import arguments, causes, records, results
+from etcray.maps import arguments, batches, causes, columns, encoding, records
 from etcray.maps.errors import MapError
 from etcray.maps.records import Job, Timing
+from etcray_storage.errors import Code
 
 COMMIT_SECONDS: Final = 1.0
-"""Results are committed after the first call that ends so long after the last commit."""
+"""About so often, results are committed."""
 TASK_SECONDS_MAX: Final = 2.0
 """A task that turns out slower starts no further call, and the driver spreads the rest."""
 TIMEOUT_GRACE_SECONDS: Final = 5.0
 """A call that does not react to its timeout for so long ends its worker."""
+RESULT_OVERHEAD_BYTES: Final = 80
+"""About what a result takes in the store, besides its value, its id and the name of its job."""
 
-Work = Sequence[tuple[bytes, arguments.Argument]]
+Items = Sequence[tuple[bytes, arguments.Argument]]
 """Ids and items."""
+
+
+class Work(NamedTuple):
+    items: Items
+    bytes_max: int
+    """A task whose results have so many bytes starts no further call."""
+    layouts: Sequence[columns.Layout] | None
+    """Those of the run's files so far. None if the task commits its results to the store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +48,7 @@ class Settings:
     client: Client
     job: Job
     codec: codecs.Codec
-    folder: str | None
+    has_keys: bool
     batch_size: int | None
     timeout: float | None
     retried: tuple[type[BaseException], ...]
@@ -52,11 +64,15 @@ class Failed(NamedTuple):
 
 @dataclass(slots=True)
 class Outcome:
-    """Items that have no stored result and are not named here were not tried."""
+    """Items that have no result and are not named here were not tried."""
 
-    items: int = 0
-    seconds: float = 0.0
-    """The total time of the `items` that were computed."""
+    timing: Timing = field(default_factory=Timing)
+    """Of the items that were computed."""
+    result_bytes: int = 0
+    tables: list[tuple[columns.Layout, bytes]] = field(default_factory=list)
+    """The results for the driver to write to files, from `columns.packed`."""
+    classes: dict[str, bytes] = field(default_factory=dict)
+    """What their pickles may refer to."""
     failures: dict[bytes, Failed] = field(default_factory=dict)
     suspects: set[bytes] = field(default_factory=set)
     """The ids of batches that raised. The driver sends each item again alone."""
@@ -98,15 +114,15 @@ def _time_limit(seconds: float) -> Iterator[None]:
         signal.signal(signal.SIGALRM, before)
 
 
-def store_is_full(name: str, error: ExhaustedError) -> MapError:
+def store_is_full(name: str, error: ExhaustedError, *, has_storage: bool = False) -> MapError:
     return MapError(
         f"the store refuses the writes of the job {name!r}: {error}. Its results so far are kept, and "
-        "map_results reads them. Free space with delete_map, raise the quota, or pass storage="
+        f"map_results reads them. Free space or raise the quota{'' if has_storage else ', and pass storage='}"
     )
 
 
 class Handler:
-    """Computes and commits the batches that one worker gets of one run."""
+    """Computes the batches that one worker gets of one run."""
 
     def __init__(
         self, settings: Settings, function: Callable[[Any], Any], verify: Callable[[], None]
@@ -119,67 +135,104 @@ class Handler:
         self._pending: list[tuple[bytes, bytes]] = []
         self._pending_bytes = 0
         self._timing = Timing()
+        self._rows: columns.Builder | None = None
+        self._knows_shape = False
+        """A batch has shown that the function does not exchange rows and columns."""
 
     def close(self) -> None:
         self._settings.client.close()
 
     def __call__(self, work: Work) -> Outcome:
-        outcome, step = Outcome(), self._settings.batch_size or 1
+        settings = self._settings
+        outcome, step = Outcome(), settings.batch_size or 1
         started = committed_at = time.monotonic()
+        rows = None if work.layouts is None else columns.Builder(settings.codec, self._classes, work.layouts)
+        self._rows = rows
         try:
-            for at in range(0, len(work), step):
-                goes_on = self._compute(work[at : at + step], outcome)
+            for at in range(0, len(work.items), step):
+                goes_on = self._compute(work.items[at : at + step], outcome)
                 now = time.monotonic()
-                if not goes_on or now - started >= TASK_SECONDS_MAX:
+                if not goes_on or now - started >= TASK_SECONDS_MAX or outcome.result_bytes >= work.bytes_max:
                     break
-                if self._pending_bytes >= steps.VALUE_BYTES_MAX or now - committed_at >= COMMIT_SECONDS:
+                is_due = self._pending_bytes >= steps.VALUE_BYTES_MAX or now - committed_at >= COMMIT_SECONDS
+                if rows is None and is_due:
                     self._commit()
                     committed_at = time.monotonic()
-            self._commit()
+            if rows is None:
+                self._commit()
+            else:
+                self._verify()
+                outcome.tables = list(map(columns.packed, rows.take(has_keys=settings.has_keys)))
+                outcome.classes = self._classes
         except (UnavailableError, NotAnsweredError) as error:
             outcome.store_error = f"its result could not be committed: {error}"
         except ExhaustedError as error:
-            raise store_is_full(self._settings.job.name, error) from None
+            raise store_is_full(settings.job.name, error) from None
         return outcome
 
-    def _call(self, items: list[Any]) -> Any:
-        return self._function(items) if self._settings.batch_size else [self._function(items[0])]
+    def _call(self, work: Items) -> Any:
+        settings = self._settings
+        items = [arguments.unpack(argument) for _, argument in work]
+        with nullcontext() if settings.timeout is None else _time_limit(settings.timeout * len(items)):
+            return self._function(items if settings.batch_size else items[0])
 
-    def _compute(self, work: Work, outcome: Outcome) -> bool:
+    def _compute(self, work: Items, outcome: Outcome) -> bool:
         """One call of the function. False if the job is about to stop."""
-        settings, started = self._settings, time.monotonic()
+        started, is_batch = time.monotonic(), self._settings.batch_size is not None
         try:
-            items = [arguments.unpack(argument) for _, argument in work]
-            if settings.timeout is None:
-                values = self._call(items)
-            else:
-                with _time_limit(settings.timeout * len(items)):
-                    values = self._call(items)
+            returned = self._call(work)
         except Exception as error:
-            if len(work) == 1:
-                may_retry = isinstance(error, settings.retried)
-                return self._fail(work[0][0], error, traceback.format_exc(), may_retry, outcome)
-            outcome.suspects.update(item_id for item_id, _ in work)
-            return True
-        if settings.batch_size is not None:
-            _check_batch(values, len(work))
-        goes_on, encoded = True, 0
+            return self._raised(work, error, outcome)
+        values = batches.results_of(returned, len(work)) if is_batch else [returned]
+        if len(work) > 1 and not self._knows_shape:
+            if batches.may_be_transposed(returned, len(work)):
+                return self._check_shape(work, outcome)
+            self._knows_shape = True
+        goes_on, kept = True, 0
         for (item_id, _), value in zip(work, values, strict=True):
             try:
-                data = results.encode(value, settings.codec, settings.folder, self._classes)
+                outcome.result_bytes += self._keep(item_id, value)
+                kept += 1
             except CodecError as error:
                 goes_on &= self._fail(item_id, error, str(error), False, outcome)
-            else:
-                self._pending.append((item_id, data))
-                self._pending_bytes += len(data)
-                encoded += 1
-        seconds, timing = time.monotonic() - started, self._timing
-        for total in (outcome, timing):
-            total.items += encoded
-            total.seconds += seconds
-        if seconds / len(work) >= timing.slowest_seconds:
-            timing.slowest, timing.slowest_seconds = work[0][0].decode(), seconds / len(work)
+        seconds = time.monotonic() - started
+        timing = Timing(kept, seconds, work[0][0].decode(), seconds / len(work))
+        outcome.timing.add(timing)
+        self._timing.add(timing)
         return goes_on
+
+    def _check_shape(self, work: Items, outcome: Outcome) -> bool:
+        """Call the function with one item, where columns cannot pass for rows. Then compute the batch again:
+        that call may have changed what the first one returned."""
+        try:
+            returned = self._call(work[:1])
+        except Exception as error:
+            return self._raised(work, error, outcome)
+        batches.results_of(returned, 1)
+        self._knows_shape = True
+        return self._compute(work, outcome)
+
+    def _raised(self, work: Items, error: Exception, outcome: Outcome) -> bool:
+        if len(work) == 1:
+            may_retry = isinstance(error, self._settings.retried)
+            return self._fail(work[0][0], error, traceback.format_exc(), may_retry, outcome)
+        outcome.suspects.update(item_id for item_id, _ in work)
+        return True
+
+    def _keep(self, item_id: bytes, value: Any) -> int:
+        """Returns about the result's bytes. Raises CodecError."""
+        if self._rows is not None:
+            return self._rows.add(item_id, value)
+        data = encoding.encode(value, self._settings.codec, self._classes)
+        if len(data) > steps.VALUE_BYTES_MAX:
+            raise CodecError(
+                Code.INVALID_ARGUMENT,
+                f"the result is {len(data):,} bytes as {self._settings.codec}, and the store takes "
+                f"{steps.VALUE_BYTES_MAX:,}: pass storage=, a directory or URL for the results",
+            )
+        self._pending.append((item_id, data))
+        self._pending_bytes += len(data)
+        return len(self._settings.job.name) + len(item_id) + len(data) + RESULT_OVERHEAD_BYTES
 
     def _fail(self, item_id: bytes, error: Exception, text: str, may_retry: bool, outcome: Outcome) -> bool:
         outcome.failures[item_id] = Failed(
@@ -197,25 +250,3 @@ class Handler:
             records.commit_results(settings.client._objects, settings.job, pending, timing, new),
         )
         self._stored_classes.update(new)
-
-
-def _check_batch(values: Any, count: int) -> None:
-    """A wrong shape is a fault of the function, and of no item. A type that may hold columns instead of
-    rows is refused at any length, since the length can fit by chance."""
-    kind = type(values)
-    is_list = isinstance(values, MutableSequence | range) and not isinstance(values, bytearray)
-    is_array = hasattr(kind, "__array__") and hasattr(kind, "__len__") and getattr(values, "ndim", 1) > 0
-    if not (is_list or is_array) or hasattr(values, "columns"):
-        advice = (
-            ": for (labels, scores), return list(zip(labels, scores))" if isinstance(values, tuple) else ""
-        )
-        raise MapError(
-            f"with batch_size, the function must return a list or array, not {kind.__name__}{advice}"
-        )
-    if len(values) != count:
-        raise MapError(f"the function returned {len(values)} results for a batch of {count} items")
-    if is_array and hasattr(values, "iloc") and list(values.index) != list(range(count)):
-        raise MapError(
-            f"the function returned a {kind.__name__} whose index is not the items' positions: return a "
-            "list in the order of the items"
-        )

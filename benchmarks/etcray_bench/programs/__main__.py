@@ -16,7 +16,7 @@ import typer
 from etcray import Cluster
 from etcray_bench import failures
 from etcray_bench.load.loops import run_loop
-from etcray_bench.programs import busy, cached_reads, kills, maps, queues, require, sessions, waiters
+from etcray_bench.programs import busy, cached_reads, kills, maps, queues, require, sessions, vectors, waiters
 
 SPARE_FILES: Final = 500
 """File descriptors that a process needs besides those of the sessions."""
@@ -74,6 +74,18 @@ def run_maps(items: int = 10_000, turns: int = 3, streamed: int = 1_000_000) -> 
     with _cluster() as (cluster, _):
         print(maps.compare(cluster, items, turns), flush=True)
         print(maps.stream(cluster, streamed))
+
+
+@app.command(name="vectors")
+def run_vectors(
+    items: int = typer.Option(1_000_000, min=1, max=2**24),
+    item_ms: float = typer.Option(1, min=0, help="CPU time of one item."),
+    turns: int = typer.Option(1, min=1),
+) -> None:
+    """Measure a job of embeddings with storage=, in turns with a pool of Ray actors that write Parquet."""
+    with _cluster() as (cluster, directory):
+        for line in vectors.run(cluster, directory, items, item_ms / 1000, turns):
+            print(line, flush=True)
 
 
 @app.command(name="cache")

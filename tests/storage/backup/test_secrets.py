@@ -6,6 +6,7 @@ import json
 import re
 import string
 import traceback
+import zlib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -19,7 +20,7 @@ from typer.testing import CliRunner
 
 from etcray.cli.main import app
 from etcray.config.settings import changes
-from etcray.maps import MapError, results
+from etcray.maps import MapError, folders
 from etcray.protocol.spec import BackupPlan, ClusterSpec, HistorySpec
 from etcray_storage import urls
 from etcray_storage.object_store import ObjectStore, ObjectStoreError
@@ -147,8 +148,7 @@ def test_whichever_request_is_refused(
     hidden = ["dummy-key", "dummy-secret", "upload_id", "sig=", "sig%3D", "2200-01-01"]
     hidden += re.findall(r"\w{6,}", urls.options_of(url).get("sig", ""))
     (file := tmp_path / "file").write_bytes(b"content")
-    folder, proxy = results.folder_in(url, "1" * 16), location.proxy
-    large = "x" * results.INLINE_BYTES_MAX
+    folder, proxy = folders.folder_in(url, "1" * 16), location.proxy
 
     def use_everything() -> None:
         store = ObjectStore(url)
@@ -156,9 +156,8 @@ def test_whichever_request_is_refused(
         store.tree()
         store.download(name, tmp_path / "copy")
         store.remove(name)
-        results.create_folder(folder)
-        results._read(b"key", results.encode(large, "json", folder, {})[1:])
-        results.remove_folder(results.folder_in(url, "2" * 16), "key")
+        folders.read(folder, folders.write(folder, b"rows"), zlib.crc32(b"rows"))
+        folders.remove_all(folders.folder_in(url, "2" * 16), "key")
 
     def is_refused(request: Request) -> bool:
         """Arrow waits 15 s for a lease on Azure that it cannot release."""
