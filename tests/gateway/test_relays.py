@@ -12,6 +12,7 @@ from contextlib import ExitStack
 import pytest
 
 from etcray import Client
+from etcray.gateway.dispatch.relays import Relays
 from etcray.gateway.dispatch.tickets import FutureTicket
 from etcray.gateway.server import GatewayServer
 from etcray.member.relay import merging
@@ -74,6 +75,11 @@ class Gateways:
         leader = self.leader().spec.id
         return {kind: count for (member, kind), count in self.calls.items() if member == leader}
 
+    def never_hedge(self):
+        """On a busy machine a relay may be late, and gateways would call the leader too."""
+        for server in self.servers:
+            server.dispatcher.router.relays.pause_seconds = 60.0
+
     def relay(self):
         return self.servers[0].dispatcher.router.relay()
 
@@ -114,6 +120,12 @@ class BySockets(Gateways, StreamCluster):
         return address_of(self.spec, member)
 
 
+@pytest.fixture(autouse=True)
+def busy_leader(monkeypatch):
+    """Without the leader's reports, gateways always relay. `tests/simulation/test_relays.py` has reports."""
+    monkeypatch.setattr(Relays, "observe", lambda *_: None)
+
+
 @pytest.fixture(params=[ByCalls, BySockets], ids=["ray", "direct"])
 def cluster(request, tmp_path):
     with request.param(tmp_path) as served:
@@ -129,6 +141,7 @@ def by_calls(tmp_path):
 def test_writes_reads_and_renewals_of_all_gateways_reach_the_leader_merged(cluster, monkeypatch):
     monkeypatch.setattr(merging, "HOLD_SECONDS_PER_CALL", 0.02)  # the same merging on a busy machine
     monkeypatch.setattr(merging, "HOLD_SECONDS_MAX", 0.2)
+    cluster.never_hedge()
     cluster.put_at_all(b"first")
     before = cluster.leader().status().last_index
     revisions = [revision for _ in range(10) for revision in cluster.put_at_all(b"key")]
@@ -157,6 +170,8 @@ def test_writes_reads_and_renewals_of_all_gateways_reach_the_leader_merged(clust
 
 
 def test_what_only_the_leader_can_answer_goes_to_the_leader(by_calls):
+    by_calls.never_hedge()
+
     async def time_to_live():
         dispatcher = by_calls.servers[0].dispatcher
         await dispatcher.propose(
@@ -174,6 +189,7 @@ def test_what_only_the_leader_can_answer_goes_to_the_leader(by_calls):
 
 
 def test_a_relay_answers_no_read_from_a_state_that_lacks_an_acknowledged_write(by_calls):
+    by_calls.never_hedge()
     relay, leader = by_calls.relay(), by_calls.leader().spec.id
     by_calls.board.cut.add((leader, relay))  # the relay still reaches the leader, and gets no entries
     with Client(by_calls.endpoints[0]) as client:
@@ -248,6 +264,7 @@ class Watch:
 
 
 def test_watchers_cost_the_leader_no_call_and_those_of_other_keys_cost_none_for_a_write(cluster, monkeypatch):
+    cluster.never_hedge()
     monkeypatch.setattr("etcray.gateway.watch.subscription.UPDATE_SECONDS", 0.0)
     watches = [Watch(cluster, index, b"mine%d" % index) for index in range(GATEWAYS)]
     for watch in watches:

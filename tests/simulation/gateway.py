@@ -143,6 +143,8 @@ class Gateway:
         if self.is_dead:
             return
         now = self._world.now
+        if getattr(reply, "outcome", None) is api.Outcome.ANSWERED:
+            self.router.observe_answer(now, send, reply.load)
         if reply is None:
             self.router.unreachable(now, send)
         elif send.kind is Kind.TERM:

@@ -125,6 +125,31 @@ PROFILES: tuple[tuple[float, Profile], ...] = (
         ),
     ),
     (
+        2,
+        Profile(
+            "relayed membership",
+            seconds=6,
+            gateways=9,
+            clients=9,
+            think_seconds=0.25,
+            lease_share=0.15,
+            faults_per_second=2.0,
+            long_delay_chance=0.02,
+            faults={
+                "add_member": 3,
+                "promote_member": 4,
+                "remove_member": 2,
+                "remove_leader": 1,
+                "supersede_leader": 2,
+                "crash": 2,
+                "cut_off": 2,
+                "pause": 1,
+                "zombie": 1,
+            },
+            limits={"BUSY_CALLS": 0.1},  # about this load, so that gateways change between both paths
+        ),
+    ),
+    (
         3,
         Profile(
             "disks",

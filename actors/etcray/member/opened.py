@@ -335,6 +335,7 @@ class OpenMember:
         self.installer.poll()
         self.storage.check_free_space()
         self.calls.held.expire()
+        self.calls.meter.update(self.clock(), self.driver.status())
         self.duties.poll()
         self.storage.quota_bytes = self.alarms.quota_bytes
 

@@ -35,6 +35,15 @@ SLOW_CALL_SECONDS: Final = 0.1
 """A call that takes longer reports its stages."""
 
 
+class LeaderLoad(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The leader's report from which gateways decide whether to use a relay, and which."""
+
+    calls_per_second: float
+    """The gateways' calls that need the leader, whether they came through a relay or not."""
+    relays: tuple[MemberId, ...]
+    """The followers and learners that answer the leader and keep up with its log."""
+
+
 class ProposeReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The reply to `propose(encoded Batch)`, given once all its commands are applied."""
 
@@ -50,6 +59,8 @@ class ProposeReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     held: dict[int, int] | None = None
     """Maps the position of each body that is too large for this reply to the number under which the member
     holds it for `PieceRequest`s. Such a body is empty in the reply. Set only if the batch `takes_pieces`."""
+    load: LeaderLoad | None = None
+    """None from a leader that has just been elected, or is of e5b45ba8."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -82,6 +93,7 @@ class ReadReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     held: dict[int, int] | None = None
     quorum: tuple[MemberId, ...] = ()
     """From the leader: the nearest followers that form a quorum with it, for the next `CheckedRead`."""
+    load: LeaderLoad | None = None
 
 
 class CheckedRead(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -147,6 +159,8 @@ class KeepAliveRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     any member."""
     call: int = 0
     """As in `ReadRequest`."""
+    calls: int = 1
+    """The number of gateways' calls that a relay has merged into this one."""
 
 
 class KeepAliveReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -161,6 +175,7 @@ class KeepAliveReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """For each lease, 0 or the number of the `EtcdError` that denies its renewal. Empty if all are 0."""
     tokens: dict[bytes, float] = {}
     """The valid tokens of the request, each with its remaining lifetime in seconds."""
+    load: LeaderLoad | None = None
 
 
 class RelayRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -178,11 +193,14 @@ class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     member: MemberId
     """The relay, to which the leader also sends its commit index."""
+    calls: int = 1
+    """As in `KeepAliveRequest`."""
 
 
 class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     outcome: Outcome
     index: Index = Index(0)
+    load: LeaderLoad | None = None
 
 
 class WatchPoll(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -376,7 +376,7 @@ class Dispatcher:
     def _proposed(self, send: Send, reply: api.ProposeReply) -> None:
         if reply.outcome is api.Outcome.ANSWERED:
             assert reply.answer is not None, "ANSWERED without an answer"
-            self._confirm_leader()
+            self._leader_answered(send, reply.load)
             self._log_if_slow(send, self.proposals.oldest(send.batch_id), reply.stages)
             about = (reply.member, reply.leader, reply.term, reply.held)
             self._complete(self.proposals.answered(self.clock(), send.batch_id, reply.answer, *about))
@@ -386,7 +386,7 @@ class Dispatcher:
     def _read(self, send: Send, reply: api.ReadReply) -> None:
         if reply.outcome is api.Outcome.ANSWERED:
             if send.type is BatchType.READ_LINEARIZABLE:
-                self._confirm_leader()
+                self._leader_answered(send, reply.load)
             elif self.router.behind(self.clock(), send, min(filter(None, reply.revisions), default=0)):
                 return
             reads = next((one for one in self.reads.values() if one.is_asking(send.batch_id)), None)
@@ -399,7 +399,7 @@ class Dispatcher:
 
     def _kept_alive(self, send: Send, reply: api.KeepAliveReply) -> None:
         if reply.outcome is api.Outcome.ANSWERED:
-            self._confirm_leader()
+            self._leader_answered(send, reply.load)
             self._complete(self.keep_alives.answered(self.clock(), send.batch_id, reply))
         else:
             self._not_answered(send, reply)
@@ -417,6 +417,10 @@ class Dispatcher:
             batch_id = send.batch_id
             sent_at, attempts = self.router.sent_at(batch_id), self.router.attempts(batch_id)
             log_if_slow(self.note, self.clock(), oldest, sent_at, attempts, stages)
+
+    def _leader_answered(self, send: Send, load: api.LeaderLoad | None) -> None:
+        self._confirm_leader()
+        self.router.observe_answer(self._leader_confirmed_at, send, load)
 
     def _confirm_leader(self) -> None:
         self._leader_confirmed_at = self.clock()

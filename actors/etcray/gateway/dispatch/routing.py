@@ -19,9 +19,11 @@ machine applies a batch once. So the rules are simple:
   resent.
 - A call to the leader without progress for `RESEND_SECONDS` counts as lost, and is resent.
 
-In a cluster with many gateways, the batches for the leader go to a relay instead (`relays`). The relay finds
-the leader and resends to it, so the gateway polls only the relay, and late. After a refusal, a failed call or
-`RESEND_SECONDS` without progress, the batch goes to the next relay.
+In a cluster with many gateways, the batches for a busy leader go to a relay instead (`relays`). The relay
+finds the leader and resends to it, so the gateway polls only the relay, and late. After a refusal, a failed
+call or `RESEND_SECONDS` without progress, the batch goes to the next relay. A relayed batch that is not
+answered within the silence threshold is hedged: a copy goes to the leader. If that copy is answered first,
+the relay was at fault, and is avoided. So no state of a relay delays a request for longer than that.
 
 The first attempt of a linearizable batch is an `api.CheckedRead`, once the leader has named its quorum: those
 followers are asked for their terms in parallel, and the leader's reply is held until all have confirmed it.
@@ -122,19 +124,8 @@ class _Check:
 
 class _Batch:
     __slots__ = (
-        "attempt",
-        "call",
-        "check",
-        "data",
-        "floor",
-        "is_relayed",
-        "may_relay",
-        "member",
-        "not_before",
-        "number",
-        "sent_at",
-        "type",
-        "worked_at",
+        "attempt", "call", "check", "data", "floor", "hedges", "is_hedged", "is_relayed", "may_relay",
+        "member", "not_before", "number", "sent_at", "type", "worked_at",
     )  # fmt: skip
 
     def __init__(
@@ -145,6 +136,9 @@ class _Batch:
         self.check: _Check | None = None
         self.is_relayed = False
         """Whether the newest attempt went to a relay."""
+        self.is_hedged = False
+        """Whether the leader was sent a copy of the newest attempt."""
+        self.hedges = 0
         self.call = call
         self.floor = floor
         self.type = batch_type
@@ -175,6 +169,8 @@ class BatchRouter:
         self._batches: dict[int, _Batch] = {}
         self._waiting: dict[int, _Batch] = {}
         """The batches that wait to be sent, in order."""
+        self._hedges: list[Send] = []
+        """The copies that wait to be sent to the leader."""
         self.next_number = 1
         """The number of the next batch."""
         self.leader: MemberId = NOBODY
@@ -236,7 +232,9 @@ class BatchRouter:
         return number
 
     def attempts(self, number: int) -> int:
-        return self._batches[number].attempt
+        """How often the batch was sent, including hedges."""
+        batch = self._batches[number]
+        return batch.attempt + batch.hedges
 
     def sent_at(self, number: int) -> float:
         """When its newest attempt was sent."""
@@ -256,13 +254,14 @@ class BatchRouter:
 
     def sends(self, now: float) -> list[Send]:
         """Return the calls to make now, and mark their batches as in flight."""
+        sends, self._hedges = self._hedges, []
         if not self._waiting:
-            return []
+            return sends
         relay = self.relay()
         self._near = self._choose_near(now, relay)
-        sends: list[Send] = []
+        is_relaying = relay != NOBODY and self.relays.is_needed(now, self.leader)
         for batch in list(self._waiting.values()):
-            batch.is_relayed = batch.may_relay and relay != NOBODY
+            batch.is_relayed, batch.is_hedged = batch.may_relay and is_relaying, False
             member = relay if batch.is_relayed else self._target(batch.type)
             if member == NOBODY or now < batch.not_before:
                 continue
@@ -287,7 +286,7 @@ class BatchRouter:
         return bool(self.quorum) and now >= self._check_not_before
 
     def relay(self) -> MemberId:
-        """The member through which this gateway reaches the leader now; NOBODY if it calls the leader."""
+        """The member that serves this gateway in place of the leader; NOBODY if there is none."""
         return self.relays.choose(self._members, self.leader)
 
     def _target(self, batch_type: BatchType) -> MemberId:
@@ -318,6 +317,16 @@ class BatchRouter:
         self._waiting[batch.number] = batch
 
     # --- results of sends -------------------------------------------------------------------------
+
+    def observe_answer(self, now: float, send: Send, load: api.LeaderLoad | None) -> None:
+        """Record which call was answered, for the choice of a relay. Call it before `answered`."""
+        batch = self._batches.get(send.batch_id)
+        if batch is None or not batch.may_relay or not self.relays.is_used:
+            return
+        if batch.is_hedged and send.kind is not Kind.RELAY and batch.member != NOBODY:
+            self.relays.failed(now, batch.member)
+        if load is not None:
+            self.relays.observe(now, load, now - batch.sent_at)
 
     def answered(self, number: int, member: MemberId, leader: MemberId, term: Term) -> None:
         """Record the final answer to a batch."""
@@ -503,9 +512,9 @@ class BatchRouter:
         return True
 
     def probe_targets(self, now: float) -> Sequence[MemberId]:
-        """The members to poll: all, unless relays are used and only calls to followers are stuck."""
+        """The members to poll: all, unless a leader has been seen and only calls to relays are stuck."""
         silent = {batch.member for batch in self._batches.values() if self._is_stuck(batch, now)}
-        if not self.relays.is_used or NOBODY in silent or self.leader in silent:
+        if not self.relays.is_used or not self.term or NOBODY in silent or self.leader in silent:
             return self._members
         return sorted(silent)
 
@@ -520,7 +529,9 @@ class BatchRouter:
             is_retried_read = batch.type is BatchType.READ_SERIALIZABLE and batch.attempt > 0
             return is_retried_read or self._target(batch.type) == NOBODY
         if batch.is_relayed:
-            return batch.silence(now) >= SILENCE_SECONDS_MAX
+            # A gateway that has never seen a leader has to find one before it can hedge.
+            hedge_seconds = self._silence_seconds + self.relays.pause_seconds
+            return batch.silence(now) >= (SILENCE_SECONDS_MAX if self.term else hedge_seconds)
         if batch.type is BatchType.READ_SERIALIZABLE and batch.worked_at < batch.sent_at:
             # The status has to be back before `tick` acts.
             return batch.silence(now) >= self._silence_seconds / 3
@@ -542,9 +553,19 @@ class BatchRouter:
                     self._leave_near(now, AWAY_SECONDS)
                 self._requeue(batch, 0.0)
             elif silence >= RESEND_SECONDS:
-                if batch.is_relayed:
-                    self.relays.failed(now, batch.member)
+                self.relays.failed(now, batch.member)
                 self._requeue(batch, 0.0)
+            elif batch.is_relayed and not batch.is_hedged and self.leader not in (NOBODY, batch.member):
+                self._hedge_if_due(now, batch)
+
+    def _hedge_if_due(self, now: float, batch: _Batch) -> None:
+        """The more gateways there are, the later they hedge, so that a slow leader does not get all calls."""
+        if now >= batch.sent_at + self._silence_seconds + self.relays.pause_seconds:
+            batch.is_hedged = True
+            batch.hedges += 1
+            self.resend_count += 1
+            kind = _kind_of(batch.type)
+            self._hedges.append(Send(batch.number, batch.attempt, batch.type, self.leader, batch.data, kind))
 
     def next_wakeup(self, now: float) -> float | None:
         """When to call `tick` and `should_probe` again; None without batches."""

@@ -14,5 +14,5 @@ A gateway's batch is one log entry, so consensus costs the same for one request 
 
 `reconfiguration` checks membership changes, `cluster_version` knows which version all members support, and
 `refusals` keeps newer commands, and a superseded cluster's writes, out of the log. `internal_commands`
-proposes the leader's own commands, and `leader_log` records leader changes.
+proposes the leader's own commands, `load` measures its calls, and `leader_log` records leader changes.
 """

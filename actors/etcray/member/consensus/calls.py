@@ -24,6 +24,7 @@ from typing import Final
 from etcray.member.consensus import refusals
 from etcray.member.consensus.applier import Applier, BatchId, BatchWaiter
 from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.load import LoadMeter
 from etcray.member.consensus.reconfiguration import LeaderView, check_change, unwrap
 from etcray.member.leases.expiry import LeaseManager, Renewed
 from etcray.member.leases.token_table import TokenTable
@@ -155,6 +156,7 @@ class Calls:
         self.held = self._answers.held
         self.working: set[int] = set()
         """See `MemberStatus.working_on`. Single operations on a set are atomic."""
+        self.meter = LoadMeter(election_seconds)
         self.failed_proposals = 0
         """Proposals that were dropped because of overload, or lost their leader."""
 
@@ -168,6 +170,7 @@ class Calls:
         batch = decode_batch(encoded_batch)
         batch_id, takes_pieces = (batch.session, batch.sequence), batch.takes_pieces
         call = call_of_batch(batch.session, batch.sequence)
+        self.meter.calls += 1
         self.working.add(call)
         try:
             refused = self._refused(batch)
@@ -239,6 +242,7 @@ class Calls:
         """
         encoded = decode_merged_batches(encoded_batches)
         batches = [decode_batch(data) for data in encoded]
+        self.meter.calls += len(batches)
         refused = [self._refused(batch) for batch in batches]
         for at, batch in enumerate(batches):
             if refused[at]:
@@ -324,7 +328,7 @@ class Calls:
     ) -> ProposeReply:
         state = self._driver.soft_state
         known = state.leader if leader is None else leader
-        return ProposeReply(outcome, known, state.term, self._member, answer, stages, held)
+        return ProposeReply(outcome, known, state.term, self._member, answer, stages, held, self.meter.load)
 
     # --- reads --------------------------------------------------------------------------------
 
@@ -342,6 +346,7 @@ class Calls:
         self.working.add(request.call)
         try:
             if request.linearizable:
+                self.meter.calls += confirm is None
                 try:
                     waiter = self._driver.read_index() if confirm is None else confirm()
                 except NotLeaderError as e:
@@ -364,19 +369,21 @@ class Calls:
     def checked_read(self, encoded_read: bytes) -> Steps[ReadReply]:
         """As `read`, for a `CheckedRead`."""
         read = decode_checked_read(encoded_read)
+        self.meter.calls += 1
         return self.read(read.request, lambda: self._driver.checked_read_index(read.term, read.followers))
 
     def read_index(self, encoded_request: bytes) -> Steps[ReadIndexReply]:
         """Confirm the leadership for a relay, and return the index at which it may answer its reads."""
-        relay = decode_read_index_request(encoded_request).member
+        request = decode_read_index_request(encoded_request)
+        self.meter.calls += request.calls
         try:
-            waiter = self._driver.read_index(relay)
+            waiter = self._driver.read_index(request.member)
         except NotLeaderError:
             return ReadIndexReply(Outcome.NOT_LEADER)
         yield Wait(waiter, ANSWER_TIMEOUT_SECONDS, is_brief_then=True)
         if waiter.value is None:
             return ReadIndexReply(Outcome.NOT_LEADER)
-        return ReadIndexReply(Outcome.ANSWERED, Index(waiter.index))
+        return ReadIndexReply(Outcome.ANSWERED, Index(waiter.index), self.meter.load)
 
     def piece(self, encoded_request: bytes) -> PieceReply:
         """A piece of a held answer. May wait for the disk."""
@@ -412,7 +419,7 @@ class Calls:
         quorum = self._driver.nearest_quorum() if linearizable else ()
         return ReadReply(
             Outcome.ANSWERED, state.leader, state.term, self._member, columns.revisions, columns.errors,
-            columns.bodies, stages, columns.held or None, quorum,
+            columns.bodies, stages, columns.held or None, quorum, self.meter.load,
         )  # fmt: skip
 
     def _no_reads(self, leader: MemberId) -> ReadReply:
@@ -434,6 +441,7 @@ class Calls:
             state = self._driver.soft_state
             valid = self._tokens.exchange(request.tokens, time.monotonic())
             return KeepAliveReply(Outcome.ANSWERED, state.leader, state.term, self._member, 0, [], [], valid)
+        self.meter.calls += request.calls
         try:
             waiter = self._driver.read_index()
         except NotLeaderError as e:
@@ -457,7 +465,7 @@ class Calls:
         if renewed is None:
             return KeepAliveReply(Outcome.NOT_LEADER, leader, term, self._member, 0, [])
         answer = (Outcome.ANSWERED, leader, term, self._member, renewed.revision, renewed.ttls, list(errors))
-        return KeepAliveReply(*answer)
+        return KeepAliveReply(*answer, load=self.meter.load)
 
     # --- leadership ---------------------------------------------------------------------------
 

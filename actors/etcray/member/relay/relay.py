@@ -71,6 +71,8 @@ class Relay:
         self._proposals = _Forwarder(self._forward_proposals)
         self._reads = _Forwarder(self._forward_reads)
         self._renewals = _Forwarder(self._forward_renewals)
+        self._load: api.LeaderLoad | None = None
+        """From the leader's last answer for reads."""
         self._is_closed = False
 
     def leader_changed(self) -> None:
@@ -96,7 +98,8 @@ class Relay:
             if relayed.kind is Kind.PROPOSE:
                 return (yield from self._propose(relayed.request))
             if relayed.kind is Kind.READ:
-                return (yield from self._calls.read(relayed.request, self._confirm, self._wait_seconds))
+                reply = yield from self._calls.read(relayed.request, self._confirm, self._wait_seconds)
+                return msgspec.structs.replace(reply, load=self._load)
             if relayed.kind is Kind.KEEP_ALIVE:
                 return (yield from self._renew(relayed.request))
             raise msgspec.DecodeError(f"a call of kind {relayed.kind.name} cannot be relayed")
@@ -211,13 +214,14 @@ class Relay:
                 call.waiter.resolve(reply)
 
     def _forward_reads(self, leader: MemberId, merged: Merged) -> Finish | None:
-        request = api.ReadIndexRequest(self._member)
+        request = api.ReadIndexRequest(self._member, len(merged))
         reply = api.decode_read_index_reply(
             self._call(leader, Kind.READ_INDEX, request, self._calls.read_index)
         )
         return partial(self._release_reads, merged, reply) if reply.outcome is Outcome.ANSWERED else None
 
     def _release_reads(self, merged: Merged, reply: api.ReadIndexReply) -> None:
+        self._load = reply.load
         for call in merged:
             self._applier.when_applied(reply.index, call.waiter)
 
@@ -225,7 +229,7 @@ class Relay:
         requests: list[KeepAliveRequest] = [call.request for call in merged]
         leases = [lease for request in requests for lease in request.leases]
         by = [one for request in requests for one in request.by or [None] * len(request.leases)]
-        whole = KeepAliveRequest(leases, by if any(by) else [])
+        whole = KeepAliveRequest(leases, by if any(by) else [], calls=len(merged))
         reply = api.decode_keep_alive_reply(
             self._call(leader, Kind.KEEP_ALIVE, whole, self._calls.keep_alive)
         )
