@@ -46,11 +46,11 @@ def test_only_a_reported_follower_is_chosen_while_the_report_is_recent() -> None
 
 
 def test_one_slow_call_of_a_lone_client_starts_no_relaying_but_a_large_cluster_always_relays() -> None:
-    for gateways, is_needed in ((10, False), (100, True)):
+    for gateways, should_relay in ((10, False), (100, True)):
         relays = relays_of(gateways)
         for seconds in (0.004, 0.004, 0.2):
             relays.observe(0.0, LeaderLoad(250.0, (1, 2)), seconds)
-        assert relays.is_needed(0.0, LEADER) == is_needed
+        assert relays.should_relay(0.0, LEADER) == should_relay
 
 
 def test_a_relay_that_keeps_failing_is_avoided_for_longer() -> None:

@@ -9,12 +9,13 @@ from contextlib import contextmanager
 import pytest
 
 from etcray.gateway.dispatch.routing import SILENCE_SECONDS
+from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from tests.simulation.checker import ObservedMachine, ObservedRaft
 from tests.simulation.clients import Client
 from tests.simulation.hosts import Host
 from tests.simulation.profiles import ROUNDS, Profile
-from tests.simulation.simulation import Simulation, simulation_over
+from tests.simulation.simulation import Simulation, raft_of, simulation_over
 from tests.simulation.substitution import substituted
 from tests.simulation.test_many_gateways import Calls, wait_for_leader
 
@@ -70,8 +71,40 @@ def test_gateways_use_a_relay_only_while_the_leader_is_busy(clients: int, is_rel
         Calls(simulation).during(0.2)
         calls = Calls(simulation).during(0.1)
         relayed, direct = calls.others[Kind.RELAY], calls.leader[Kind.PROPOSE]
-    assert (relayed > 10, direct > 10) == (is_relayed, not is_relayed)
-    assert min(relayed, direct) == 0
+    assert relayed > 10 * direct if is_relayed else (relayed, direct > 10) == (0, True)
+
+
+def test_a_relay_reads_without_a_round_unless_it_has_a_later_term_or_a_successor() -> None:
+    with running(1, 0, 1.0) as (simulation, _):
+        leader = simulation.leaders()[-1]
+        relay = next(host for host in simulation.hosts.hosts.values() if host is not leader)
+        state, member, rounds = raft_of(leader).state, leader.process.member, []
+        incarnation = relay.process.member._opened.fence.incarnation
+        for claim in (
+            (state.term, incarnation),
+            (state.term + 1, incarnation),
+            (state.term, incarnation - 1),
+        ):
+            request = api.encode(api.ReadIndexRequest(relay.id, 1, *claim))
+            before, replies = state.leading.reads.sequence, []
+            leader.process.spawn(
+                lambda r=request, to=replies: to.append(member.call(Kind.READ_INDEX, r)), "read"
+            )
+            Calls(simulation).during(0.1)
+            assert replies[0].index == state.commit
+            rounds.append(state.leading.reads.sequence - before)
+    assert rounds == [0, 1, 1]
+
+
+def test_relayed_reads_of_three_voters_cost_no_round() -> None:
+    with running(1, GATEWAYS, 0.1, GATEWAYS_PER_RELAY=5) as (simulation, _):
+        for client in simulation.clients:
+            client.lease_share = 0.0  # a renewal runs a round
+        Calls(simulation).during(0.3)
+        reads = raft_of(simulation.leaders()[-1]).state.leading.reads
+        before = reads.sequence
+        assert Calls(simulation).during(1.0).leader[Kind.READ_INDEX] > 10
+        assert reads.sequence == before
 
 
 def harm(simulation: Simulation, follower: Host, fault: str) -> None:

@@ -223,7 +223,7 @@ class OpenMember:
         self.duties = LeaderDuties(member, applier, commands, self.alarms, cluster, clock)
         write_seconds_max = PROPOSAL_WRITE_SECONDS_MAX[cluster.transport]
         self.calls = Calls(
-            member,
+            self.fence,
             applier,
             driver,
             self.leases,
@@ -234,7 +234,7 @@ class OpenMember:
             self.request_failed,
         )
         self.relay = Relay(
-            member, applier, driver, self.peers, self.calls, clock, election_seconds, self.request_failed
+            self.fence, applier, driver, self.peers, self.calls, clock, election_seconds, self.request_failed
         )
 
     def _create_services(

@@ -14,7 +14,7 @@ from etcray_storage import versions
 from etcray_storage.commands import BatchAnswer, By
 from etcray_storage.machine.members import ListedMember as ClusterMember
 from etcray_storage.progress import Progress
-from etcray_storage.types import NOBODY, Index, MemberId, Membership, Term
+from etcray_storage.types import NOBODY, Incarnation, Index, MemberId, Membership, Term
 
 
 class Outcome(IntEnum):
@@ -195,6 +195,10 @@ class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The relay, to which the leader also sends its commit index."""
     calls: int = 1
     """As in `KeepAliveRequest`."""
+    term: Term = Term(0)
+    incarnation: Incarnation = Incarnation(0)
+    """The relay's term after the reads arrived, and its incarnation. If the relay and the leader are a
+    quorum, that replaces a ReadIndex round, as in a `CheckedRead`."""
 
 
 class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, gc=False):

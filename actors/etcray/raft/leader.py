@@ -55,10 +55,15 @@ def _append(state: State, data: bytes, kind: EntryKind) -> Index:
     return index
 
 
-def read_index(state: State, leading: Leadership, reader: MemberId) -> int:
+def _report_commit(state: State, leading: Leadership, reader: MemberId) -> None:
     progress = leading.progress.get(reader)
     if progress is not None and progress.known_commit < state.commit:
         progress.heartbeat_due, progress.commit_due_at = True, state.now
+        leading.flush_due = True
+
+
+def read_index(state: State, leading: Leadership, reader: MemberId) -> int:
+    _report_commit(state, leading, reader)
     state.last_read_token += 1
     token = state.last_read_token
     if state.commit >= leading.first_index:
@@ -70,12 +75,13 @@ def read_index(state: State, leading: Leadership, reader: MemberId) -> int:
 
 
 def checked_read_index(
-    state: State, leading: Leadership, term: Term, followers: tuple[MemberId, ...]
+    state: State, leading: Leadership, term: Term, followers: tuple[MemberId, ...], reader: MemberId
 ) -> Index | None:
     voters = state.membership.voters
     checked = sum([voter == state.member or voter in followers for voter in voters])
     if state.term != term or state.commit < leading.first_index or checked < quorum.majority(len(voters)):
         return None
+    _report_commit(state, leading, reader)
     return state.commit
 
 

@@ -183,10 +183,12 @@ class Raft:
         Raises NotLeaderError."""
         return leader.read_index(self.state, self._leading(now), reader)
 
-    def checked_read_index(self, now: float, term: Term, followers: tuple[MemberId, ...]) -> Index | None:
+    def checked_read_index(
+        self, now: float, term: Term, followers: tuple[MemberId, ...], reader: MemberId = NOBODY
+    ) -> Index | None:
         """The index for a read whose caller checks that these followers have no term above `term`. None if
         that would not confirm this leader: use `read_index` then. Raises NotLeaderError."""
-        return leader.checked_read_index(self.state, self._leading(now), term, followers)
+        return leader.checked_read_index(self.state, self._leading(now), term, followers, reader)
 
     def nearest_quorum(self) -> tuple[MemberId, ...]:
         """The followers to check for `checked_read_index`; empty unless this member leads."""

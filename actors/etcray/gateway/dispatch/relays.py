@@ -89,7 +89,7 @@ class Relays:
         threshold = BUSY_CALLS / 2 if now < self._busy_until else BUSY_CALLS
         self._busy_until = now + BUSY_SECONDS if load.calls_per_second * seconds >= threshold else -inf
 
-    def is_needed(self, now: float, leader: MemberId) -> bool:
+    def should_relay(self, now: float, leader: MemberId) -> bool:
         """Whether batches should go to the relay, also because the leader is unknown or does not answer."""
         return self._wanted > 1 or now < self._busy_until or leader == NOBODY or leader in self._failures
 

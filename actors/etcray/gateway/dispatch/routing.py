@@ -259,7 +259,7 @@ class BatchRouter:
             return sends
         relay = self.relay()
         self._near = self._choose_near(now, relay)
-        is_relaying = relay != NOBODY and self.relays.is_needed(now, self.leader)
+        is_relaying = relay != NOBODY and self.relays.should_relay(now, self.leader)
         for batch in list(self._waiting.values()):
             batch.is_relayed, batch.is_hedged = batch.may_relay and is_relaying, False
             member = relay if batch.is_relayed else self._target(batch.type)

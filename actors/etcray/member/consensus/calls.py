@@ -24,6 +24,7 @@ from typing import Final
 from etcray.member.consensus import refusals
 from etcray.member.consensus.applier import Applier, BatchId, BatchWaiter
 from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.fence import Fence
 from etcray.member.consensus.load import LoadMeter
 from etcray.member.consensus.reconfiguration import LeaderView, check_change, unwrap
 from etcray.member.leases.expiry import LeaseManager, Renewed
@@ -132,7 +133,7 @@ class Calls:
 
     def __init__(
         self,
-        member: MemberId,
+        fence: Fence,
         applier: Applier,
         driver: Driver,
         leases: LeaseManager,
@@ -143,7 +144,8 @@ class Calls:
         on_request_failed: Callable[[Exception], None],
     ) -> None:
         """A proposal's own thread writes the log while a write takes at most `write_seconds_max`."""
-        self._member = member
+        self._fence = fence
+        self._member = fence.member
         self._write_seconds_max = write_seconds_max
         self._applier = applier
         self._driver = driver
@@ -345,8 +347,8 @@ class Calls:
         is_brief = _is_brief(request)
         self.working.add(request.call)
         try:
+            self.meter.calls += request.linearizable and confirm is None
             if request.linearizable:
-                self.meter.calls += confirm is None
                 try:
                     waiter = self._driver.read_index() if confirm is None else confirm()
                 except NotLeaderError as e:
@@ -376,8 +378,10 @@ class Calls:
         """Confirm the leadership for a relay, and return the index at which it may answer its reads."""
         request = decode_read_index_request(encoded_request)
         self.meter.calls += request.calls
+        # A process that another has succeeded does not know that member's votes.
+        checked = (request.member,) if self._fence.is_current(request.member, request.incarnation) else ()
         try:
-            waiter = self._driver.read_index(request.member)
+            waiter = self._driver.checked_read_index(request.term, checked, request.member)
         except NotLeaderError:
             return ReadIndexReply(Outcome.NOT_LEADER)
         yield Wait(waiter, ANSWER_TIMEOUT_SECONDS, is_brief_then=True)

@@ -251,13 +251,20 @@ class Driver:
             self._perform()
         return waiter
 
-    def checked_read_index(self, term: Term, followers: tuple[MemberId, ...]) -> ReadWaiter:
+    def checked_read_index(
+        self, term: Term, followers: tuple[MemberId, ...], reader: MemberId = NOBODY
+    ) -> ReadWaiter:
         """As `read_index`, without a round if the caller's check of these followers replaces it."""
         with self._mutex:
-            index = None if self._retired else self._raft.checked_read_index(self._clock(), term, followers)
+            if self._retired:
+                raise NotLeaderError(NOBODY)
+            index = self._raft.checked_read_index(self._clock(), term, followers, reader)
+            if index is not None and reader != NOBODY:
+                self._perform()
         if index is None:
-            return self.read_index()
+            return self.read_index(reader)
         waiter = ReadWaiter()
+        waiter.index = index
         self._applier.when_applied(index, waiter)
         return waiter
 

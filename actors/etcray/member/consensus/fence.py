@@ -62,6 +62,10 @@ class Fence:
         self._incarnations[message.sender] = message.sender_incarnation
         return True
 
+    def is_current(self, member: MemberId, incarnation: Incarnation) -> bool:
+        """Whether no later incarnation of that member is known."""
+        return incarnation >= self._incarnations.get(member, Incarnation(0))
+
     def expect(self, member: MemberId, incarnation: Incarnation) -> None:
         """Ignore that member's earlier incarnations, even before this one has sent anything. They may be
         running on another copy of its disk."""

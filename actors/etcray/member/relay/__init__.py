@@ -7,6 +7,7 @@ sends its batches to a follower (`gateway.dispatch.relays`), which has one call 
                 sequence, so it is applied once however many relays forward it.
     reads       The relay asks the leader only for a read index, waits until it has applied that index, and
                 answers from its own state. A read joins only a call that is sent after the read arrived.
+                That call has the relay's term, so the leader of three voters needs no ReadIndex round.
     renewals    The leases of all calls are renewed in one call, each with its own credentials.
 
 Permissions are checked by the state machine, as they are without a relay. A relay stores nothing, and its

@@ -12,6 +12,7 @@ import msgspec
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.calls import Calls
 from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.fence import Fence
 from etcray.member.consensus.peers import Peers
 from etcray.member.relay.merging import GatewayCall, Merged, MergeQueue
 from etcray.protocol import member as api
@@ -51,7 +52,7 @@ class Relay:
 
     def __init__(
         self,
-        member: MemberId,
+        fence: Fence,
         applier: Applier,
         driver: Driver,
         peers: Peers,
@@ -60,7 +61,8 @@ class Relay:
         election_seconds: float,
         on_request_failed: Callable[[Exception], None],
     ) -> None:
-        self._member = member
+        self._member = fence.member
+        self._incarnation = fence.incarnation
         self._applier = applier
         self._driver = driver
         self._peers = peers
@@ -214,7 +216,7 @@ class Relay:
                 call.waiter.resolve(reply)
 
     def _forward_reads(self, leader: MemberId, merged: Merged) -> Finish | None:
-        request = api.ReadIndexRequest(self._member, len(merged))
+        request = api.ReadIndexRequest(self._member, len(merged), self._driver.term(), self._incarnation)
         reply = api.decode_read_index_reply(
             self._call(leader, Kind.READ_INDEX, request, self._calls.read_index)
         )
