@@ -32,12 +32,12 @@ _NOT_INHERITED = re.compile(
 )
 _NETWORK_SETTINGS = re.compile(r"(\w+_proxy|pip_\w+)$", re.IGNORECASE)
 
-_SET_UP = f"""
+_SET_UP = """
 mount --bind "$0" /var
 mount --bind /var/hosts /etc/hosts
-hostname machine
+hostname "$1"
 ip link set lo up
-ip address add {ADDRESS}/32 dev lo
+ip address add "$2/32" dev lo
 """
 
 # Variables and the working directory last from one script to the next, as in one terminal. SIGINT has a trap
@@ -58,14 +58,15 @@ class Machine:
 
     A second one on the same directory is the same machine after a power loss."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, address=ADDRESS, hostname="machine"):
+        self.address, self._hostname = address, hostname
         self.var = Path(directory) / "var"
         self.home = self.var / "home"
         """The working directory of commands, as the test sees it."""
         for name in ("home", "tmp", "lib", "backups", "log", "scripts"):
             (self.var / name).mkdir(parents=True, exist_ok=True)
         (self.var / "tmp").chmod(0o1777)
-        (self.var / "hosts").write_text(f"127.0.0.1 localhost\n::1 localhost\n{ADDRESS} machine\n")
+        (self.var / "hosts").write_text(f"127.0.0.1 localhost\n::1 localhost\n{address} {hostname}\n")
         (self.var / "scripts/state").write_text(f"cd {HOME}\n")
         self._terminals = []
         self._cleanup = ExitStack()
@@ -84,11 +85,20 @@ class Machine:
         self._cleanup.callback(holder.kill)
         if not holder.stdout.readline():
             raise OSError(holder.stderr.read().strip())
-        init = Path(f"/proc/{holder.pid}/task/{holder.pid}/children").read_text().strip()
+        self._init = Path(f"/proc/{holder.pid}/task/{holder.pid}/children").read_text().strip()
         user = [] if is_root else ["--user", "--preserve-credentials"]
-        enter = ["nsenter", f"--target={init}", *user, *_NAMESPACES, "--"]
-        subprocess.run([*enter, "sh", "-ec", _SET_UP, self.var], check=True, capture_output=True, text=True)
+        enter = ["nsenter", f"--target={self._init}", *user, *_NAMESPACES, "--"]
+        set_up = ["sh", "-ec", _SET_UP, self.var, self._hostname, self.address]
+        subprocess.run([*enter, *set_up], check=True, capture_output=True, text=True)
         return enter
+
+    def connect(self, other):
+        """Join two machines by a link of their own. This needs root."""
+        near, far = f"to-{other._hostname}", f"to-{self._hostname}"
+        pair = f"link add {near} netns {self._init} type veth peer name {far} netns {other._init}"
+        subprocess.run(["nsenter", f"--target={self._init}", "--net", "ip", *pair.split()], check=True)
+        for one, link, peer in ((self, near, other), (other, far, self)):
+            one.run(f"ip link set {link} up\nip route add {peer.address} dev {link} src {one.address}")
 
     def run(self, script, *, answers=(), seconds=SECONDS_MAX):
         """Run a bash script in which every command must succeed. Returns its standard output and error.
