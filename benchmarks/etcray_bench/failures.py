@@ -7,6 +7,7 @@ file, from any process:
     with Watch():              # raises UnexpectedFailureError at its end
         kill(leader.process_id)
         expect("died")         # any death from now on, as when a whole host is lost
+        expect("failed", matching="REGEX")  # damage or an exception, by the event that it causes
 
 An expected death excuses nothing else: an actor that ends because of an exception also logs `failed`.
 """

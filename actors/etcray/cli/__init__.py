@@ -30,4 +30,10 @@ Modules
     operations/     membership, restart, backup, migrate, recover and delete
 
 Importing `main` imports neither Ray nor DuckDB, which would take longer than a whole `get`.
+
+Adding a command
+----------------
+Declare it with `@app.command()`, as `operations.backup_commands` does, and import its implementation inside
+the function. List a new module in `main`, and the summary in `summaries`. Raise `OptionsError` for wrong
+usage and a `ClusterError` for a failure. Other packages use the entry-point group `etcray.commands`.
 """

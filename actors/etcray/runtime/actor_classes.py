@@ -4,6 +4,9 @@ Ray stores a pickle of each actor's class, which refers to every method by name,
 loads that pickle for each handle, and when it restarts the supervisor. During an upgrade or a rollback
 another version does the loading. If that version lacks one of the names, Ray substitutes a class whose
 methods take no positional arguments and cannot run.
+
+Classes from `portable` name no method, so new methods may be renamed. Those that earlier releases pickled by
+name must stay; tests/upgrade/test_surface.py lists them.
 """
 
 from __future__ import annotations

@@ -45,4 +45,12 @@ Out of scope
 The leader decides when a lease expires and when a disk is full; both arrive as commands. Gateways verify
 passwords and tokens. etcd's quirks are documented where they are implemented. Three rules are stricter than
 etcd's: one in `validate` (no key changes twice in a transaction), and two in `auth` and `access`.
+
+Adding a command
+----------------
+Add its messages to `proto/rpc.proto`, a `CommandKind` to `commands`, and a row to `handlers`. Give it a new
+cluster version in `versions`, so that it stays out of the log until all members know it. A client's RPC also
+needs a row in `etcray.protocol.rpcs`, from which the JSON route and the audit log follow, and a handler in
+`etcray.gateway.services`. A new call from gateways to members needs a `Kind` in `etcray.protocol.methods`,
+and a route in `etcray.member.member`.
 """
