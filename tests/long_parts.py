@@ -35,6 +35,7 @@ PARTS: Final = {
     "experiments": (
         "examples/test_measurements.py::test_experiments_and_reports",
         "examples/test_measurements.py::test_a_sweep",
+        "examples/test_measurements.py::test_chosen_rows",
     ),
     "figures": ("examples/test_measurements.py",),
     "prediction": ("examples/test_network_and_prediction.py",),

@@ -44,15 +44,9 @@ Each of these imports only from those below it:
 
 These run with `python -m etcray_bench.NAME`:
 
-    first_minutes         the time from a fresh clone to the first put
-    follow_lag            how far `etcray up --follow` is behind etcd
-    follow_cost           what a copy costs its source and its machine
-    idle                  CPU time and memory of a cluster without clients
-    kubernetes_decoding   Kubernetes objects decoded per second in SQL
-    log_cost              CPU time of the log per entry
-    postgres_latency      the latency that the PostgreSQL port adds to a query
-    programs              queues, semaphores, `Cluster.map`, cached reads and sessions under load and kills
-    query_cost            how the time of a query grows with the history
+    follow_cost   what a copy costs its source and its machine
+    follow_lag    how far `etcray up --follow` is behind etcd
+    programs      queues, semaphores, `Cluster.map`, cached reads and sessions under load and kills
 
 PYTEST_DONT_REWRITE: see `etcray`.
 """

@@ -25,6 +25,13 @@ class Table:
     words: int
     """The number of text columns on the left; the others hold numbers."""
 
+    def without_empty_columns(self) -> Table:
+        kept = [at for at in range(len(self.headings)) if any(row[at] for row in self.rows)]
+        rows = [[row[at] for at in kept] for row in self.rows]
+        return Table(
+            self.title, [self.headings[at] for at in kept], rows, sum(at < self.words for at in kept)
+        )
+
 
 def style_of(row: Sequence[str]) -> str:
     """The row's style, by its last cell: good, bad or empty."""

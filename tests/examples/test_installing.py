@@ -111,8 +111,8 @@ def test_experiments(checkout):
     assert checkout.run("find .venv -path '*/etcray_bench/*.so'")
     run_own_experiment(checkout)
     checkout.run(WITHOUT_COMPILER)
-    printed = checkout.run(example("experiments.md", "first_minutes"), seconds=INSTALL_SECONDS)
-    assert re.search(r"(?s)first put answered after.*\d+ processes", printed)
+    printed = checkout.run(example("experiments.md", "first-minutes"), seconds=INSTALL_SECONDS)
+    assert re.search(r"(?s)total_seconds.*memory_mib", printed)
 
 
 def test_dependency_floors():

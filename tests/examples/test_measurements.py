@@ -40,6 +40,12 @@ def test_experiments_and_reports(machine):
     assert "members" in machine.run(example("experiments.md", "experiment compare"), seconds=HOURS)
 
 
+def test_chosen_rows_of_the_table(machine):
+    require_etcd()
+    printed = machine.run(example("experiments.md", "run performance"), seconds=HOURS)
+    assert re.search(r"(?s)ray, 3 gateways.*Puts/s, 64 clients.*: x\d.*silent leader.*: x\d", printed)
+
+
 def test_a_sweep(machine):
     printed = machine.run(example("experiments.md", "sweep members="), seconds=HOURS)
     assert "12 of 12 points done, run 1" in printed

@@ -14,13 +14,14 @@ from pathlib import Path
 from typing import Final
 
 from etcray_bench.catalog import probes
-from etcray_bench.catalog.start import Foreground, launch_until_ready
+from etcray_bench.catalog.start import UP, Foreground, await_history, launch_until_ready
 from etcray_bench.etcd import EtcdCluster, free_ports
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
+from etcray_bench.experiments.variables import cluster_conditions
 from etcray_bench.processes import private_bytes
 from etcray_bench.results.records import Point, Sample
 from etcray_bench.results.store import now
-from etcray_bench.systems.spec import ETCD, ETCRAY
+from etcray_bench.systems.spec import ETCD, ETCRAY, SystemSpec
 from etcray_bench.tables import Table
 
 MB: Final = 1_000_000
@@ -103,11 +104,17 @@ class DataSize(Experiment):
         finally:
             store.stop(orderly=False)
             shutil.rmtree(directory, ignore_errors=True)
-        return Sample(
+        spec = SystemSpec(
             system=ETCD if system == ETCD else ETCRAY,
+            transport="direct" if system == DIRECT else "ray",
+            options=(("quota_backend_bytes", QUOTA_BYTES),),
+        )
+        return Sample(
+            system=spec.system,
             started_at=started_at,
             seconds=time.perf_counter() - begun,
             figures=figures,
+            conditions={**cluster_conditions(spec), "keys": keys, "value_bytes": probes.VALUE_BYTES},
         )
 
     def summary(self, points: Sequence[Point]) -> Table:
@@ -136,7 +143,7 @@ def _store_of(system: str, directory: Path, settings: Settings) -> Store:
         "--transport": "direct" if system == DIRECT else "ray",
         **quota,
     }
-    return Foreground(directory, ["-m", "etcray.cli", "up", *map("=".join, options.items())], [endpoint])
+    return Foreground(directory, [*UP, *map("=".join, options.items())], [endpoint])
 
 
 def _short_log(etcd: Path | None) -> dict[str, str]:
@@ -150,6 +157,7 @@ def _short_log(etcd: Path | None) -> dict[str, str]:
 
 def _load_and_restart(store: Store, keys: int, tell: Reporter) -> dict[str, float]:
     launch_until_ready(store)
+    await_history(store)
     tell(f"writing {keys:,} keys")
     begun = time.perf_counter()
     probes.fill(store.endpoints, keys)

@@ -16,7 +16,8 @@ def _fault_times(trial: Trial) -> list[float]:
     return [event.at_seconds for event in trial.sample.events if event.name not in (ELECTION, PLACES)]
 
 
-def _failed_puts(trial: Trial) -> float:
+def failed_puts(trial: Trial) -> float:
+    """Raises LaboratoryError if the pause had not ended when the measurement did."""
     if not trial.rate(killed := _fault_times(trial)[0], trial.seconds):
         raise LaboratoryError(f"no write was answered for {trial.seconds - killed:.0f} s")
     return trial.sample.failures
@@ -31,7 +32,7 @@ FAILOVER = Experiment(
     sets={"writers": "clients"},
     options={"request_seconds_max": 1.0},
     faults=[kill("leader", at="33.3%")],
-    measures={"failed_puts": _failed_puts},
+    measures={"failed_puts": failed_puts},
     repetitions=50,
     quick_repetitions=2,
     seconds_min=6.0,

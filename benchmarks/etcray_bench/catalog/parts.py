@@ -7,6 +7,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
 from statistics import median
@@ -17,6 +18,7 @@ from etcray_bench.results.records import Sample
 from etcray_bench.results.store import now
 from etcray_storage import commands, versions
 from etcray_storage.commands import CommandKind
+from etcray_storage.engine import configure_arrow
 from etcray_storage.limits import FLUSH_ROWS
 from etcray_storage.log.log import Log
 from etcray_storage.log.record import Record
@@ -30,6 +32,8 @@ WARM_UP_SECONDS: Final = 0.5
 VALUE_BYTES: Final = 256
 FLUSHED_ENTRIES: Final = 3_000
 """About the number of entries that one client writes in `FLUSH_INTERVAL_SECONDS`."""
+KEPT_BYTES: Final = 32 * 2**20
+"""Of the log, after a compaction."""
 
 MEMBER_ID: Final = MemberId(1)
 
@@ -75,14 +79,19 @@ def sync(puts: int, directory: Path) -> Part:
     return once
 
 
-def append(puts: int, directory: Path) -> Part:
-    """Append one entry with a batch of puts to a member's log, durably."""
+def append(puts: int, directory: Path, *, is_maintained: bool = False) -> Part:
+    """Append one entry with a batch of puts to a member's log, durably. If it `is_maintained`, the log also
+    does its background work, as often as under a load with such batches."""
     log = Log.open(directory / "log")
     requests = requests_of(puts)
 
     def once() -> None:
         entry = entry_of(log.last_index + 1, requests)
         log.append(Record(HardState(Term(1), MEMBER_ID, Index(0)), (entry,)))
+        if is_maintained and log.last_index % max(13, 60 - puts // 4) == 0:
+            log.maintain()
+            if log.first_within(2 * KEPT_BYTES) > log.first_index:
+                log.compact(Index(log.first_within(KEPT_BYTES) - 1))
 
     return once
 
@@ -106,11 +115,17 @@ def apply(puts: int, directory: Path) -> Part:
     return once
 
 
-PARTS: Final = {"sync": sync, "log append": append, "apply": apply}
+PARTS: Final[dict[str, Callable[[int, Path], Part]]] = {
+    "sync": sync,
+    "log append": append,
+    "maintained log": partial(append, is_maintained=True),
+    "apply": apply,
+}
 
 
 def measure(name: str, puts: int, seconds: float, directory: Path) -> dict[str, float]:
     """Time one step. Run this in a separate process, whose CPU time is then that of the step."""
+    configure_arrow()
     once = PARTS[name](puts, directory)
     until = time.perf_counter() + WARM_UP_SECONDS
     while time.perf_counter() < until:
@@ -143,6 +158,7 @@ class Parts(Experiment):
     measures_alone = True
     caption = (
         "Sync: 4 KiB written to a file with fsync. Log append: one durable entry that holds the batch. "
+        "Maintained log: the same, with its share of writing and deleting segments. "
         "Apply: that entry applied in memory, including its share of a table flush. For the CPU time of "
         "gateway and members per put, see `etcray experiment versus-etcd`."
     )

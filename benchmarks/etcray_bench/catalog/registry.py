@@ -10,18 +10,21 @@ from etcray_bench.experiments.experiment import Experiment
 from etcray_bench.experiments.files import defined_in
 
 MODULES: Final = (
+    "performance",
     "loads",
     "keys",
     "faults",
     "geo",
     "overload",
     "start",
+    "footprint",
     "data_size",
     "parts",
     "versus_etcd",
     "versus_etcd_watch",
     "versus_etcd_history",
     "history_costs",
+    "query_costs",
     "calibration",
 )
 """In the order of `etcray experiment list`."""

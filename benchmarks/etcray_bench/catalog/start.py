@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
@@ -10,19 +11,23 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from etcray.client import Client, EtcrayError
 from etcray_bench.etcd import EtcdCluster, free_ports
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
+from etcray_bench.experiments.variables import cluster_conditions
 from etcray_bench.results.records import Sample
 from etcray_bench.results.store import now
-from etcray_bench.systems.spec import ETCD, ETCRAY
+from etcray_bench.systems.spec import ETCD, ETCRAY, SystemSpec
 from etcray_bench.systems.system import SystemFailedError, write_keys
 
 START_SECONDS_MAX: Final = 120.0
 STOP_SECONDS_MAX: Final = 60.0
+
+UP: Final = (sys.executable, "-m", "etcray.cli", "up")
 
 BARE_RAY: Final = "bare Ray"
 BARE_RAY_PROGRAM: Final = """
@@ -70,8 +75,8 @@ class Start(Experiment):
 
     def measure_alone(self, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         system, keys = str(point["system"]), int(point["keys"])
-        started_at = now()
-        startable = self._filled.get((system, keys)) or startable_of(system, settings)
+        started_at, spec = now(), SystemSpec(system=system, preload_keys=keys)
+        startable = self._filled.get((system, keys)) or startable_of(spec, settings, BARE_RAY_PROGRAM)
         if keys and (system, keys) not in self._filled:
             tell(f"writing {keys:,} keys")
             seconds_to_start(startable, keys)
@@ -83,11 +88,12 @@ class Start(Experiment):
             started_at=started_at,
             seconds=seconds,
             figures={"ready_seconds": seconds},
+            conditions={} if system == BARE_RAY else cluster_conditions(spec),
         )
 
 
 class Foreground:
-    """A Python program in its own session, as started from a shell. It can be restarted after `stop`. A
+    """A program in its own session, as started from a shell. It can be restarted after `stop`. A
     program without endpoints signals readiness by creating the file `ready` in its directory."""
 
     def __init__(self, directory: Path, arguments: Sequence[str], endpoints: Sequence[str] = ()) -> None:
@@ -99,6 +105,10 @@ class Foreground:
         self._ray_directory = ""
         self._process: subprocess.Popen[bytes] | None = None
 
+    @property
+    def process_ids(self) -> list[int]:
+        return [] if self._process is None else [self._process.pid]
+
     def launch(self) -> None:
         self._ray_directory = tempfile.mkdtemp(prefix="etcray-lab-", dir="/tmp")  # short, for Ray's sockets
         environment = {
@@ -108,7 +118,7 @@ class Foreground:
         }
         with self._log.open("w") as errors:
             self._process = subprocess.Popen(
-                [sys.executable, *self._arguments],
+                self._arguments,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=errors,
@@ -151,16 +161,29 @@ class Foreground:
         shutil.rmtree(self._ray_directory, ignore_errors=True)
 
 
-def startable_of(system: str, settings: Settings) -> EtcdCluster | Foreground:
-    """A system that is not started yet, in a new directory."""
+def startable_of(spec: SystemSpec, settings: Settings, bare_ray: str) -> EtcdCluster | Foreground:
+    """A system that is not started yet, in a new directory. `bare_ray` is the program for that system."""
     directory = Path(tempfile.mkdtemp(prefix="start-", dir=settings.directory))
-    if system == ETCD:
-        return EtcdCluster(directory, binary=settings.etcd)
-    if system == BARE_RAY:
-        return Foreground(directory, ["-c", BARE_RAY_PROGRAM, str(directory / "ready")])
-    endpoint = f"127.0.0.1:{free_ports(1)[0]}"
-    command = ["-m", "etcray.cli", "up", "--data-dir", str(directory / "data"), "--listen", endpoint]
-    return Foreground(directory, command, [endpoint])
+    if spec.system == ETCD:
+        return EtcdCluster(directory, members=spec.members, binary=settings.etcd)
+    if spec.system == BARE_RAY:
+        return Foreground(directory, [sys.executable, "-c", bare_ray, str(directory / "ready")])
+    endpoint = f"127.0.0.1:{free_ports(spec.gateways)[0]}"
+    flags = {"nodes": spec.members, "gateways": spec.gateways, "transport": spec.transport}
+    flags |= {"data-dir": directory / "data", "listen": endpoint}
+    return Foreground(directory, [*UP, *(f"--{name}={value}" for name, value in flags.items())], [endpoint])
+
+
+def await_history(startable: EtcdCluster | Foreground) -> None:
+    """An etcray answers puts before its history has opened. A query would wait too, but would start a worker.
+    Raises SystemFailedError."""
+    deadline = time.monotonic() + START_SECONDS_MAX
+    while isinstance(startable, Foreground) and startable.endpoints:
+        with suppress(SystemFailedError):  # the exit code of a cluster that is not ready
+            if json.loads(startable.command("status", "--json"))["history"]["is_following"]:
+                return
+        if time.monotonic() > deadline:
+            raise SystemFailedError(f"the history has not opened after {START_SECONDS_MAX:.0f} s")
 
 
 def is_ready(startable: EtcdCluster | Foreground) -> bool:
@@ -176,15 +199,15 @@ def is_ready(startable: EtcdCluster | Foreground) -> bool:
     return True
 
 
-def launch_until_ready(startable: EtcdCluster | Foreground) -> float:
+def launch_until_ready(startable: EtcdCluster | Foreground, seconds_max: float = START_SECONDS_MAX) -> float:
     """Returns the seconds that it took. Raises SystemFailedError; the caller stops it in any case."""
     begun = time.perf_counter()
     startable.launch()
     while not is_ready(startable):
         reason = startable.last_error() if isinstance(startable, Foreground) else ""
-        if reason or time.perf_counter() > begun + START_SECONDS_MAX:
+        if reason or time.perf_counter() > begun + seconds_max:
             raise SystemFailedError(f"it did not become ready: {reason or 'timed out'}")
-        time.sleep(0.01)
+        time.sleep(max(0.01, (time.perf_counter() - begun) / 500))
     return time.perf_counter() - begun
 
 

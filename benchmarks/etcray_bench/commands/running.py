@@ -20,7 +20,8 @@ from etcray_bench.experiments import files, variables
 from etcray_bench.experiments.checking import parse_settings
 from etcray_bench.experiments.experiment import Experiment, shown
 from etcray_bench.experiments.runner import Request, run_experiment
-from etcray_bench.report import summary
+from etcray_bench.report import conditions, summary
+from etcray_bench.report.contents import environment_of
 from etcray_bench.results.reading import parse_source, read_runs, read_source
 from etcray_bench.results.records import Run, Value
 from etcray_bench.systems.spec import ETCD, ETCRAY
@@ -81,10 +82,17 @@ def _run_and_print(
     found = _run_with_signals(experiment, chosen, Request(**asdict(options), address=address))
     if (table := experiment.summary(found.points) or summary.table_of(found)).rows:
         print_table(table, markdown=not sys.stdout.isatty())
+    _print_conditions(found)
     print(summary.text_of(found))
     print(f"etcray experiment report {options.results} writes a report", file=sys.stderr)
     if any(point.error for point in found.points):
         sys.exit(EXIT_SOME_FAILED)
+
+
+def _print_conditions(found: Run) -> None:
+    """Print what has to be published with the figures, as a list in Markdown."""
+    named = [*conditions.table(found).rows, *environment_of(found).items()]
+    print(f"- {conditions.sentence(found)}", *(f"- {name}: {text}" for name, text in named), sep="\n")
 
 
 def _run_with_signals(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> Run:
@@ -111,7 +119,6 @@ def versus_etcd(
     """Sweep, then print the tables. `endpoints` are by system, and empty for one that is to be started. Exits
     with 1 if points have failed."""
     from etcray_bench.report import versus
-    from etcray_bench.report.contents import environment_of
 
     experiment = VersusEtcd()
     chosen = {} if load is None else {"load": experiment.parse_loads(load)}
@@ -130,8 +137,7 @@ def versus_etcd(
     found = _run_with_signals(experiment, chosen, Request(**asdict(options), given=given))
     for table in versus.tables_of(found):
         print_table(table, markdown=markdown)
-    if markdown:
-        print("\n".join(f"- {name}: {text}" for name, text in environment_of(found).items()))
+    _print_conditions(found)
     for warning in summary.warnings_of(found):
         print(warning, file=sys.stderr)
     if any(point.error for point in found.points):

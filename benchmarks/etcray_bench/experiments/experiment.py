@@ -366,7 +366,11 @@ class Experiment:
             trial.tell("waiting for the cluster to recover")
             system.begin_healing()
             system.await_whole()
-        return sample
+        more = {
+            "workload": str(trial.point["workload"]) if function else "",
+            "faults": "; ".join(fault.describe(trial.seconds) for fault in faults),
+        }
+        return replace(sample, conditions={**sample.conditions, **{k: v for k, v in more.items() if v}})
 
     def _compute_measures(self, trial: Trial) -> None:
         if callable(self.measures):

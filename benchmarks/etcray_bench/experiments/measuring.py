@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from etcray.client import EtcrayError
 from etcray.client.core import calls
+from etcray_bench.experiments.variables import load_conditions
 from etcray_bench.load import (
     Checked,
     Load,
@@ -27,7 +28,7 @@ from etcray_bench.load import (
     prepare,
     run_part,
 )
-from etcray_bench.load.own import run_own_part
+from etcray_bench.load.own import OPTIONS, run_own_part
 from etcray_bench.load.result import together
 from etcray_bench.results.records import ELECTION, PLACES, Event, RoleUse, Sample, Slice
 from etcray_bench.systems import machines
@@ -103,12 +104,14 @@ def measure_load(
         for event in (*events, *raft.elections)
     ]
     happened += [Event(at_seconds=0.0, name=PLACES, detail=places)] if (places := system.places()) else []
+    conditions = {name: value for name, value in load_conditions(load).items() if not own or name in OPTIONS}
     return replace(
         sample_of(system.name, result),
         roles=used_between(usages),
         log_entries=raft.indexes[-1] - raft.indexes[0],
         events=tuple(sorted(happened, key=lambda event: event.at_seconds)),
         figures={**_figures_of(result, parts), **machines.conditions(*readings)},
+        conditions=conditions,
     )
 
 

@@ -54,6 +54,11 @@ class Fault:
             )
         return begin, end
 
+    def describe(self, seconds: float) -> str:
+        begin, end = self.times(seconds)
+        span = f"at {begin:.3g} s" if self.stop is None else f"from {begin:.3g} to {end:.3g} s"
+        return f"{self.name} ({self.detail}) {span}" if self.detail else f"{self.name} {span}"
+
 
 def _seconds(when: Time, whole: float) -> float:
     with suppress(ValueError, TypeError):

@@ -6,16 +6,18 @@ import random
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple, Self
 
 from etcray_bench import failures
 from etcray_bench.errors import LaboratoryError
+from etcray_bench.experiments import variables
 from etcray_bench.experiments.experiment import Experiment, PointValues, Reporter, Settings
 from etcray_bench.experiments.progress import Progress
 from etcray_bench.load.access import using
-from etcray_bench.results.environment import load_average
-from etcray_bench.results.records import Point, Sample, canonical
+from etcray_bench.results.environment import file_system_of, load_average
+from etcray_bench.results.records import Point, Sample, Value, canonical
 from etcray_bench.results.store import ResultsWriter, now
 from etcray_bench.systems.etcd_system import EtcdSystem
 from etcray_bench.systems.etcray_system import EtcraySystem
@@ -99,6 +101,8 @@ def measure_once(
                 samples = (experiment.measure(system, point, settings, tell),)
             system.collect_failures()
         clusters.watch.check()
+        conditions = {**_conditions_of(experiment, point, settings), **samples[0].conditions}
+        samples = (replace(samples[0], conditions=conditions),)
     except Exception as error:
         samples = ()
         problem = str(error) if type(error) is LaboratoryError else f"{type(error).__name__}: {error}"
@@ -112,6 +116,19 @@ def measure_once(
         load_average=load,
         samples=samples,
     )
+
+
+def _conditions_of(experiment: Experiment, point: PointValues, settings: Settings) -> dict[str, Value]:
+    """The conditions of a point, except those of its load and of processes that it starts by itself."""
+    spec, options = experiment.spec(point), experiment.options_at(point)
+    if spec.system in settings.given:  # nothing is known of how it was started
+        return {"system": spec.system, "endpoints": ",".join(settings.given[spec.system])}
+    found = {} if experiment.measures_alone else variables.cluster_conditions(spec)
+    if not settings.address or spec.system == ETCD:
+        found["file_system"] = file_system_of(Path(spec.data_dir or settings.directory))
+    if not experiment.measures_alone and (network := experiment.network_at(point)) is not None:
+        found["network"] = network.encode()
+    return found | variables.of_kind(options, variables.NETWORK) | variables.of_kind(options, variables.CPU)
 
 
 class Clusters(AbstractContextManager["Clusters"]):

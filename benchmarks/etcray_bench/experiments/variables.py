@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, fields
+from dataclasses import asdict, dataclass, fields
 from difflib import get_close_matches
-from functools import partial
+from functools import cache, partial
 from math import isfinite
 from typing import Any, Final, get_args
 
@@ -167,6 +167,36 @@ def spec_of(options: Variables) -> SystemSpec:
 def load_of(options: Variables) -> dict[str, Any]:
     """The fields of `Load` among these options."""
     return {name: None if value == OFF else value for name, value in of_kind(options, LOAD).items()}
+
+
+def cluster_conditions(spec: SystemSpec) -> dict[str, Value]:
+    """Every option of the cluster. etcd's defaults are those of its version, and are left out."""
+    chosen = dict((*spec.tune, *spec.options))
+    if spec.system == ETCD:
+        return {"system": ETCD, "members": spec.members, "preload_keys": spec.preload_keys, **chosen}
+    own = {name: value for name, value in asdict(spec).items() if name in SETTINGS and value != ""}
+    return {name: value for name, value in (_defaults() | own | chosen).items() if name not in INTERNAL}
+
+
+@cache
+def _defaults() -> dict[str, Value]:
+    """In the form of given values, so that equal ones compare equal."""
+    found: dict[str, Value] = {}
+    for name, setting in SETTINGS.items():
+        if setting.kind == CLUSTER and setting.default and name != "data_dir":
+            try:
+                found[name] = parse(name, setting.default)
+            except LaboratoryError:
+                found[name] = setting.default  # a word that only describes it
+    return found
+
+
+def load_conditions(load: Load) -> dict[str, Value]:
+    """Every option of the load, with the values that the open ones took."""
+    least, most = load.value_sizes
+    found = msgspec.structs.asdict(load) | {"value_bytes": least, "value_bytes_max": most}
+    found |= {"distribution": load.key_distribution, "preload": load.is_preloaded}
+    return {name: OFF if value is None else value for name, value in found.items() if name in SETTINGS}
 
 
 def check_spec(spec: SystemSpec) -> None:

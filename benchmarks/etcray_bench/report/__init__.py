@@ -30,6 +30,7 @@ Plots need matplotlib, from the extra `etcray[lab]`. Sentences, tables and compa
     findings      headlines
     timelines     faults, elections, and their effect on throughput
     cautions      the warnings
+    conditions    the options of the clusters and loads
     predictions   predictions against measurements
     percentiles   latency distributions from encoded histograms
     plots         draws each kind of plot
@@ -38,5 +39,6 @@ Plots need matplotlib, from the extra `etcray[lab]`. Sentences, tables and compa
     page, style   HTML and CSS
     summary       warnings and headlines for a terminal
     comparison    two results, point by point
+    performance   the table of the experiment of that name
     versus        the additional tables of versus-etcd
 """

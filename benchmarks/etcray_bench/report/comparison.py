@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -25,6 +25,9 @@ VERDICTS: Final = {
 """In the order of the table, each with its words in the summary."""
 TITLE: Final = "Geometric means and their ratio; up to 1 in 20 unchanged figures differs by chance"
 HEADINGS: Final = ("experiment", "point", "measure", "before", "after", "ratio", "95 % CI", "verdict")
+
+Key = tuple[str, str]
+"""An experiment, and the canonical variables of a point."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +77,7 @@ def compare(before: Sequence[Run], after: Sequence[Run]) -> Comparison:
         rows=tuple(rows),
         only_before=tuple(f"{key[0]}: {name_of(first[key])}" for key in first if key not in second),
         only_after=tuple(f"{key[0]}: {name_of(second[key])}" for key in second if key not in first),
-        differences=tuple(environment_differences(before[-1], after[-1])),
+        differences=(*environment_differences(before[-1], after[-1]), *_other_conditions(first, second)),
         cautions=tuple(
             Caution(f"{side}, {run.experiment}: {caution.title}", caution.text)
             for side, runs in (("Before", before), ("After", after))
@@ -85,7 +88,7 @@ def compare(before: Sequence[Run], after: Sequence[Run]) -> Comparison:
     )
 
 
-def by_key(runs: Sequence[Run]) -> dict[tuple[str, str], Point]:
+def by_key(runs: Sequence[Run]) -> dict[Key, Point]:
     """The points that have samples; of points that several runs have, the newest one's."""
     return {
         (run.experiment, canonical(point.variables)): point
@@ -111,6 +114,22 @@ def environment_differences(before: Run, after: Run) -> list[str]:
         },
     }
     return [f"{name}: {first} -> {second}" for name, (first, second) in pairs.items() if first != second]
+
+
+def _other_conditions(first: Mapping[Key, Point], second: Mapping[Key, Point]) -> list[str]:
+    """The conditions in which points with equal variables differ, each once."""
+    pairs = [
+        (one.samples[0].conditions, second[key].samples[0].conditions)
+        for key, one in first.items()
+        if key in second
+    ]
+    lines = (
+        f"{name}: {old[name]} -> {new[name]}"
+        for old, new in pairs
+        for name in old
+        if old[name] != new.get(name, old[name])
+    )
+    return list(dict.fromkeys(lines))
 
 
 def headline(comparison: Comparison) -> str:

@@ -9,22 +9,23 @@ from typing import Final
 import msgspec
 
 from etcray_bench.experiments.experiment import shown
-from etcray_bench.report import comparison, plots, predictions, versus
+from etcray_bench.report import comparison, conditions, performance, plots, predictions, versus
 from etcray_bench.report.cautions import Caution, cautions_of
 from etcray_bench.report.charts import Chart, built_in, charts_of
 from etcray_bench.report.findings import cells_of
-from etcray_bench.report.intervals import LEAST_CHANGE, LOWER, Mean, estimate
-from etcray_bench.report.lines import in_order, names_of
+from etcray_bench.report.intervals import LEAST_CHANGE, LOWER, WIDEST, Mean, estimate
+from etcray_bench.report.lines import in_order, varied_in
 from etcray_bench.report.measures import STANDARD, THROUGHPUT, better_when, figures_of, title_of, values
 from etcray_bench.report.plots import Drawn
 from etcray_bench.report.style import COLOURS
-from etcray_bench.report.wording import change_cells, counted, interval, number, settings
-from etcray_bench.results.records import PLACES, Point, Run, Sample, canonical
+from etcray_bench.report.wording import change_cells, interval, number
+from etcray_bench.results.records import PLACES, Run, Sample
 from etcray_bench.tables import Table
 
 FORMAT: Final = "etcray experiment report"
 VERSION: Final = 1
 """Fields may be added within a version."""
+PERCENTILES: Final = ("p50", "p99", "p999")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,9 +69,11 @@ class RunReport:
 def describe(run: Run) -> RunReport:
     """Raises LaboratoryError if there is no matplotlib."""
     experiment, charts = built_in(run), charts_of(run)
-    tables = [*predictions.tables(run), ratios_of(charts), points_of(run)]
+    tables = [*predictions.tables(run), ratios_of(charts), *figure_tables(run), conditions.table(run)]
     if experiment and run.experiment == "versus-etcd":
         tables = [*versus.tables_of(run), *tables]
+    if performance.is_of(run):
+        tables = [performance.table(run), *tables]
     return RunReport(
         id=run.run_id,
         experiment=run.experiment,
@@ -80,12 +83,12 @@ def describe(run: Run) -> RunReport:
         failures=[
             f"Failed at {one.name or 'its only point'}: {one.error}" for one in run.points if one.error
         ],
-        conditions=_conditions_of(run),
+        conditions=conditions.sentence(run),
         caption=experiment.caption if experiment else run.plan.caption,
         headlines=predictions.sentences(run),
         plots=[plots.draw(chart) for chart in charts],
-        tables=[table for table in tables if table.rows],
-        environment=environment_of(run),
+        tables=[table.without_empty_columns() for table in tables if table.rows],
+        environment=environment_of(run) | conditions.others(run),
         measures=[
             Measure(
                 point=comparison.name_of(point),
@@ -113,28 +116,13 @@ def report_json(runs: Sequence[Run], source: str) -> bytes:
         found.append(replace(one, plots=alone))
     rules = {
         "least_change": LEAST_CHANGE,
+        "widest": WIDEST,
         "verdicts": comparison.VERDICTS,
         "title": comparison.TITLE,
         "headings": comparison.HEADINGS[1:],
     }
     report = {"format": FORMAT, "version": VERSION, "source": source, "comparison": rules, "runs": found}
     return msgspec.json.encode(report)
-
-
-def _conditions_of(run: Run) -> str:
-    plan = run.plan
-    state = "" if run.finished_at else ", not finished"
-    quick = ", quick" if plan.quick else ""
-    first, *others = [
-        {**plan.options.get(canonical(one.variables), {}), **one.variables} for one in run.points
-    ] or [{}]
-    fixed = {name: value for name, value in first.items() if all(one.get(name) == value for one in others)}
-    return (
-        f"{run.experiment}, run {run.run_id} of {run.started_at:%Y-%m-%d %H:%M} UTC{state}{quick}: "
-        f"{counted(len(run.points), 'point')}, {counted(plan.repetitions, 'repetition')} of "
-        f"{plan.seconds:g} s after {plan.warmup_seconds:g} s of warm-up"
-        f"{f', with {settings(fixed)}' if fixed else ''}"
-    )
 
 
 def ratios_of(charts: Sequence[Chart]) -> Table:
@@ -148,34 +136,31 @@ def ratios_of(charts: Sequence[Chart]) -> Table:
     return Table("Ratios, with their 95 % confidence intervals", headings, rows, 4)
 
 
-def points_of(run: Run) -> Table:
-    """Everything that was measured, as numbers."""
-    variables = names_of(run)
-    samples = [sample for point in run.points for sample in point.samples]
-    figures = figures_of(samples)
-    roles = list(dict.fromkeys(role for sample in samples for role in sample.roles))
-    rates = ("repetitions", "requests/s", "95 % CI", "lowest", "highest")
-    latencies = ("p50 ms", "p99 ms", "p99.9 ms", "failed")
-    of_roles = [*(f"{role} us CPU per request" for role in roles), *(f"{role} MiB" for role in roles)]
-    rows = [_cells(point, variables, figures, roles) for point in in_order(run) if point.samples]
-    of_figures = [heading for name in figures for heading in (name, "95 % CI")]
-    headings = [*variables, *rates, *latencies, *of_figures, *of_roles]
-    return Table("All figures: geometric means of the repetitions", headings, rows, len(variables))
-
-
-def _cells(point: Point, variables: Sequence[str], figures: Sequence[str], roles: Sequence[str]) -> list[str]:
-    samples = point.samples
-    rates = values(samples, THROUGHPUT)
+def figure_tables(run: Run) -> list[Table]:
+    """Everything that was measured. Measures and roles are rows, so that no table grows wide."""
+    variables = varied_in(run)
+    loads, figures, roles = [], [], []
+    for point in in_order(run):
+        where, samples = [shown(point.variables.get(name, "")) for name in variables], point.samples
+        if rates := values(samples, THROUGHPUT):
+            spread = (*_with_interval(rates), number(min(rates)), number(max(rates)))
+            latencies = (_mean(one.latency_ms.get(share) for one in samples) for share in PERCENTILES)
+            failed = f"{sum(sample.failures for sample in samples):,}"
+            loads.append((*where, str(len(samples)), *spread, *latencies, failed))
+        for name in figures_of(samples):
+            measured = values(samples, name)
+            figures.append((*where, name, str(len(measured)), *_with_interval(measured)))
+        for role in dict.fromkeys(role for sample in samples for role in sample.roles):
+            costs = (_mean(cost(sample, role) for sample in samples) for cost in (_cpu_each, _mib))
+            roles.append((*where, role, *costs))
+    of_loads = ("repetitions", "requests/s", "95 % CI", "lowest", "highest", "p50 ms", "p99 ms", "p99.9 ms")
+    of_figures, words = ("measure", "repetitions", "mean", "95 % CI"), len(variables)
     return [
-        *(shown(point.variables.get(name, "")) for name in variables),
-        str(len(samples)),
-        *_with_interval(rates),
-        *(number(of(rates)) if rates else "" for of in (min, max)),
-        *(_mean(each.latency_ms.get(share) for each in samples) for share in ("p50", "p99", "p999")),
-        f"{sum(sample.failures for sample in samples):,}",
-        *(cell for name in figures for cell in _with_interval(values(samples, name))),
-        *(_mean(_cpu_each(sample, role) for sample in samples) for role in roles),
-        *(_mean(_mib(sample, role) for sample in samples) for role in roles),
+        Table(
+            "Requests: geometric means of the repetitions", (*variables, *of_loads, "failed"), loads, words
+        ),
+        Table("Other measures", (*variables, *of_figures), figures, words + 1),
+        Table("CPU and memory", (*variables, "role", "us CPU per request", "MiB"), roles, words + 1),
     ]
 
 

@@ -16,6 +16,7 @@ from typing import Final
 
 LEAST_CHANGE: Final = 0.03
 """A smaller change is never called clear: conditions drift by that much between runs."""
+WIDEST: Final = 100.0
 EXPONENT_MAX: Final = 700.0
 """`math.exp` overflows a little above this."""
 
@@ -69,6 +70,8 @@ class Estimate:
     value: float
     interval: tuple[float, float] | None
     """The 95 % confidence interval; None from a single repetition."""
+    is_too_wide: bool = False
+    """Its ends are more than `WIDEST` times apart, so that they say nothing."""
 
 
 def estimate(values: Sequence[float]) -> Estimate:
@@ -117,7 +120,8 @@ def _linear(mean: Mean) -> Estimate:
 
 def _exponential(mean: Mean) -> Estimate:
     interval = _linear(mean).interval
-    return Estimate(_exp(mean.value), interval and (_exp(interval[0]), _exp(interval[1])))
+    is_too_wide = 2 * (mean.margin or 0.0) > math.log(WIDEST)
+    return Estimate(_exp(mean.value), interval and (_exp(interval[0]), _exp(interval[1])), is_too_wide)
 
 
 def _exp(exponent: float) -> float:

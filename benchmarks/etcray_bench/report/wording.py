@@ -13,6 +13,7 @@ COUNTS: Final = frozenset(
     ("members", "gateways", "learners", "clients", "writers", "watchers", "keys", "changes", "megabytes")
 )
 """Variables whose value reads as a count: `3 members`."""
+TOO_WIDE: Final = "too wide"
 
 
 def number(value: float) -> str:
@@ -29,6 +30,8 @@ def number(value: float) -> str:
 
 def interval(estimate: Estimate) -> str:
     """The confidence interval as text, for a column that is headed `95 % CI`."""
+    if estimate.is_too_wide:
+        return TOO_WIDE
     return " to ".join(map(number, estimate.interval)) if estimate.interval else "none"
 
 

@@ -15,6 +15,7 @@ stable interface:
     events           per sample: injected faults and other events, with their time
     figures          per sample: experiment-specific numbers (a pause, a start time); names include units.
                      Those named machine.* say how busy the machines and the load generators were
+    conditions       per sample: every option of its cluster and its load, defaults included
     predictions      per run and point: what the model expects; only in files that have any
     measurements     a view: samples with the experiment and the variables of their points
 

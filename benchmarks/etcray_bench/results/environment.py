@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import platform
 import subprocess
-from importlib import metadata
+from importlib import import_module, metadata
 from pathlib import Path
 from typing import Final
+
+import psutil
 
 from etcray_bench.results.records import Environment
 from etcray_storage.compiled import is_compiled
@@ -19,6 +21,8 @@ def describe_environment(*, etcd: Path | None = None) -> Environment:
     """The current environment. `etcd` is the program to compare with, if any."""
     versions = {"python": platform.python_version(), **{name: version_of(name) for name in PACKAGES}}
     versions["etcray modules"] = "compiled" if is_compiled() else "interpreted"
+    is_generator_compiled = not (import_module("etcray_bench.load.driver").__file__ or "").endswith(".py")
+    versions["load generator"] = "compiled" if is_generator_compiled else "interpreted"
     if etcd is not None:
         versions["etcd"] = etcd_version(etcd)
     return Environment(
@@ -35,6 +39,13 @@ def describe_environment(*, etcd: Path | None = None) -> Environment:
 def load_average() -> float:
     """The one-minute load average."""
     return os.getloadavg()[0]
+
+
+def file_system_of(directory: Path) -> str:
+    """The type of the file system, such as ext4 or tmpfs, on which the cost of a sync depends."""
+    path = directory.expanduser().resolve()
+    mounts = {one.mountpoint: one.fstype for one in psutil.disk_partitions(all=True)}
+    return next((str(mounts[str(one)]) for one in (path, *path.parents) if str(one) in mounts), "unknown")
 
 
 def version_of(package: str) -> str:

@@ -80,7 +80,9 @@ def _made(record: type[Record], row: dict[str, Any], **more: Any) -> Record:
 
 def _run(connection: duckdb.DuckDBPyConnection, row: dict[str, Any]) -> Run:
     samples: dict[int, list[Sample]] = {}
+    conditions = _conditions(connection, row["run_id"])
     for each in _rows(connection, SAMPLES, row["run_id"]):
+        each["conditions"] = conditions.get((each["point_id"], each["repetition"]), {})
         samples.setdefault(each["point_id"], []).append(_sample(each))
     points = _rows(connection, "SELECT * FROM points WHERE run_id = ? ORDER BY point_id", row["run_id"])
     return Run(
@@ -98,6 +100,13 @@ def _run(connection: duckdb.DuckDBPyConnection, row: dict[str, Any]) -> Run:
         ),
         predictions=predictions_of(connection, row["run_id"]),
     )
+
+
+def _conditions(connection: duckdb.DuckDBPyConnection, run_id: int) -> dict[tuple[int, int], Any]:
+    if ("conditions",) not in connection.execute("SHOW TABLES").fetchall():
+        return {}
+    rows = _rows(connection, "SELECT * FROM conditions WHERE run_id = ?", run_id)
+    return {(row["point_id"], row["repetition"]): json.loads(row["conditions"]) for row in rows}
 
 
 def _sample(row: dict[str, Any]) -> Sample:

@@ -79,6 +79,8 @@ class Sample:
     events: tuple[Event, ...] = ()
     figures: Mapping[str, float] = field(default_factory=dict)
     """Further measures. Their names include their units."""
+    conditions: Variables = field(default_factory=dict)
+    """Every option of the cluster and the load that were run, defaults included. Older files have none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

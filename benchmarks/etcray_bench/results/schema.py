@@ -6,6 +6,14 @@ from typing import Final
 
 SCHEMA_VERSION: Final = 1
 
+CONDITIONS: Final = """
+CREATE TABLE IF NOT EXISTS conditions (
+    run_id INTEGER NOT NULL, point_id INTEGER NOT NULL, repetition INTEGER NOT NULL,
+    conditions JSON NOT NULL        -- by the names of `etcray experiment variables`
+)
+"""
+"""Added to a file when it is written, so that earlier releases can still read and write it."""
+
 TABLES: Final = """
 CREATE TABLE schema_version (version INTEGER NOT NULL);
 CREATE TABLE runs (

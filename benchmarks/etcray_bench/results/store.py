@@ -15,7 +15,7 @@ import duckdb
 
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.results.records import Environment, Plan, Point, Sample, Variables, canonical
-from etcray_bench.results.schema import SCHEMA_VERSION, TABLES
+from etcray_bench.results.schema import CONDITIONS, SCHEMA_VERSION, TABLES
 from etcray_storage import urls
 
 LOCK_SECONDS_MAX: Final = 15.0
@@ -108,6 +108,7 @@ class ResultsWriter:
         """Resume the newest unfinished run of this plan and commit. If there is none, or with `fresh`, begin
         a new one."""
         with opened(path, writing=True) as connection:
+            connection.execute(CONDITIONS)
             if not fresh:
                 found = connection.execute(
                     "SELECT run_id FROM runs WHERE plan = ? AND commit = ? AND finished_at IS NULL "
@@ -191,6 +192,7 @@ def _insert_sample(connection: duckdb.DuckDBPyConnection, ids: dict[str, int], s
     _insert(connection, "events", [{**ids, **_fields(each)} for each in sample.events])
     figures = [{**ids, "name": name, "value": value} for name, value in sample.figures.items()]
     _insert(connection, "figures", figures)
+    _insert(connection, "conditions", [{**ids, "conditions": json.dumps(dict(sample.conditions))}])
 
 
 def _fields(record: Any) -> dict[str, Any]:

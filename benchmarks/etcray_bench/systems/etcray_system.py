@@ -23,6 +23,8 @@ from etcray_bench.systems.machines import Reading, read_machine
 from etcray_bench.systems.spec import SystemSpec
 from etcray_bench.systems.system import WORKING_ROLES, Process, System, SystemFailedError
 
+START_SECONDS_MAX: Final = 180.0
+"""For what a launch does not wait for: the history, and members beyond a quorum."""
 STOP_SECONDS_MAX: Final = 180.0
 """Longer than `Cluster.stop` can take: killing the host would leave its actors in a joined Ray."""
 PROGRESS_SECONDS: Final = 1.0
@@ -56,6 +58,7 @@ class EtcraySystem(System):
             started = self._host.read_response()
             self.endpoints = tuple(started["endpoints"])
             self.access, self.warnings = started["access"], started["warnings"]
+            self.await_whole(START_SECONDS_MAX)
             self.refresh_roles()
         except BaseException:
             self.stop()
@@ -129,10 +132,12 @@ class EtcraySystem(System):
         status = self.status()
         members = status["members"]
         leaders = {member["leader"] for member in members}
+        histories = [one for one in _histories_in(status) if one is status["history"] or one["process_id"]]
         return (
             status["serving"]
             and all(one["phase"] == "serving" for one in (*members, *status["gateways"]))
             and all(member["ready"] and member["silent_seconds"] < 1.0 for member in members)
+            and all(one["phase"] == "serving" and one["is_following"] for one in histories)
             and all(self._killed.isdisjoint(processes) for processes in _roles_in(status).values())
             and len(leaders) == 1
             and 0 not in leaders

@@ -124,14 +124,14 @@ class System(ABC):
 
     @abstractmethod
     def is_whole(self) -> bool:
-        """Whether all members run and agree on one leader."""
+        """Whether all processes serve, the members agree on one leader, and the history follows them."""
 
     def await_whole(self, seconds_max: float = HEAL_SECONDS_MAX) -> None:
         """Wait until `is_whole`. Raises SystemFailedError after `seconds_max`."""
         deadline = time.monotonic() + seconds_max
         while not self.is_whole():
             if time.monotonic() > deadline:
-                raise SystemFailedError(f"{self.name} had not recovered after {seconds_max:.0f} s")
+                raise SystemFailedError(f"not all processes of {self.name} served after {seconds_max:.0f} s")
             time.sleep(0.1)
 
     def slow(self, role: str, *, disk_ms: float, peer_ms: float) -> None:

@@ -19,7 +19,7 @@ from tests.etcd_tools import etcd_program
 pytestmark = pytest.mark.cluster
 
 SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
-    "parts": {},
+    "parts": {"part": ("log append", "maintained log")},
     "clients": {"clients": (4,)},
     "mixes": {"workload": ("ycsb-a",), "clients": (4,)},
     "reads": {"workload": ("range",), "clients": (4,)},
@@ -29,6 +29,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "versus-etcd-watch": {"watchers": (5,), "writers": (1,)},
     "versus-etcd": {"load": ("put-1", "watch-1", "watch-create-10")},
     "idle-watchers": {"watchers": (200,), "system": ("etcd",)},
+    "performance": {"row": ("get-1", "watch", "silent-leader"), "cluster": ("etcd", "ray-1")},
     "history": {"history": (True,), "clients": (4,)},
     "durability": {"durability": ("synced",), "clients": (4,)},
     "failover": {},
@@ -50,6 +51,10 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "geo": {"placement": ("2+2+1",), "leader": ("us-west",)},
     "start": {"keys": (100,), "system": ("etcray", "etcd")},
     "data-size": {"megabytes": (5,)},
+    "idle": {"system": ("etcray", "etcd", "bare Ray"), "members": (1,)},
+    "query-cost": {},
+    "kubernetes-decoding": {},
+    "postgres-latency": {"rows": (100,)},
 }
 """In an order in which as many as possible share the clusters that run."""
 
@@ -74,7 +79,7 @@ def settings_in(directory: Path) -> Settings:
 def run(experiment: Experiment, clusters: Clusters) -> list[Point]:
     points = experiment.points(SMALL[experiment.name], quick=True)
     if clusters.settings.etcd is None:
-        points = [point for point in points if point.get("system") != "etcd"]
+        points = [point for point in points if "etcd" not in (point.get("system"), point.get("cluster"))]
     clusters.want(frozenset(map(experiment.spec, points)))
     settings = settings_of(experiment, clusters)
     return [measure_once(experiment, point, settings, clusters, lambda doing: None) for point in points]
@@ -87,7 +92,8 @@ def settings_of(experiment: Experiment, clusters: Clusters) -> Settings:
 
 
 def test_there_is_a_point_for_every_experiment() -> None:
-    assert SMALL.keys() == experiments().keys()
+    """The test of the manual's example runs `first-minutes`, which installs etcray."""
+    assert {*SMALL, "first-minutes"} == experiments().keys()
 
 
 @pytest.mark.parametrize(
@@ -99,10 +105,10 @@ def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
     for point in run(experiment, clusters):
         assert point.error == "", f"{point.name}: {point.error}"
         (sample,) = point.samples
-        assert sample.failures == 0 or name in ("failover", "overload"), sample.first_failure
+        assert sample.failures == 0 or name in ("failover", "overload", "performance"), sample.first_failure
         figures = [value for figure, value in sample.figures.items() if not figure.startswith("machine.")]
         events = [event.name for event in sample.events if event.name != "election"]
-        if figures:
+        if figures and not sample.series:
             assert any(value > 0 for value in figures), sample.figures
         else:
             assert sample.requests > 0
@@ -112,6 +118,12 @@ def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
                 sample.requests, rel=0.02, abs=5
             )
             assert sum(use.cpu_seconds for use in sample.roles.values()) > 0
+        if sample.roles and sample.system == "etcray":
+            assert ("history" in sample.roles) == sample.conditions["history"]
+        if sample.series:
+            assert {"system", "members", "workload", "clients", "value_bytes"} <= sample.conditions.keys()
+        if point.variables.get("load") == "put-1":
+            assert (sample.conditions["clients"], sample.conditions["value_bytes"]) == (1, 256)
         if name == "calibrate":
             assert sample.figures["machine.counted.gateway_write_batches"] > 0
         if name == "validate":

@@ -5,7 +5,7 @@
 /** @typedef {{ title: string, headings: string[], rows: string[][], words: number }} Table `words`: the number of leading text columns. */
 /** @typedef {{ value: number, margin: number | null }} Mean `margin`: half the width of the 95 % interval; null for a single repetition. */
 /** @typedef {{ point: string, measure: string, title: string, better: string, mean: Mean, log_mean: Mean | null }} Measure */
-/** @typedef {{ least_change: number, verdicts: Record<string, string>, title: string, headings: string[] }} Rules */
+/** @typedef {{ least_change: number, widest?: number, verdicts: Record<string, string>, title: string, headings: string[] }} Rules */
 /**
  * @typedef {object} Run
  * @property {number} id
@@ -84,7 +84,9 @@ function rowOf(old, now, rules) {
   const isClear = Math.abs(change) > margin && Math.abs(after - before) >= rules.least_change * Math.abs(before);
   const direction = change > 0 ? "higher" : "lower";
   const verdict = now.better ? (direction === now.better ? "better" : "worse") : direction;
-  return [...cells, `${number(scale(change - margin))} to ${number(scale(change + margin))}`, isClear ? verdict : "no clear difference"];
+  const isTooWide = scale !== Number && 2 * margin > Math.log(rules.widest ?? Infinity);
+  const interval = isTooWide ? "too wide" : `${number(scale(change - margin))} to ${number(scale(change + margin))}`;
+  return [...cells, interval, isClear ? verdict : "no clear difference"];
 }
 
 /** About three significant digits. @param {number} value */
