@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -71,15 +72,7 @@ class Idle(Experiment):
             launch_until_ready(store)
             await_history(store)
             tell("idle")
-            time.sleep(SETTLE_SHARE * settings.seconds)
-            before = {one: cpu_seconds(one) for one in _processes(store)}
-            time.sleep(settings.seconds)
-            processes = _processes(store)
-            figures = {
-                "cores": sum(cpu_seconds(one) - before.get(one, 0.0) for one in processes) / settings.seconds,
-                "memory_mib": sum(map(proportional_bytes, processes)) / MIB,
-                "processes": len(processes),
-            }
+            figures = footprint_of(store, settings.seconds)
         finally:
             store.stop(orderly=True)
         conditions = {} if system == BARE_RAY else cluster_conditions(spec)
@@ -92,8 +85,23 @@ class Idle(Experiment):
         )
 
 
-def _processes(store: EtcdCluster | Foreground) -> list[int]:
-    return [one for root in store.process_ids for one in (root, *descendants(root))]
+def footprint_of(
+    store: EtcdCluster | Foreground, seconds: float, wait: Callable[[float], None] = time.sleep
+) -> dict[str, float]:
+    """The CPU and memory of all its processes, while `wait` passes the time."""
+
+    def processes() -> list[int]:
+        return [one for root in store.process_ids for one in (root, *descendants(root))]
+
+    wait(SETTLE_SHARE * seconds)
+    before, begun = {one: cpu_seconds(one) for one in processes()}, time.monotonic()
+    wait(seconds)
+    after = processes()
+    return {
+        "cores": sum(cpu_seconds(one) - before.get(one, 0.0) for one in after) / (time.monotonic() - begun),
+        "memory_mib": sum(map(proportional_bytes, after)) / MIB,
+        "processes": len(after),
+    }
 
 
 class FirstMinutes(Experiment):

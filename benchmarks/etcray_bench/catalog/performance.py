@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from etcray_bench.catalog.faults import FAILOVER, failed_puts
+from etcray_bench.catalog.faults import failed_puts
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Variable
 from etcray_bench.experiments.schedule import Fault, kill, pause
@@ -17,6 +17,8 @@ from etcray_bench.systems.spec import ETCD, TRANSPORTS
 
 CLUSTERS: Final = (ETCD, *(f"{transport}-{gateways}" for transport in TRANSPORTS for gateways in (1, 3, 16)))
 CATCH_UP_SECONDS_MAX: Final = 300.0
+FAULT_SECONDS_MIN: Final = 12.0
+"""Leaves time for several split votes, each of which takes etcd up to 2 s."""
 
 
 class Row(NamedTuple):
@@ -53,8 +55,8 @@ ROWS: Final = {
     "put-1MB": _large("1 MB", 1_000_000),
     "watch": Row("Events/s, 16 watchers, 64 writers", {"workload": "watch", "watchers": 16, "keys": 1_000}),
     "renewals": _small("Lease renewals", "lease-keep-alive", 64),
-    "killed-leader": Row("Write pause in ms, killed leader", _WRITERS, kill("leader", at="25%")),
-    "silent-leader": Row("Write pause in ms, silent leader", _WRITERS, pause("leader", at="25%")),
+    "killed-leader": Row("Write pause in ms, killed leader", _WRITERS, kill("leader", at=1.0)),
+    "silent-leader": Row("Write pause in ms, silent leader", _WRITERS, pause("leader", at=1.0)),
 }
 
 
@@ -95,9 +97,7 @@ class _Performance(Experiment):
     def settings_at(self, point: PointValues, settings: Settings) -> Settings:
         found = super().settings_at(point, settings)
         return (
-            replace(found, seconds=max(found.seconds, FAILOVER.seconds_min))
-            if self.faults_at(point)
-            else found
+            replace(found, seconds=max(found.seconds, FAULT_SECONDS_MIN)) if self.faults_at(point) else found
         )
 
 
