@@ -20,7 +20,7 @@ from etcray.history.maintenance.erasing import erase_directory
 from etcray.history.service import HistoryService
 from etcray.launching.restoring import BackupMoment, RestoreOptions
 from etcray.protocol.erasing import EraseRequest
-from etcray.protocol.spec import HistorySpec
+from etcray.protocol.spec import NO_UPKEEP, HistorySpec
 from etcray_storage.backup.manifests import read_backups
 from etcray_storage.errors import DataDirectoryError, StorageFullError
 from etcray_storage.history import erasing
@@ -155,6 +155,7 @@ def test_redacted_values_are_in_no_table_and_no_history_file_but_the_newest_back
     with serving(tmp_path / "live") as served:
         kv = served.kv
         kv.put("/s/a", OLD)
+        served.cluster.spec = msgspec.structs.replace(served.cluster.spec, upkeep=NO_UPKEEP)
         served.redact("/s/", "/s/many/")
         kv.put("/s/a", secret("between backups"))
         assert tables_with(b"canary", kv) == []
@@ -181,6 +182,7 @@ def test_redacted_values_are_in_no_table_and_no_history_file_but_the_newest_back
     with restored(tmp_path / "all", tmp_path / "between", revision=between + 1) as (keys, _, told):
         assert keys == {**many, b"/s/a": secret("between backups"), b"/t": b"public"}
         assert "the history redacts /s/, /s/many/" in told
+        assert "settings are not restored. The original cluster had --quota-backend-bytes=off" in told
     with pytest.raises(DataDirectoryError, match="erased or redacted"):
         restore(BackupMoment(str(tmp_path / "all"), revision=lost), tmp_path / "refused", RestoreOptions())
     (backups / "parts" / read_backups(backups)[0][-1].current_values.name).unlink()

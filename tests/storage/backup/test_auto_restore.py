@@ -105,6 +105,11 @@ def test_the_first_backup_of_a_restored_cluster_is_complete(model: Model, tmp_pa
     with tables_of(restore(tmp_path)) as stored:
         assert state_of(stored, 0).pairs[2 * STEP] == pairs_at(model, model.revision)
     assert find(tmp_path / "b", Point(), str).newest.users.revision == 7
+    assert restore(tmp_path).history.redact == ("/secret",)
+    for words, kept in ((["/other"], ("/other", "/secret")), (["/secret=off"], ())):
+        options = RestoreOptions(redact=words)
+        spec = auto_restore.restore(new_spec(tmp_path), tmp_path / "data" / "jobs", [], options, str)
+        assert spec.history.redact == kept
 
 
 def test_a_restore_says_whether_scheduled_backups_will_work(store, tmp_path: Path) -> None:
