@@ -202,9 +202,10 @@ class History(Actor):
     control: Any = None
 
     def open(self) -> bytes:
-        self._open_directory(0)
-        self.is_open = True
-        self.control = self.control or ControlCache(self.cluster, Store(self.directory), self, bool)
+        if not self.is_open:
+            self._open_directory(0)
+            self.is_open = True
+            self.control = ControlCache(self.cluster, Store(self.directory), self, bool)
         return self.status()
 
     def configure(self, spec: bytes) -> None:
