@@ -1,0 +1,29 @@
+"""The control records of cluster version 9, as first written to a member's tables, are read.
+
+`control_records_9.msgpack` is the state item of a cluster with the token "token"."""
+
+from pathlib import Path
+
+from etcray.protocol.logged_settings import with_logged
+from etcray.protocol.spec import BackupPlan, HistoryCopy, Intent
+from etcray_storage.control import NO_LIMIT, Pruning
+from etcray_storage.machine.control import PART, ControlRecords
+from etcray_storage.mvcc.rows import StateItem
+from tests.cluster.test_launch_checks import make_spec
+
+
+def test_they_are_read(tmp_path):
+    part = ControlRecords()
+    part.restore([StateItem(PART, b"", Path(__file__).with_name("control_records_9.msgpack").read_bytes())])
+    records = part.value
+    assert [(one.kind, one.key, one.before, one.values) for one in records.erasures] == [
+        ("erase", b"/token", 5, 2),
+        ("redact", b"/ended/", 8, 0),
+        ("redact", b"/secrets/", NO_LIMIT, 0),
+    ]
+    assert (records.version, records.prunings) == (3, (Pruning(9, 1024),))
+    spec = with_logged(make_spec(tmp_path), records.settings_version, records.settings)
+    assert (spec.settings_version, spec.upkeep.quota_bytes, spec.intents) == (2, 1 << 33, (Intent(4, 3),))
+    assert spec.history_copies == (HistoryCopy(name="history"), HistoryCopy(name="history-2"))
+    assert spec.history_before.redact == ("/secrets/",)
+    assert spec.history_before.backups == BackupPlan(directory="s3://key:secret@bucket/b", every_seconds=60)
