@@ -28,7 +28,7 @@ sizes = pytest.mark.parametrize("size", ["smaller", "printed"])
 def commands(blocks, size):
     for line in "".join(blocks).replace("\\\n", " ").splitlines():
         options = [more for words, more in SMALLER.items() if words in line and size == "smaller"]
-        yield " ".join([line.partition(" #")[0], *([] if "experiment predict" in line else options)])
+        yield " ".join([line.partition(" #")[0], *options])
 
 
 def test_experiments_and_reports(machine):
@@ -57,3 +57,7 @@ def test_commands_behind_the_published_figures(machine, size):
     for command in commands(examples("/benchmarks/README.md", "sh"), size):
         printed = machine.run(command.replace("/usr/local/bin/etcd", str(require_etcd())), seconds=HOURS)
         assert re.search(r"\d", printed)
+
+
+def test_commands_behind_the_predicted_limits(machine):
+    assert machine.run(example("prediction.md", "cores=16"), seconds=HOURS).count("requests/s") == 3

@@ -28,7 +28,7 @@ def test_a_partition_of_the_leaders_region(machine):
 
 
 def test_predictions(machine):
-    assert "65,536" in machine.run(example("prediction.md", "gateways=8"))
+    assert "65,536" in machine.run(example("prediction.md", "rtt_ms=30"))
     machine.run(example("prediction.md", "clients.duckdb"), seconds=SECONDS)
     assert "extrapolated" in (machine.home / "clients.html").read_text()
 
