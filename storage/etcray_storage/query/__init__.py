@@ -18,8 +18,8 @@ defence:
 
 `preparing` rewrites a statement before it is checked, with the lexer `sql_tokens`: `pivots` finds the columns
 of a PIVOT. For the PostgreSQL port, `postgres_dialect` translates to DuckDB's spellings, `postgres_catalog`
-defines pg_catalog, `postgres_operators` and `postgres_inference` give operators and untyped values
-PostgreSQL's meaning, and `postgres_types` maps types.
+defines pg_catalog, `postgres_semantics` gives a statement PostgreSQL's meaning, `postgres_inference` finds
+the types of parameters, and `postgres_types` maps types.
 `json_paths` and `kubernetes_view` are parts of `schema`.
 `raft_log` defines the table function over the members' logs. `exported` defines the tables in a stock DuckDB,
 over an export. `references` finds the revisions that a statement asks for, and `completeness` warns if the

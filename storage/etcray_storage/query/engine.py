@@ -28,7 +28,7 @@ import msgspec
 import pyarrow as pa
 from pyarrow.dataset import Dataset
 
-from etcray_storage.query.result_types import marked, projection, relabelled
+from etcray_storage.query.result_types import POSTGRES_FUNCTION, marked, projection, relabelled
 
 QueryParameters = Sequence[Any] | Mapping[str, Any]
 
@@ -206,7 +206,8 @@ class QueryEngine:
     def _create_function(self, name: str, function: Callable[..., str | None], types: Sequence[str]) -> None:
         """It is declared to have side effects, so that DuckDB calls it once for a row, and does not copy the
         call into each condition that uses its result. Special NULL handling lets it return None."""
-        options: dict[str, Any] = {"null_handling": "special", "side_effects": True}
+        is_pure = name.startswith(POSTGRES_FUNCTION)  # these must be allowed wherever an operator is
+        options: dict[str, Any] = {"null_handling": "special", "side_effects": not is_pure}
         with _numpy_or_placeholder():
             self._connection.create_function(name, function, list(types), "VARCHAR", **options)
 

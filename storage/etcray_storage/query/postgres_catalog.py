@@ -60,7 +60,7 @@ _VIEWS: Final = {
     "pg_namespace": f"""SELECT *, {_OWNER} AS nspowner, NULL::VARCHAR[] AS nspacl
         FROM (VALUES ({_CATALOG}, 'pg_catalog'), ({_PUBLIC}, 'public')) AS t(oid, nspname)""",
     "pg_database": f"""SELECT 1 AS oid, {{database}} AS datname, {_OWNER} AS datdba, 6 AS encoding,
-        'C' AS datcollate, 'C' AS datctype, false AS datistemplate, true AS datallowconn,
+        'C' AS datcollate, 'C.UTF-8' AS datctype, false AS datistemplate, true AS datallowconn,
         -1 AS datconnlimit, 0 AS dattablespace, NULL::VARCHAR[] AS datacl""",
     "pg_roles": f"""SELECT {_OWNER} AS oid, {{user}} AS rolname, false AS rolsuper, true AS rolinherit,
         false AS rolcreaterole, false AS rolcreatedb, true AS rolcanlogin, false AS rolreplication,

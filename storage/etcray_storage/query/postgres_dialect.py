@@ -1,12 +1,14 @@
 # etcray: pure
 """Rewrites the PostgreSQL spellings that clients and drivers send, and DuckDB does not understand.
 
-The language stays DuckDB's. The result is checked against the allow list like any other statement.
+`postgres_semantics` then translates its meaning. The result is checked against the allow list like any
+other statement.
 """
 
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any, Final
@@ -19,6 +21,7 @@ from etcray_storage.query.sql_tokens import (
     PARAMETER,
     QUOTED,
     STRING,
+    SYMBOL,
     WORD,
     Edit,
     Token,
@@ -28,11 +31,16 @@ from etcray_storage.query.sql_tokens import (
     tokenize,
 )
 
+OPERATORS: Final = {"->": "@>@", "#>": "@@>", "#>>": "@>>"}
+"""DuckDB parses these operators not at all, or with another precedence. It parses the replacements."""
+
+_OPERATOR: Final = re.compile(r"#>>?|->(?!>)")
+_UNICODE: Final = re.compile(r"\\(?:u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|\\)")
+_ALSO_SYNTAX: Final = frozenset({"date_part", "regexp_matches", "regexp_full_match"})
+"""The parser also makes calls of these from EXTRACT, ~ and SIMILAR TO. The schema main marks written ones."""
 _CASTS: Final = {
     "oid": "BIGINT",
-    "jsonb": "JSON",
     "float": "DOUBLE",
-    **dict.fromkeys(("numeric", "decimal"), "DECIMAL(38, 10)"),  # DuckDB would keep three decimal places
     **dict.fromkeys(("name", "regclass", "regtype", "regproc", "regnamespace", "regrole"), "VARCHAR"),
 }
 _WITHOUT_BRACKETS: Final = frozenset(
@@ -40,7 +48,6 @@ _WITHOUT_BRACKETS: Final = frozenset(
 )
 _CLAUSES: Final = frozenset({"select", "from", "join", "on", "where", "by", "having"})
 _SET_RETURNING: Final = frozenset({"unnest", "generate_series"})
-_HEX: Final = re.compile(r"\\x((?:[0-9a-fA-F]{2})*)")
 _ASYNCPG_TYPES: Final = "WITH RECURSIVE typeinfo_tree("
 _ASYNCPG_COLUMNS: Final = (
     "encode(kind) AS kind, encode(elemdelim) AS elemdelim, NULL::VARCHAR[] AS attrtypoids"
@@ -51,14 +58,42 @@ If the result had an array of numbers, asyncpg would look up that array's type t
 _END: Final = Token("", "", 0, 0)
 
 
-def to_duckdb(sql: str) -> str:
+def to_duckdb(sql: str) -> tuple[str, bool]:
+    """The statement in DuckDB's spelling, and whether it reads the catalog."""
     if sql.startswith(_ASYNCPG_TYPES):
         sql = f"SELECT * REPLACE ({_ASYNCPG_COLUMNS}) FROM ({sql}\n) ORDER BY depth DESC"
     sql = edited(sql, _without_schemas(tokenize(sql)))
     tokens = tokenize(sql)
     reads_catalog = any(token.value in TABLES for token in tokens if token.kind != STRING)
-    edits = [*_literals(tokens, reads_catalog), *_names(tokens)]
-    return edited(sql, [*_functions_as_tables(tokens), *edits] if reads_catalog else edits)
+    edits = [*_literals(tokens, reads_catalog), *_names(tokens), *_operators(sql, tokens)]
+    edits += _functions_as_tables(tokens) if reads_catalog else _lost_types(tokens)
+    return edited(sql, sorted(edits, key=lambda edit: edit[:2])), reads_catalog
+
+
+def _operators(sql: str, tokens: Sequence[Token]) -> Iterator[Edit]:
+    for token in tokens:
+        if token.kind == SYMBOL and (found := _OPERATOR.match(sql, token.start)):
+            yield token.start, found.end(), f" {OPERATORS[found[0]]} "
+
+
+def _lost_types(tokens: Sequence[Token]) -> Iterator[Edit]:
+    """Names the types that DuckDB's parser would turn into others, so that they can be refused."""
+    for index, token in enumerate(tokens):
+        after = _at(tokens, index + 1)
+        is_padded = token.kind != STRING and token.value in ("char", "character", "bpchar", "nchar")
+        if is_padded and after.word != "varying" and _is_type(tokens, index):
+            yield token.start, token.end, "postgres_char"
+        elif token.word in ("timestamp", "float") and after.text == "(" and _is_type(tokens, index):
+            yield token.start, token.end, "postgres_precision"
+
+
+def _is_type(tokens: Sequence[Token], index: int) -> bool:
+    before, is_literal = _at(tokens, index - 1), _at(tokens, index + 1).kind == STRING
+    return (
+        before.text == "::"
+        or (before.word == "as" and _is_in_cast(tokens, index))
+        or (is_literal and tokens[index].word in ("float", "char", "character"))
+    )
 
 
 def _at(tokens: Sequence[Token], index: int) -> Token:
@@ -83,14 +118,14 @@ def _without_schemas(tokens: Sequence[Token]) -> Iterator[Edit]:
 
 
 def _literals(tokens: Sequence[Token], reads_catalog: bool) -> Iterator[Edit]:
-    """Strings that PostgreSQL reads as bytes, as arrays, or as the oid of a table."""
+    """Strings that PostgreSQL reads as the oid of a table, or as an array in the catalog."""
     for index, token in enumerate(tokens):
         if token.kind not in (STRING, PARAMETER):
             continue
+        if token.text[0] in "eE" and (text := _UNICODE.sub(_as_bytes, token.text)) != token.text:
+            yield token.start, token.end, text
         cast = _at(tokens, index + 2).word if _at(tokens, index + 1).text == "::" else ""
-        is_array = (cast and _at(tokens, index + 3).text == "[") or (
-            _at(tokens, index - 1).text == "(" and _at(tokens, index - 2).word in ("any", "all")
-        )
+        is_array = bool(cast) and _at(tokens, index + 3).text == "["
         if (
             _at(tokens, index + 1).word == "as"
             and _is_in_cast(tokens, index)
@@ -104,13 +139,19 @@ def _literals(tokens: Sequence[Token], reads_catalog: bool) -> Iterator[Edit]:
                 )
         elif cast in ("regclass", "regtype"):
             yield token.start, tokens[index + 2].end, f" {POSTGRES_FUNCTION}to_{cast}({token.text}) "
-        elif cast == "bytea" and (digits := _HEX.fullmatch(token.value)):
-            yield token.start, token.end, f" unhex('{digits[1]}')"
-        elif token.value.startswith("{") and (is_array or (reads_catalog and not cast)):
+        elif token.value.startswith("{") and reads_catalog and (is_array or not cast):
             try:
                 yield token.start, token.end, f" {_list(parse_array(token.value))}"
             except ValueError:
                 continue  # DuckDB says what is wrong with it
+
+
+def _as_bytes(escape: re.Match[str]) -> str:
+    """DuckDB reads the escape of a code point as plain letters."""
+    code = int(escape[0][2:] or "0", 16)
+    if not 0 < code <= sys.maxunicode:
+        return escape[0]
+    return "".join(f"\\x{byte:02x}" for byte in chr(code).encode(errors="surrogatepass"))
 
 
 def _list(items: Any) -> str:
@@ -128,11 +169,12 @@ def _names(tokens: Sequence[Token]) -> Iterator[Edit]:
             yield after.start, tokens[index + 3].end, " IS NOT NULL "  # a regproc is both a name and a number
         if token.kind != WORD or before.text == ".":
             continue
-        is_type = before.text == "::" or (before.word == "as" and _is_in_cast(tokens, index))
-        if is_type and token.word in _CASTS and after.text != "(":
+        if token.word in _CASTS and after.text != "(" and _is_type(tokens, index):
             yield token.start, token.end, _CASTS[token.word]
         elif after.text == "(" and token.word == "json_build_object":
-            yield token.start, token.end, "json_object"
+            yield token.start, token.end, "main.json_object"
+        elif after.text == "(" and token.word in _ALSO_SYNTAX:
+            yield token.start, token.start, "main."
         elif after.text == "(" and token.word in FUNCTIONS:
             yield token.start, token.end, POSTGRES_FUNCTION + token.word
         elif token.word in _WITHOUT_BRACKETS - aliases and after.text not in ("(", "."):

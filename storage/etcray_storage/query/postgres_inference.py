@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from etcray_storage.query.engine import Parser, QueryEngine, QueryFailedError, QueryParameters
-from etcray_storage.query.postgres_operators import Locations
 from etcray_storage.query.postgres_types import BY_DUCKDB_NAME, parse_bytea
 from etcray_storage.query.references import Node, nodes_in, parameter_value
 from etcray_storage.query.sql_tokens import Edit, edited
@@ -23,12 +22,28 @@ SINGLE_PROBES_MAX: Final = 32
 """A probe fails if the type of any one place cannot be inferred. Then up to this many places are probed one
 by one."""
 
+_NO_LOCATION: Final = 2**64 - 1
 _ARITHMETIC: Final = frozenset("+-*/%")
 _NULL: Final = {
     "class": "CONSTANT",
     "type": "VALUE_CONSTANT",
     "literal": {"kind": "NULL_LITERAL", "text": ""},
 }
+
+
+class Locations:
+    """Converts a syntax tree's byte offsets to the character offsets that edits use."""
+
+    def __init__(self, sql: str) -> None:
+        self._bytes = sql.encode()
+
+    def span(self, node: Node) -> tuple[int, int] | None:
+        """None for a node that the parser made up."""
+        start = node.get("query_location", _NO_LOCATION)
+        if start == _NO_LOCATION:
+            return None
+        end = start + node["query_location_length"]
+        return len(self._bytes[:start].decode()), len(self._bytes[:end].decode())
 
 
 class Inferred(NamedTuple):
@@ -62,7 +77,7 @@ def infer(
     """Infer the types of untyped parameters and literals. To describe a statement, pass None for each
     parameter without a type. If the returned SQL differs from `sql`, it has to be checked against the allow
     list. `planner` makes an instance with empty tables."""
-    if not parameters and "\\" not in sql and "[" not in sql and sql.isascii():
+    if not parameters and sql.isascii() and not any(mark in sql for mark in ("\\", "[", "list_value")):
         return Inferred(sql, [], {})
     tree = msgspec.json.decode(parser.tree(sql))
     places = _places(tree, parameters, describes)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
@@ -23,14 +22,14 @@ from etcray_storage.query.messages import Query
 from etcray_storage.query.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
 from etcray_storage.query.postgres_dialect import to_duckdb
 from etcray_storage.query.postgres_inference import Inferred, infer
-from etcray_storage.query.postgres_operators import with_postgres_operators
+from etcray_storage.query.postgres_semantics.statements import PYTHON_FUNCTIONS, Describe, translate
 from etcray_storage.query.references import Reference, computes_with, references
 from etcray_storage.query.schema import OF_REVISIONS, OF_STATES, ROOT_ONLY, TIME_COLUMNS
 from etcray_storage.query.sql_tokens import PARAMETER, tokenize
 
 _ROWS_PER_BATCH: Final = 2_048
 _NARROWED: Final = frozenset({"history", "history_with_previous", "history_of", "changes"})
-_HAS_OPERATOR: Final = re.compile("/|like", re.IGNORECASE)
+_OF_POSTGRES: Final = postgres_catalog.NAMES.union(PYTHON_FUNCTIONS)
 
 
 class Prepared(NamedTuple):
@@ -66,20 +65,20 @@ class Prepared(NamedTuple):
             engine.create_enum(name, list(values))
 
 
-def prepare(parser: Parser, query: Query) -> Prepared:
+def prepare(parser: Parser, query: Query, describe: Describe) -> Prepared:
     """Raises RefusedError, or QueryFailedError for a syntax error."""
     sql = query.sql
     if len(sql.encode(errors="replace")) > HISTORY_QUERY_SQL_BYTES_MAX:
         raise RefusedError(f"a statement may have at most {HISTORY_QUERY_SQL_BYTES_MAX} bytes")
     catalog: frozenset[str] = frozenset()
     if query.postgres is not None:
-        sql, catalog = to_duckdb(sql), postgres_catalog.NAMES
+        (sql, reads_catalog), catalog = to_duckdb(sql), _OF_POSTGRES
     prefix, rest = without_explain(sql)
     rest, wanted = with_enums(rest)
-    if query.postgres is not None and _HAS_OPERATOR.search(rest):
+    if query.postgres is not None:
         _require_one(parser, prefix + rest)
-        check(tree := parser.tree(rest), catalog)
-        rest = with_postgres_operators(rest, msgspec.json.decode(tree), query.parameters)
+        given = [None if query.only_columns and isinstance(one, str) else one for one in query.parameters]
+        rest = translate(parser, rest, given, describe, is_strict=not reads_catalog)
     _require_one(parser, prefix + rest)
     tree = parser.tree(rest)
     allowed = check(tree, catalog)
@@ -105,6 +104,7 @@ def prepare(parser: Parser, query: Query) -> Prepared:
     only = readers[0] if len(readers) == 1 and readers[0].select and of_rows <= _NARROWED else None
     if query.postgres is not None:
         definitions.append("SET integer_division = true")
+        definitions += [f"-- {name}" for name in allowed.names & PYTHON_FUNCTIONS.keys()]
     only, uses_times = None if enums else only, computes_with(nodes, TIME_COLUMNS)
     return Prepared(prefix + rest, allowed, tables, definitions, enums, found, only, uses_times)
 
@@ -114,7 +114,7 @@ def with_types(planner: Callable[[], QueryEngine], parser: Parser, sql: str, que
     prefix, rest = without_explain(sql)
     inferred = infer(planner, parser, rest, list(query.parameters), describes=query.only_columns)
     if inferred.sql != rest:
-        check(parser.tree(inferred.sql), postgres_catalog.NAMES)
+        check(parser.tree(inferred.sql), _OF_POSTGRES)
     return inferred._replace(sql=prefix + inferred.sql)
 
 

@@ -10,7 +10,7 @@ import io
 import re
 import time
 from collections.abc import Iterator, Mapping, Sequence, Set
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Final, cast
 
@@ -50,6 +50,7 @@ from etcray_storage.query.messages import (
     Run,
 )
 from etcray_storage.query.narrowing import Narrowed, Narrowing
+from etcray_storage.query.postgres_semantics import statements as postgres_statements
 from etcray_storage.query.preparing import Prepared, prepare, used_parameters, with_types
 from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
 from etcray_storage.query.readable import readable_parts, readable_rows
@@ -89,6 +90,7 @@ LOCAL_TIMES_MAX: Final = 16
 TIME_BOUNDS_MAX: Final = 4
 """At most this many bounds on each side of `committed_at` are evaluated, to decide on a warning."""
 
+_FUNCTIONS: Final = {**PYTHON_FUNCTIONS, **postgres_statements.PYTHON_FUNCTIONS}
 _LOCAL_TIME: Final = re.compile(r"\s*\d+[-/]\d{1,2}[-/]\d{1,2}([ T]\d{1,2}:\d{1,2}(:\d{1,2}(\.\d+)?)?)?\s*")
 
 
@@ -113,6 +115,8 @@ class Sandbox:
         self._engine: QueryEngine | None = None
         """While a query runs; `interrupt` is called from another thread."""
         self._interrupted = False
+        self._described: dict[str, list[tuple[str, str]]] = {}
+        """The columns of the tables that statements of the PostgreSQL port have named."""
 
     def run(self, run: Run, relations: Mapping[str, pa.Table]) -> QueryAnswer:
         """Answer a query. `relations` are the tail and the side tables, as `schema` names them."""
@@ -127,7 +131,7 @@ class Sandbox:
         ranges: list[LogRange] = []
         wants_logs = False
         try:
-            prepared = prepare(self._parser, query)
+            prepared = prepare(self._parser, query, partial(self._columns, run, relations))
             allowed = prepared.allowed
             ranges = ranges_of(allowed.log_calls, query.parameters)
             if not run.knows_sides and allowed.names & OF_MEMBERS:
@@ -151,6 +155,24 @@ class Sandbox:
         self._interrupted = False
         elapsed_ms = (time.monotonic() - begun) * 1000
         return QueryAnswer(code, message, run.position, rows, elapsed_ms, arrow, ranges if wants_logs else [])
+
+    def _columns(
+        self, run: Run, relations: Mapping[str, pa.Table], name: str, arguments: int | None
+    ) -> list[tuple[str, str]]:
+        """See `Describe`. Empty if there is no such table, which the statement then reports."""
+        source = name if arguments is None else f"{name}({', '.join(['NULL'] * arguments)})"
+        if source not in self._described:
+            more = {"erasures": [erasures.view(())], "raft_log": [macro(True)]}.get(name, [])
+            given = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
+            with closing(_planner(run, given, {name}, more)) as engine:
+                try:
+                    schema = engine.run(f"FROM {source}", (), 0).schema
+                except QueryFailedError as error:
+                    if error.failure is not Failure.INVALID:
+                        raise
+                    return []
+            self._described[source] = [(one.name, one.metadata[SQL_TYPE].decode()) for one in schema]
+        return self._described[source]
 
     def interrupt(self) -> None:
         """Stop the running query; from any thread."""
@@ -222,7 +244,7 @@ class Sandbox:
                 planner = partial(_planner, run, relations, prepared.tables, more)
                 sql, parameters, types = with_types(planner, self._parser, sql, query)
                 metadata[PARAMETER_TYPES] = msgspec.json.encode(types)
-            if prepared.enums:
+            if prepared.enums or query.postgres is not None:
                 parameters = used_parameters(sql, parameters)
             reader = engine.run(sql, parameters, 0 if query.only_columns else ROWS_PER_BATCH)
             return _collect(reader, query, metadata, begun + query.timeout_ms / 1000)
@@ -331,7 +353,7 @@ class Sandbox:
             run.memory_mib,
             query.timeout_ms,
             query.time_zone,
-            PYTHON_FUNCTIONS,
+            _FUNCTIONS,
             resources=Resources(run.threads, run.spill_directory, run.spill_bytes),
         )
         self._engine = engine
@@ -403,7 +425,7 @@ class Sandbox:
             return UNAVAILABLE, run.query.withheld
         if RETENTION_MARK in message:
             return RETENTION, message.partition(RETENTION_MARK)[2]
-        return INVALID, message
+        return INVALID, message if query.postgres is None else postgres_statements.explained(message)
 
 
 def _needed(
@@ -426,7 +448,7 @@ def _planner(
         run.memory_mib,
         query.timeout_ms,
         query.time_zone,
-        PYTHON_FUNCTIONS,
+        _FUNCTIONS,
         without_rows=True,
     )
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
 import os
 import shutil
 import socket
@@ -22,6 +23,10 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 
+from etcray_storage.query.functions import FUNCTIONS
+from etcray_storage.query.postgres_semantics.calls import SPECIAL
+from etcray_storage.query.postgres_semantics.signatures import REFUSED, SIGNATURES
+from tests.gateway.postgres.expressions import ZONE, agree, answers, columns_of, every_form
 from tests.gateway.postgres.serving import program, serving
 from tests.history.model import Model, open_store
 
@@ -38,6 +43,9 @@ CHANGES = [
 TABLE = """CREATE TABLE history (key bytea, value bytea, key_text text, value_text text, value_json json,
     mod_revision bigint, sub_revision integer, create_revision bigint, version bigint, lease bigint, op text,
     committed_at timestamptz, author text, lease_expired boolean, time_source text)"""
+
+RECORDED = json.loads(Path(__file__).with_name("answers.json").read_text())
+"""PostgreSQL 15's answers: to statements, and to a sample of the generated expressions."""
 
 
 def uri(port):
@@ -72,7 +80,7 @@ def postgresql(etcray):
             command = [programs / name, "-D", f"{directory}/data", *arguments]
             subprocess.run(command, check=True, stdout=subprocess.DEVNULL, cwd=directory, timeout=120, **user)
 
-        run("initdb", "-Uann", "-Atrust", "-EUTF8", "--no-locale", "--no-sync")
+        run("initdb", "-Uann", "-Atrust", "-EUTF8", "--locale=C.UTF-8", "--no-sync")
         run("pg_ctl", "start", "-l", "log", "-o", f"-h 127.0.0.1 -p {port} -k {directory} -F -c TimeZone=UTC")
         try:
             with psycopg.connect(uri(port)) as target:
@@ -89,6 +97,128 @@ def postgresql(etcray):
 )
 def server(request):
     return request.getfixturevalue(request.param)
+
+
+def connected(server):
+    return psycopg.connect(server, autocommit=True, options=f"-c TimeZone={ZONE}")
+
+
+def test_statements_have_the_recorded_answers(server):
+    with connected(server) as connection:
+        for sql, expected in RECORDED["statements"].items():
+            found = columns_of(connection, sql)
+            assert len(found) == len(expected), sql
+            assert all(map(agree, expected, found)), (sql, found)
+
+
+def test_expressions_have_the_recorded_answers(server):
+    expected = RECORDED["expressions"]
+    with connected(server) as connection:
+        found = answers(connection, list(expected), together=40)
+    assert not {
+        sql: one for sql, one in found.items() if isinstance(one, str) or not agree(expected[sql], one)
+    }
+
+
+@pytest.mark.long("needs a PostgreSQL server")
+@pytest.mark.parametrize(("seed", "depth"), [(1, 0), (2, 0), (3, 1), (4, 2)])
+def test_generated_expressions_give_postgresqls_answer_or_an_error(etcray, postgresql, seed, depth):
+    with connected(postgresql) as reference, connected(etcray) as connection:
+        expected = answers(reference, list(every_form(seed, depth)), together=1)
+        accepted = [sql for sql, one in expected.items() if not isinstance(one, str)]
+        found = answers(connection, accepted, together=6)
+    answered = {sql: one for sql, one in found.items() if not isinstance(one, str)}
+    assert not {sql: (expected[sql], one) for sql, one in answered.items() if not agree(expected[sql], one)}
+    assert len(answered) > 0.7 * len(accepted)
+
+
+@pytest.mark.long("needs a PostgreSQL server")
+def test_no_function_that_postgresql_has_keeps_duckdbs_meaning_unreviewed(postgresql):
+    with connected(postgresql) as connection:
+        names = connection.execute("SELECT proname FROM pg_proc UNION SELECT oprname FROM pg_operator")
+        shared = {name for (name,) in names} & FUNCTIONS
+    no_calls = {"<", "<=", "=", ">", ">=", "->", "version"}
+    assert shared - {*SIGNATURES, *SPECIAL, *REFUSED} == no_calls
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "op::char(5)",
+        "committed_at::timestamp(0)",
+        "committed_at AT TIME ZONE '+02'",
+        "extract(century from committed_at)",
+        r"op ~ '\bput'",
+        "regexp_replace(op, 'p|pu', '')",
+        "regexp_matches(op, 'p')",
+        "format('%s', op)",
+        "to_char(committed_at, 'DDth')",
+        "(version / 3.0)::text",
+        "value_json::jsonb || '{}'",
+        "value_json::jsonb FROM history ORDER BY 1 --",
+        "1 UNION SELECT '10'",
+        "'101'::bit",
+        "('1/2/' || 2020 + version)::date",
+        r"op ~ (op || '\b')",
+    ],
+)
+def test_what_would_differ_is_refused(etcray, sql):
+    with connected(etcray) as connection, pytest.raises(psycopg.errors.FeatureNotSupported):
+        connection.execute(f"SELECT {sql} FROM history")
+
+
+@pytest.mark.parametrize(
+    ("sql", "expected"),
+    [
+        ("SELECT value_json->>'$.n', value_json->'/n' FROM kv_at(2)", ("1", 1)),
+        (
+            "SELECT value_json @> '{\"n\": 1}', value_json #>> '{n}' FROM kv_at(2)",
+            (True, "1"),
+        ),
+        (
+            "FROM kv SELECT count() WHERE regexp_matches(key_text, '\\ba') = regexp_full_match('', '.*')",
+            (1,),
+        ),
+        (
+            "SELECT list_transform(generate_series(1, 2), lambda op: op * 2), length([1]) FROM kv_at(2)",
+            ([2, 4], 1),
+        ),
+        (
+            "SELECT unnest(generate_series(3, 3)), format('{}!', 1), round(2.55::DOUBLE * 2, 1)",
+            (3, "1!", 5.1),
+        ),
+        ("SELECT sum(len(op)) / 2, arg_max(op, mod_revision) SIMILAR TO 'del%' FROM history", (9.0, True)),
+        (
+            "SELECT * EXCLUDE (a) FROM (SELECT 1 AS a, to_char(strptime('2026-03', '%Y-%m'), 'Mon'))",
+            ("Mar",),
+        ),
+        (
+            "SELECT repeat('*', version), value_json LIKE '%n%', version || version FROM kv_at(2)",
+            ("*", True, "11"),
+        ),
+        ("PIVOT (SELECT trim(op) AS op FROM history) ON op USING count(*)", (1, 4)),
+        (
+            "FROM changes(2, 4) SELECT count() WHERE key_text SIMILAR TO '/%' AND len(key_text) = ANY('{4}')",
+            (1,),
+        ),
+    ],
+)
+def test_what_only_duckdb_or_etcray_has_keeps_its_meaning(etcray, sql, expected):
+    with connected(etcray) as connection:
+        assert connection.execute(sql).fetchall() == [expected]
+
+
+def test_patterns_formats_and_paths_may_be_parameters(server):
+    sql = """SELECT to_char(date_trunc($1, timestamp '2026-03-02 10:20'), $2), value_json ->> $3,
+        value_json #>> $4, value_json::jsonb @> $5, key_text SIMILAR TO $6, substr(key_text, $7),
+        version / 2.0 > $8 FROM history WHERE mod_revision = 2"""
+    given = "hour", "HH24:MI", "n", ["n"], '{"n": 1.0}', "%\\_b", 3, 0
+
+    async def ask():
+        async with asyncpg.create_pool(server, min_size=1, max_size=1) as pool:
+            return tuple(await pool.fetchrow(sql, *given))
+
+    assert asyncio.run(ask()) == ("10:00", "1", "1", True, True, "_b", True)
 
 
 def copied(server, sql):

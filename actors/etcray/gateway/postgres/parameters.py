@@ -58,7 +58,7 @@ _EXAMPLES: Final = {
 def parameter_types(sql: str, declared: Sequence[int]) -> list[int]:
     """The OID of each $n: the declared one, else that of a cast that follows it.
 
-    Without either, a parameter is a text array in ANY(...) and unknown elsewhere. In these two cases the
+    Without either, a parameter is a text array in ANY(...) and after #>, and unknown elsewhere. Then the
     query worker infers the type from the statement.
     """
     oids = [oid or types.UNKNOWN.oid for oid in declared]
@@ -76,10 +76,10 @@ def parameter_types(sql: str, declared: Sequence[int]) -> list[int]:
         if oids[place] != types.UNKNOWN.oid:
             continue
         mark, name, following = [*words[index + 1 : index + 4], "", "", ""][:3]
-        before = words[max(0, index - 2) : index]
+        before = " ".join(words[max(0, index - 3) : index])
         if mark == "::" and name in _BY_CAST and following != "with":
             oids[place] = _BY_CAST[name].array_oid if following == "[" else _BY_CAST[name].oid
-        elif before[-1:] == ["in"] or before in (["any", "("], ["all", "("], ["unnest", "("]):
+        elif f" {before}".endswith((" in", " any (", " all (", " unnest (", " # >", " # > >")):
             oids[place] = types.TEXT.array_oid
     return oids
 

@@ -43,6 +43,7 @@ _FAILURES: Final = {
 _INVALID: Final = {
     "Parser Error": messages.SYNTAX_ERROR,
     "Conversion Error": messages.INVALID_TEXT_REPRESENTATION,
+    "Not implemented Error": messages.FEATURE_NOT_SUPPORTED,
     "Out of Range Error": "22003",
 }
 """Maps the prefix of DuckDB's error message to the SQLSTATE."""
