@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import random
+from contextlib import closing
+
 import pytest
 
 from etcray.gateway.postgres.messages import message
+from etcray_storage.query.engine import Parser, QueryFailedError
+from etcray_storage.query.postgres_semantics.calls import SPECIAL
+from etcray_storage.query.postgres_semantics.statements import translate
 from tests import rings
 from tests.gateway.postgres.serving import serving
 from tests.gateway.postgres.test_messages import SYNC, Raw, bind, execute, parse
@@ -87,3 +93,22 @@ def test_each_statement_of_a_simple_query_is_checked(target, port):  # noqa: F81
             kinds = raw.ask(message(b"Q", target.filled_in(hostile.sql).encode() + b"\0"))
             assert kinds.endswith("CZ" if hostile.sql in harmless else "EZ"), hostile.sql
     assert target.files() == before
+
+
+@pytest.mark.slow
+def test_a_call_with_any_arguments_is_translated_or_refused():
+    """Any other exception would end the worker."""
+    values = (
+        "1", "1.5", "NULL", "$1", "x", "''", "'{{a}}'", r"""'{"a": "\ud800"}'""", "'{}'::jsonb", "now()",
+        "ARRAY['a']", "1::list", "(1, 2)", "'a'::text", "interval '1 day'",
+    )  # fmt: skip
+    rng, outcomes = random.Random(0), set()
+    with closing(Parser()) as parser:
+        for name in SPECIAL:
+            for count in (0, 1, 1, 2, 2, 2, 2, 2, 2, 3, 3, 4):
+                sql = f'''SELECT "{name}"({", ".join(rng.choices(values, k=count))})'''
+                try:
+                    outcomes.add(translate(parser, sql, [None], lambda *_: (), is_strict=True) == sql)
+                except QueryFailedError:
+                    outcomes.add(None)
+    assert outcomes == {True, False, None}

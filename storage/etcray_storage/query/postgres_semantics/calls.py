@@ -277,7 +277,7 @@ class Call:
 
     def like(self) -> Value | None:
         """ESCAPE would keep a prefix from skipping row groups, so a pattern gets it only if it needs it."""
-        pattern = self._arguments[-1].text
+        pattern = self._arguments[-1].text if self._arguments else ""
         if self._is(("text", "json", UNKNOWN, FOREIGN), "text") and (pattern is None or "\\" in pattern):
             return self._build(f"{_LIKE[self._name]} ESCAPE '\\'", "bool", *self._arguments)
         return None
@@ -290,7 +290,7 @@ class Call:
 
     def matches(self) -> Value | None:
         """`~` and `~*`. PostgreSQL's function of this name returns rows, so not even a condition."""
-        if self._node["schema"]:
+        if self._node["schema"] or len(self._kinds) < 2:
             return self.foreign(FOREIGN if FOREIGN in self._kinds else "set")
         text, _, *flags = self._arguments
         return Value(
@@ -301,7 +301,7 @@ class Call:
         )
 
     def similar(self) -> Value | None:
-        if self._node["schema"]:
+        if self._node["schema"] or len(self._kinds) != 2:
             return self.foreign()
         return Value(
             self._with([self._arguments[0].node, self._pattern("similar", patterns.similar).node]), "bool"

@@ -123,7 +123,8 @@ def _path(steps: Sequence[Any]) -> str | None:
 def _constant_steps(key: Value, is_path: bool) -> list[Any] | None:
     if is_path:
         with suppress(ValueError):
-            return None if key.text is None else [[one] for one in parse_array(key.text)]
+            steps = parse_array(key.text or "")
+            return None if any(isinstance(one, list) for one in steps) else [[one] for one in steps]
         return None
     index = integer_of(key)
     return [key.text] if key.text is not None else None if index is None else [index]
@@ -160,7 +161,7 @@ def _strings(value: Any, steps: list[str]) -> Iterator[tuple[str, str]]:
     if isinstance(value, dict):
         for key, item in value.items():
             yield from _strings(item, [*steps, key])
-    elif isinstance(value, str) and steps and (path := _path(steps)):
+    elif isinstance(value, str) and value.isprintable() and steps and (path := _path(steps)):
         yield path, value
 
 

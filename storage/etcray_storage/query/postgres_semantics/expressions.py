@@ -193,9 +193,9 @@ class Expressions:
     def _cast(self, node: Node) -> Value:
         child, target = self.value(node["child"]), node["type_expr"]
         call, suffix = {**node, "child": child.node}, ""
-        if target["type_name"] == "list":
+        if target["type_name"] == "list" and target.get("children"):
             target, suffix = target["children"][0], "[]"
-        name, sizes = target["type_name"].lower(), target.get("children", [])
+        name, sizes = target.get("type_name", "").lower(), target.get("children", [])
         if name in _REFUSED_TYPES:
             what = "a time with a precision" if "precision" in name else name.removeprefix("postgres_")
             raise UnsupportedError(f"a cast to {what}")
