@@ -12,6 +12,9 @@ still wrong, and the stopped clock of a cluster below the version `CLOCK_STEPS`.
 Every lookup dates a suspect revision like the next trusted one, so the times that it sees never decrease. It
 fails or warns between the trusted neighbours, and at the times that the suspect revisions claim.
 
+A copy of another cluster dates a revision by its arrival. One that is *late* may have been committed at any
+time since the last one that was not. Such times are in the right order, so no lookup changes them.
+
 Nothing is stored: all of this follows from the rows, in histories, backups and exports of any release. So an
 error that is shorter than the pauses between writes may leave no step, or be matched with the wrong pause.
 """
@@ -33,6 +36,8 @@ PAUSE_MS_MAX: Final = 3_653 * DAY_MS
 """Ten years. Before a longer pause the clock was not set, as after a boot in 1970."""
 SUSPECTS_MAX: Final = 64
 """The most ranges of suspect revisions. The oldest ones are joined, with the revisions between them."""
+LATE_MAX: Final = 256
+"""The most ranges of late revisions. The oldest ones are joined, with the revisions between them."""
 CLAIMS_MAX: Final = 8
 """The most spans of time in `Suspect.claims`."""
 
@@ -44,6 +49,16 @@ class Stretch(NamedTuple):
     last: int
     first_ms: int
     last_ms: int
+    is_late: bool = False
+
+
+class Late(NamedTuple):
+    """Consecutive revisions that were committed after `after_ms`, and had all arrived at `before_ms`."""
+
+    first: int
+    last: int
+    after_ms: int
+    before_ms: int
 
 
 class Suspect(NamedTuple):
@@ -76,6 +91,10 @@ class Timeline(msgspec.Struct, frozen=True):
     """In order, without overlap."""
     restores: tuple[UnknownTime, ...] = ()
     """The spans between a restored point and its restore."""
+    late: tuple[Late, ...] = ()
+    """In order, without overlap."""
+    newest_ms: int = -NO_TIME_MS
+    """The newest time that is neither suspect nor late. The history has what was committed before it."""
 
     @property
     def unknown_times(self) -> list[UnknownTime]:
@@ -99,7 +118,23 @@ def timeline_of(stretches: Sequence[Stretch], now_ms: int, ancestors: Iterable[A
     """`stretches` are all of a history, in order."""
     end = Stretch(ALL_REVISIONS, ALL_REVISIONS, now_ms + CLOCK_SKEW_MS, now_ms + CLOCK_SKEW_MS)
     trusted = _trusted([*stretches, end])
-    return Timeline(tuple(_suspects([*stretches, end], set(trusted))), _restores(ancestors, trusted))
+    suspects = tuple(_suspects([*stretches, end], set(trusted)))
+    newest_ms = max((one.last_ms for one in trusted[:-1] if not one.is_late), default=-NO_TIME_MS)
+    late = _late(map(Timeline(suspects).dated, stretches))
+    return Timeline(suspects, _restores(ancestors, trusted), late, newest_ms)
+
+
+def _late(stretches: Iterable[Stretch]) -> tuple[Late, ...]:
+    found: list[Late] = []
+    after_ms = -NO_TIME_MS
+    for is_late, group in groupby(stretches, lambda one: one.is_late):
+        same = list(group)
+        if is_late:
+            found.append(Late(same[0].first, same[-1].last, after_ms, same[-1].last_ms))
+        after_ms = same[-1].last_ms
+    if (excess := len(found) - LATE_MAX) > 0:
+        found[: excess + 1] = [found[excess]._replace(first=found[0].first, after_ms=found[0].after_ms)]
+    return tuple(found)
 
 
 def _trusted(stretches: list[Stretch]) -> list[Stretch]:

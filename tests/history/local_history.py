@@ -253,6 +253,9 @@ class ServiceChannel:
     async def cancel(self, query_id: str) -> None:
         await asyncio.to_thread(self._service.cancel, query_id)
 
+    async def status(self) -> bytes:
+        return encode(await asyncio.to_thread(self._service.status))
+
     async def note_requests(self, note: bytes) -> None:
         if self.is_dead:
             raise HistoryUnreachableError("it is dead")

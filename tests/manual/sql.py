@@ -13,7 +13,7 @@ from tests.history.model import Model, ask, open_store, rows_of
 from tests.manual.markdown import anchor, code, line, table
 
 ARGUMENTS = {"kv_at": "5", "kv_as_of": "now()", "changes": "2, 5", "history_of": "'a'", "prefixes": "1"}
-ARGUMENTS |= {"raft_log": "NULL", "json_changes": "NULL, NULL"}
+ARGUMENTS |= {"raft_log": "NULL", "json_changes": "NULL, NULL", "change_log": ""}
 
 COLUMNS = {
     "key": "The key.",
@@ -42,9 +42,9 @@ COLUMNS = {
         "Whether the key was deleted because its lease expired; false for a revoked lease. NULL if there is "
         "no delete, or it is in a gap. Always false for deletes from before etcray recorded this."
     ),
-    "created_at": "Time of the creation; NULL if that revision is not retained.",
+    "created_at": "Time of the creation; NULL if that revision is not retained, or reached a copy late.",
     "delete_revision": "Revision of the delete; NULL if there is none in the history.",
-    "deleted_at": "Time of the delete.",
+    "deleted_at": "Time of the delete; NULL if it reached a copy late.",
     "duration": "Time from creation to delete.",
     "is_current": "Whether the key still exists in this life.",
     "lifetimes.writes": "Number of puts in this life.",
@@ -59,6 +59,16 @@ COLUMNS = {
     "changed_paths": "The JSON paths that changed, without `resourceVersion` and `managedFields`.",
     "object": "The object after the change; NULL for a delete.",
     "previous_object": "The object before the change; NULL if there was none, or it is in a gap.",
+    "entry": "`change`; a note on a `gap`, on `late` changes or on a wrong `clock`; or a `hidden` count. See "
+    "[What changed?](../what-changed.md#in-sql) for the arguments.",
+    "action": "`created`, `changed`, `deleted` or `expired`.",
+    "change_log.kind": "The kind of a Kubernetes object; NULL for other keys.",
+    "change_log.name": "The name of a Kubernetes object.",
+    "manager": "The field manager of a Kubernetes object, or the author of another key; NULL if unknown.",
+    "fields": "The changed fields, for display: each has `old` and `new`, or the `lines` that differ.",
+    "note": "The text of a note or a count, or why a change lacks fields.",
+    "category": "Why the counted changes are hidden.",
+    "changes": "Number of hidden changes.",
     "path": "A JSON path such as `$.spec.ports[0].name`. Arrays are compared by position.",
     "json_changes.old_value": "The part of `old_json` at this path; NULL if it is absent.",
     "json_changes.new_value": "The part of `new_json` at this path; NULL if it is absent.",

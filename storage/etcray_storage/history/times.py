@@ -15,12 +15,15 @@ import pyarrow.compute as compute
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.history.manifest import Part
 from etcray_storage.history.parts import row_groups
+from etcray_storage.mvcc.rows import LATE_AUTHOR
 from etcray_storage.timeline import Stretch, Timeline
 
 PAUSES_MAX: Final = 32
-"""The rows of one file are split at every step back, and at this many of their longest pauses."""
+"""The rows of one file are split at every step back, around late revisions, and at this many of their longest
+pauses."""
 
 COLUMNS: Final = ["main", "time_ms"]
+WITH_AUTHORS: Final = [*COLUMNS, "author"]
 
 
 def times_in(path: Path) -> pa.Table:
@@ -29,7 +32,7 @@ def times_in(path: Path) -> pa.Table:
 
 
 def stretches_in(times: pa.Table) -> list[Stretch]:
-    """`times` has the `COLUMNS`, in any order."""
+    """`times` has the `COLUMNS`, in any order. Late revisions are found only `WITH_AUTHORS`."""
     if not times.num_rows:
         return []
     ordered = times.sort_by([(name, "ascending") for name in COLUMNS])
@@ -39,8 +42,14 @@ def stretches_in(times: pa.Table) -> list[Stretch]:
     if len(pauses):
         longest = compute.top_k_unstable(pauses, PAUSES_MAX).to_pylist()
         cuts.update(place for place in longest if pauses[place].as_py())
+    late = pa.repeat(False, len(mains))
+    if "author" in times.column_names:
+        late = compute.equal(ordered["author"], LATE_AUTHOR).fill_null(False).combine_chunks()
+        cuts.update(compute.indices_nonzero(compute.xor(late[1:], late[:-1])).to_pylist())
     return [
-        Stretch(mains[cut + 1].as_py(), mains[end].as_py(), stamps[cut + 1].as_py(), stamps[end].as_py())
+        Stretch(
+            *(one.as_py() for one in (mains[cut + 1], mains[end], stamps[cut + 1], stamps[end], late[end]))
+        )
         for cut, end in pairwise([-1, *sorted(cuts), len(pauses)])
     ]
 
@@ -62,7 +71,7 @@ def _joined(stretches: Sequence[Stretch]) -> list[Stretch]:
     longest = set(nlargest(PAUSES_MAX, range(len(pauses)), key=pauses.__getitem__))
     joined = list(stretches[:1])
     for place, one in enumerate(stretches[1:]):
-        if pauses[place] < 0 or (pauses[place] and place in longest):
+        if pauses[place] < 0 or (pauses[place] and place in longest) or one.is_late != joined[-1].is_late:
             joined.append(one)
         else:
             joined[-1] = joined[-1]._replace(last=one.last, last_ms=one.last_ms)
@@ -92,7 +101,7 @@ class StretchCache:
             if epoch != self._tail_epoch or len(tail) < self._tail_tables:
                 self._of_tail, self._tail_epoch, self._tail_tables = [], epoch, 0
             if new := tail[self._tail_tables :]:
-                later = stretches_in(pa.concat_tables(new).select(COLUMNS))
+                later = stretches_in(pa.concat_tables(new).select(WITH_AUTHORS))
                 self._of_tail, self._tail_tables = _joined([*self._of_tail, *later]), len(tail)
             return [one for stretches in (*self._of_parts.values(), self._of_tail) for one in stretches]
 
@@ -100,6 +109,6 @@ class StretchCache:
 def _of_part(path: Path, part: Part) -> list[Stretch]:
     """A damaged part has only the time that the manifest knows. Reading its rows fails anyway."""
     try:
-        return stretches_in(times_in(path))
+        return stretches_in(pa.concat_tables(row_groups(path, WITH_AUTHORS)))
     except StorageCorruptError:
         return [Stretch(part.first_revision, part.last_revision, part.time_ms_max, part.time_ms_max)]

@@ -3,8 +3,6 @@
 The API server stores its built-in kinds as protobuf: the bytes `k8s\\0`, then an envelope with the API
 version, the kind and the object. Protobuf has numbers in place of names, so `table` holds the names and types
 of all fields, in `table.json`, which .build/kubernetes_table.py generates. `decoding` reads a value with it.
-The console has a decoder of its own in JavaScript, which reads the same file and is tested to give the same
-JSON.
 
 Any client can write any bytes, so decoding never raises, and its depth is limited. A field that the table
 lacks appears under its number. In an object of an unknown kind, only `metadata` has field names.

@@ -20,7 +20,7 @@ defence:
 of a PIVOT. For the PostgreSQL port, `postgres_dialect` translates to DuckDB's spellings, `postgres_catalog`
 defines pg_catalog, `postgres_semantics` gives a statement PostgreSQL's meaning, `postgres_inference` finds
 the types of parameters, and `postgres_types` maps types.
-`json_paths` and `kubernetes_view` are parts of `schema`.
+`json_paths`, `kubernetes_view` and `change_log` are parts of `schema`.
 `raft_log` defines the table function over the members' logs. `exported` defines the tables in a stock DuckDB,
 over an export. `references` finds the revisions that a statement asks for, and `completeness` warns if the
 history lacks some of them. `narrowing` leaves out the parts that it does not need.

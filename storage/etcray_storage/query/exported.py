@@ -15,7 +15,7 @@ from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import UnknownTime
 from etcray_storage.query import schema
 from etcray_storage.query.sql_tokens import literal
-from etcray_storage.timeline import Suspect
+from etcray_storage.timeline import Suspect, Timeline
 
 Connection: TypeAlias = duckdb.DuckDBPyConnection
 DuckDbError = duckdb.Error
@@ -89,7 +89,7 @@ def _statements(contents: Contents, copies_rows: bool) -> Iterator[str]:
             f" UNION ALL BY NAME FROM read_parquet({paths}, union_by_name = true, hive_partitioning = false)"
         )
     yield f"CREATE {'TABLE' if copies_rows else 'VIEW'} store.exported AS {rows}"
-    names_wanted = schema.NAMES - schema.ROOT_ONLY - set(SIDE_TABLES)
+    names_wanted = schema.NAMES - schema.ROOT_ONLY - schema.NOT_EXPORTED - set(SIDE_TABLES)
     gaps = sorted([*contents.gaps, *contents.left_out])
     yield from schema.statements(
         names_wanted,
@@ -98,7 +98,7 @@ def _statements(contents: Contents, copies_rows: bool) -> Iterator[str]:
         gaps,
         exported="store.exported",
         unknown_times=contents.unknown_times,
-        suspects=contents.suspects,
+        timeline=Timeline(tuple(contents.suspects)),
     )
     if contents.left_out:
         first, last = contents.left_out[0]

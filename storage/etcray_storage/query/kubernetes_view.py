@@ -20,20 +20,51 @@ If the previous value is not known, a single entry with the newest time is taken
 
 from __future__ import annotations
 
+import json
+import re
+from functools import cache
 from typing import Final
 
-_NAME: Final = "regexp_extract(key_text, '[^/]*$')"
+from etcray_storage.kubernetes.table import table
 
-OBJECTS: Final = f"""SELECT key, key_text, any_value(head[2]) AS kind, any_value(head[3]) AS namespace
+NAME: Final = "regexp_extract(key_text, '[^/]*$')"
+
+_KEY: Final = r"/(?:registry|kubernetes\.io)/(?:[^/]*\.[^/]*/)?(services/[^/]+|[^/]+)/(?:([^/]+)/)?[^/]+$"
+"""The API server's keys: its prefix, the group of a custom resource, the resource, a namespace, the name."""
+
+_IRREGULAR: Final = {
+    "services/specs": "Service", "services/endpoints": "Endpoints", "minions": "Node",
+    "controllers": "ReplicationController", "ingress": "Ingress",
+}  # fmt: skip
+
+
+@cache
+def _kinds_by_resource() -> str:
+    kinds = dict(_IRREGULAR)
+    for kind in table().kinds:
+        plural = re.sub("(?<=[^aeiou])y$", "ie", re.sub("s$", "se", kind.lower())) + "s"
+        kinds[plural] = kind
+    return json.dumps(kinds, sort_keys=True)
+
+
+def objects(rows: str = "store.rows") -> str:
+    """A query for the keys among `rows` that hold Kubernetes objects, with kind and namespace. If the newest
+    value cannot be decoded, as when it is redacted or encrypted, they are taken from the key."""
+    of_key = f"""CASE WHEN NOT regexp_matches(key_text, '/(registry|kubernetes\\.io)/[^/]*\\.')
+        THEN '{_kinds_by_resource()}'::JSON->>('$."' || regexp_extract(key_text, '{_KEY}', 1) || '"') END"""
+    return f"""SELECT key, key_text, coalesce(any_value(head[2]), try({of_key})) AS kind,
+        CASE WHEN any_value(head[2]) IS NULL THEN nullif(regexp_extract(key_text, '{_KEY}', 2), '')
+            ELSE any_value(head[3]) END AS namespace
     FROM (SELECT key, key_text, starts_with(hex(value[:4]), '6B387300') AS is_protobuf,
               json_extract_string(store.identity_json(value, decoded),
                   ['$.apiVersion', '$.kind', '$.metadata.namespace', '$.metadata.name']) AS head
           FROM store.rows SEMI JOIN
-              (SELECT key, key_text, max(main) AS main FROM store.rows WHERE NOT tombstone GROUP BY ALL)
+              (SELECT key, key_text, max(main) AS main FROM {rows} WHERE NOT tombstone GROUP BY ALL)
               USING (key, key_text, main))
     GROUP BY key, key_text
-    HAVING bool_or(head[1] IS NOT NULL AND head[2] IS NOT NULL AND (is_protobuf OR head[4] = {_NAME}))"""
-"""The keys that hold Kubernetes objects, with kind and namespace."""
+    HAVING bool_or(head[1] IS NOT NULL AND head[2] IS NOT NULL AND (is_protobuf OR head[4] = {NAME})
+        OR head IS NULL AND regexp_matches(key_text, '{_KEY}'))"""
+
 
 _ENTRIES: Final = """coalesce(json_transform({}->'$.metadata.managedFields', '[{{"manager": "VARCHAR",
     "operation": "VARCHAR", "subresource": "VARCHAR", "time": "VARCHAR", "fieldsV1": "JSON"}}]'), [])"""
@@ -58,22 +89,27 @@ _OWNERS: Final = f"""flatten(list_transform({_PATHS}, lambda path:
 
 def _only_manager(entries: str) -> str:
     return f"""list_transform([list_distinct(list_transform({entries}, lambda e: e.manager))],
-        lambda managers: CASE WHEN len(managers) = 1 THEN managers[1] END)[1]"""
+        lambda owners: CASE WHEN len(owners) = 1 THEN owners[1] END)[1]"""
+
+
+ENTRIES: Final = f"""{_ENTRIES.format("object")} AS entries,
+    {_ENTRIES.format("previous_object")} AS previous_entries"""
+"""Two columns, from the columns `object` and `previous_object`."""
+
+FIELD_MANAGER: Final = f"""CASE WHEN previous_object IS NULL THEN {_only_manager(_NEWEST)}
+    WHEN entries = previous_entries THEN {_only_manager(_OWNERS)} ELSE {_only_manager(_WRITERS)} END"""
+"""An expression over these four columns."""
 
 
 def kubernetes_history(changes: str) -> str:
-    """`changes` selects the columns of `history_with_previous` and `OBJECTS`."""
+    """`changes` selects the columns of `history_with_previous` and `objects`."""
     return f"""CREATE VIEW kubernetes_history AS
     SELECT key, key_text, coalesce(object, previous_object)->>'$.apiVersion' AS api_version, kind, namespace,
         name, coalesce(object, previous_object)->>'$.metadata.uid' AS uid, op, mod_revision, version,
-        committed_at,
-        CASE WHEN previous_object IS NULL THEN {_only_manager(_NEWEST)}
-            WHEN entries = previous_entries THEN {_only_manager(_OWNERS)}
-            ELSE {_only_manager(_WRITERS)} END AS field_manager,
+        committed_at, {FIELD_MANAGER} AS field_manager,
         {_PATHS} AS changed_paths, object, previous_object, lease_expired, time_source
-    FROM (SELECT *, {_ENTRIES.format("object")} AS entries,
-              {_ENTRIES.format("previous_object")} AS previous_entries
-          FROM (SELECT key, key_text, kind, namespace, {_NAME} AS name, op, mod_revision, version,
+    FROM (SELECT *, {ENTRIES}
+          FROM (SELECT key, key_text, kind, namespace, {NAME} AS name, op, mod_revision, version,
                     committed_at, value_json AS object, previous_value_json AS previous_object, lease_expired,
                     time_source
                 FROM ({changes})))"""

@@ -21,19 +21,21 @@ import pyarrow.compute as compute
 
 from etcray_storage.query.engine import Parser
 from etcray_storage.query.messages import Run
-from etcray_storage.query.references import Node, Reference, column_of, integer_of, nodes_in
+from etcray_storage.query.references import (
+    Node,
+    Reference,
+    arguments_of,
+    column_of,
+    integer_of,
+    is_varying,
+    nodes_in,
+)
 
 WANTED_ROWS_MAX: Final = 10_000
 """Previous values are looked up for at most so many changes."""
 FEW_PARTS: Final = 4
 """With at most this many parts, reading all of them costs less than finding out which are needed."""
 _GROWTH: Final = 4
-
-_VARYING: Final = (
-    "random", "uuid", "gen_random", "now", "today", "current_", "get_current", "localtime", "transaction_",
-    "age", "stats",
-)  # fmt: skip
-"""The beginnings of the names of functions that may give another result in a second query."""
 
 _WANTED: Final = """SELECT key, mod_revision AS main, version, op = 'delete' AS tombstone FROM {source}
     AND mod_revision BETWEEN {first} AND {last} LIMIT {rows}"""
@@ -89,9 +91,8 @@ class Narrowing:
     def _parts_of_changes(self) -> list[str]:
         """The parts that a call of `changes()` needs. All are needed if its range touches a gap, because a
         key's first change after a gap may hide that the key was deleted."""
-        run, arguments = self._run, self._select["from_table"]["function"]["arguments"]
-        bounds = [integer_of(one["expression"], run.query.parameters) for one in arguments if not one["name"]]
-        known = sorted(one for one in bounds if one is not None)
+        run = self._run
+        known = sorted(one for one in arguments_of(self._reference, run.query.parameters) if one is not None)
         if len(known) != 2 or len(run.parts) <= FEW_PARTS:
             return run.parts
         first, last = known[0] + 1, known[1]
@@ -152,16 +153,8 @@ class Narrowing:
         """Whether `_source` selects the same rows as the statement. A bound in time may move a little."""
         table, reference = self._select["from_table"], self._reference
         bounds = {id(node) for one in (*reference.earliest, *reference.latest) for node in nodes_in(one)}
-        whole_row = [(table["alias"] or reference.table).lower()]
-        for node in nodes_in([self._select["where_clause"], table.get("function")]):
-            names = [name.lower() for name in node.get("column_names", [node.get("function_name", "")])]
-            if node.get("class") in ("SUBQUERY", "STAR", "POSITIONAL_REFERENCE"):
-                return False
-            if "column_names" in node and names == whole_row:
-                return False
-            if names[-1].startswith(_VARYING) and id(node) not in bounds:
-                return False
-        return True
+        nodes = nodes_in([self._select["where_clause"], table.get("function")])
+        return not any(is_varying(node, self._select) and id(node) not in bounds for node in nodes)
 
 
 def _backwards(start: int, end: int, size: int) -> Iterator[tuple[int, int]]:

@@ -23,7 +23,7 @@ from etcray_storage.query.pivots import PIVOT_VALUES_MAX, value_queries, with_en
 from etcray_storage.query.postgres_dialect import to_duckdb
 from etcray_storage.query.postgres_inference import Inferred, infer
 from etcray_storage.query.postgres_semantics.statements import PYTHON_FUNCTIONS, Describe, translate
-from etcray_storage.query.references import Reference, computes_with, references
+from etcray_storage.query.references import Reference, TimeUse, references, time_use
 from etcray_storage.query.schema import OF_REVISIONS, OF_STATES, ROOT_ONLY, TIME_COLUMNS
 from etcray_storage.query.sql_tokens import PARAMETER, tokenize
 
@@ -44,11 +44,10 @@ class Prepared(NamedTuple):
     enums: dict[str, str]
     """By name, the checked query for the values of each enum type that its PIVOTs need."""
     references: list[Reference]
-    """The statement's references to the tables of changes (`schema.OF_REVISIONS`)."""
+    """The statement's references to the tables that read the history's rows."""
     only_reader: Reference | None
     """The only reference that reads the history's rows, if it is one that `narrowing` knows."""
-    uses_times: bool
-    """Its result depends on the times of changes, and does not only show them."""
+    time_use: TimeUse
 
     def make_enums(self, engine: QueryEngine, parameters: QueryParameters) -> None:
         """Raises RefusedError, and what a query raises."""
@@ -100,13 +99,14 @@ def prepare(parser: Parser, query: Query, describe: Describe) -> Prepared:
     of_rows = allowed.names & (OF_REVISIONS | OF_STATES)
     nodes = msgspec.json.decode(tree) if of_rows else {}
     readers = references(nodes, of_rows, query.parameters)
-    found = [one for one in readers if one.table in OF_REVISIONS]
     only = readers[0] if len(readers) == 1 and readers[0].select and of_rows <= _NARROWED else None
+    if "revision_at" in of_rows:
+        readers.append(Reference("revision_at"))
     if query.postgres is not None:
         definitions.append("SET integer_division = true")
         definitions += [f"-- {name}" for name in allowed.names & PYTHON_FUNCTIONS.keys()]
-    only, uses_times = None if enums else only, computes_with(nodes, TIME_COLUMNS)
-    return Prepared(prefix + rest, allowed, tables, definitions, enums, found, only, uses_times)
+    only, times = None if enums else only, time_use(nodes, TIME_COLUMNS, readers, rest)
+    return Prepared(prefix + rest, allowed, tables, definitions, enums, readers, only, times)
 
 
 def with_types(planner: Callable[[], QueryEngine], parser: Parser, sql: str, query: Query) -> Inferred:

@@ -7,7 +7,8 @@ joined by AND, in the WHERE of a SELECT that reads one table. Any other use of a
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
+from enum import Flag, auto
 from typing import Any, Final, NamedTuple
 
 from etcray_storage.lineage import ALL_REVISIONS
@@ -26,6 +27,25 @@ _MIRRORED: Final = str.maketrans("<>", "><")
 _TIME_FUNCTIONS: Final = ("now", "trunc", "date_trunc", "make_timestamptz", "epoch_ms")
 """The functions that a constant time expression may call, besides operators and `to_*` functions such as
 to_days()."""
+_VARYING: Final = (
+    "random", "uuid", "gen_random", "now", "today", "current_", "get_current", "localtime", "transaction_",
+    "age", "stats",
+)  # fmt: skip
+"""The beginnings of the names of functions that may give another result in a second query."""
+_UNTIL: Final = {"kv_as_of": (0, "timestamp"), "change_log": (1, "until")}
+"""The place and name of the argument after whose time a table function reads nothing."""
+
+
+class TimeUse(Flag):
+    """What a statement does with the times of changes."""
+
+    SHOWN = auto()
+    """It returns them by name, without the column `time_source`."""
+    BOUNDED = auto()
+    """It compares them with the constants in `Reference.earliest` and `Reference.latest`."""
+    ORDERED = auto()
+    COMPUTED = auto()
+    """Anything else."""
 
 
 class Reference(NamedTuple):
@@ -40,6 +60,11 @@ class Reference(NamedTuple):
     """Constant expressions that bound `committed_at` from below."""
     latest: tuple[Node, ...] = ()
     """Constant expressions that bound `committed_at` from above."""
+    bounded: tuple[Node, ...] = ()
+    """The references to the column in these comparisons."""
+    until: tuple[Node, ...] = ()
+    """The constant argument of a table function that ends its range of times, if there is one."""
+    has_one_key: bool = False
 
     @property
     def has_times(self) -> bool:
@@ -86,16 +111,47 @@ def references(tree: Node, tables: Set[str], parameters: QueryParameters) -> lis
     return found
 
 
-def computes_with(tree: Node, columns: Set[str]) -> bool:
-    """Whether the statement does more with one of these columns than to return it."""
+def time_use(tree: Node, columns: Set[str], found: Sequence[Reference], sql: str) -> TimeUse:
+    """What the statement does with these columns. `found` are its references."""
     nodes = list(nodes_in(tree))
     outermost = next((node for node in nodes if node.get("type") == "SELECT_NODE"), {})
-    returned = {id(node) for node in outermost.get("select_list", ()) if not node["alias"]}
-    return any(
-        node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in columns
-        for node in nodes
-        if id(node) not in returned
+    shown = TimeUse(0) if "time_source" in sql.lower() else TimeUse.SHOWN
+    uses = {id(node): shown for node in outermost.get("select_list", ()) if not node["alias"]}
+    uses |= {id(node): TimeUse.BOUNDED for one in found for node in one.bounded}
+    uses |= {id(one["expression"]): TimeUse.ORDERED for node in nodes for one in node.get("orders", ())}
+    used = TimeUse(0)
+    for node in nodes:
+        if node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in columns:
+            used |= uses.get(id(node), TimeUse.COMPUTED)
+    return used
+
+
+def columns_in(tree: Node) -> set[str]:
+    return {node["column_names"][-1].lower() for node in nodes_in(tree) if node.get("class") == "COLUMN_REF"}
+
+
+def is_varying(node: Node, select: Node) -> bool:
+    """Whether this node of a condition may mean something else in another query of the SELECT's table."""
+    table = select["from_table"]
+    names = [name.lower() for name in node.get("column_names", [node.get("function_name", "")])]
+    return (
+        node.get("class") in ("SUBQUERY", "STAR", "POSITIONAL_REFERENCE")
+        or ("column_names" in node and names == [table["alias"].lower() or _table_name(table)])
+        or names[-1].startswith(_VARYING)
     )
+
+
+def conditions_of(select: Node) -> list[Node]:
+    """The conditions that every selected row satisfies, and that another query can repeat."""
+    conjuncts = _conjuncts(select["where_clause"])
+    return [one for one in conjuncts if not any(is_varying(node, select) for node in nodes_in(one))]
+
+
+def arguments_of(reference: Reference, parameters: QueryParameters) -> list[int | None]:
+    """The unnamed arguments of a table function; None for those that are not integers."""
+    function = reference.select["from_table"].get("function", {}) if reference.select else {}
+    arguments = function.get("arguments", ())
+    return [integer_of(one["expression"], parameters) for one in arguments if not one["name"]]
 
 
 def column_of(node: Node, select: Node) -> str:
@@ -137,8 +193,23 @@ def _table_name(node: Node) -> str:
 def _bounded(reference: Reference, parameters: QueryParameters) -> Reference:
     select = reference.select
     assert select is not None, "bounds come from a SELECT"
-    if reference.table in ("prefixes", "lifetimes", "changes"):  # such a column is an outer query's
+    if reference.table in _UNTIL:
+        place, name = _UNTIL[reference.table]
+        arguments = enumerate(select["from_table"].get("function", {}).get("arguments", ()))
+        found = [one["expression"] for at, one in arguments if (one["name"].lower() or at) in (place, name)]
+        reference = reference._replace(until=tuple(filter(_is_constant, found)))
+    if reference.table in ("prefixes", "changes", "change_log"):  # such a column is an outer query's
         return reference
+    if reference.table == "lifetimes":  # a life that began after a time has no earlier changes
+        bounds = _comparisons(select["where_clause"])
+        later = [
+            right
+            for left, sign, right in bounds
+            if sign[0] != "<" and column_of(left, select) == "created_at"
+        ]
+        return reference._replace(earliest=tuple(filter(_is_constant, later)))
+    if reference.table == "history_of":
+        reference = reference._replace(has_one_key=True)
     for left, operator, right in _comparisons(select["where_clause"]):
         column, is_lower, is_upper = column_of(left, select), operator[0] != "<", operator[0] != ">"
         is_strict = operator in ("<", ">")
@@ -151,19 +222,29 @@ def _bounded(reference: Reference, parameters: QueryParameters) -> Reference:
                 reference.earliest + (right,) * is_lower,
                 reference.latest + (right,) * is_upper,
             )
-            reference = reference._replace(earliest=earliest, latest=latest)
+            reference = reference._replace(
+                earliest=earliest, latest=latest, bounded=(*reference.bounded, left)
+            )
+        elif column in ("key", "key_text") and operator == "=" and _is_constant(right):
+            reference = reference._replace(has_one_key=True)
     return reference
 
 
-def _comparisons(condition: Node | None) -> Iterator[tuple[Node, str, Node]]:
-    """The comparisons that every selected row satisfies. A binary one is also yielded with its sides
-    swapped."""
+def _conjuncts(condition: Node | None) -> Iterator[Node]:
     waiting = [condition] if condition else []
     while waiting:
         node = waiting.pop()
         if node["type"] == "CONJUNCTION_AND":
             waiting += node["children"]
-        elif node["type"] == "COMPARE_BETWEEN":
+        else:
+            yield node
+
+
+def _comparisons(condition: Node | None) -> Iterator[tuple[Node, str, Node]]:
+    """The comparisons that every selected row satisfies. A binary one is also yielded with its sides
+    swapped."""
+    for node in _conjuncts(condition):
+        if node["type"] == "COMPARE_BETWEEN":
             yield node["input"], ">=", node["lower"]
             yield node["input"], "<=", node["upper"]
         elif operator := _OPERATORS.get(node["type"]):

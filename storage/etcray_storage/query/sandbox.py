@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence, Set
 from contextlib import closing, suppress
 from functools import partial
-from typing import Final, cast
+from typing import Any, Final, cast
 
 import msgspec
 import pyarrow as pa
@@ -24,7 +24,7 @@ from etcray_storage.history.rows import Gap
 from etcray_storage.limits import MIB
 from etcray_storage.lineage import NO_TIME_MS, UnknownTime
 from etcray_storage.query.allow_list import RefusedError
-from etcray_storage.query.completeness import Asked, of_wrong_clocks, warnings
+from etcray_storage.query.completeness import Asked, Completeness
 from etcray_storage.query.engine import (
     SCHEMA,
     Failure,
@@ -70,8 +70,6 @@ from etcray_storage.query.schema import (
     LAST_TIME_MS,
     LATE_TIME,
     OF_MEMBERS,
-    OF_REVISIONS,
-    OF_STATES,
     OF_TIMES,
     PYTHON_FUNCTIONS,
     RETENTION_MARK,
@@ -212,24 +210,23 @@ class Sandbox:
         query, allowed = run.query, prepared.allowed
         needs_times = any(one.has_times for one in prepared.references)
         needs_times |= query.readable is not None and bool(prepared.tables & OF_TIMES)
-        gap_times = self._gap_times(run, relations) if needs_times else []
+        gap_times = self._gap_times(run, relations) if needs_times or "change_log" in prepared.tables else []
         more = [erasures.view(run.erasures)] if "erasures" in prepared.tables else []
         more += prepared.definitions
         if allowed.log_calls:
             more.append(macro(run.has_payloads))
             relations = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
-        references = prepared.references
+        probe, limited_first = partial(self._probe, run, relations, prepared, gap_times), 0
         if (narrowed := self._narrowed(run, relations, prepared)) is not None:
-            run = msgspec.structs.replace(run, parts=narrowed.parts)
-            references = [narrowed.reference] if references else []
+            run, limited_first = msgspec.structs.replace(run, parts=narrowed.parts), narrowed.reference.first
             relations = relations if narrowed.pairs is None else {**relations, "pairs": narrowed.pairs}
         engine = self._with_tables(run, relations, prepared.tables, more, gap_times, unknown_times)
         reader = None
         try:
-            asked = [self._asked(engine, run, one) for one in references]
-            notes = [*notes, *warnings(run, asked, gap_times)]
-            notes += of_wrong_clocks(run, asked) if prepared.uses_times else []
-            if query.warning and prepared.tables & (OF_REVISIONS | OF_STATES):
+            asked = [self._asked(engine, run, one, limited_first) for one in prepared.references]
+            completeness = Completeness(run, asked, self._parser, probe)
+            notes = [*notes, *completeness.warnings(gap_times, prepared.time_use)]
+            if query.warning and completeness.reads_the_present:
                 notes.append(query.warning)
             if "kv" in prepared.tables and any(run.position == gap.last for gap in run.imports):
                 notes.append("keys are being copied from another cluster, which never had this state")
@@ -258,6 +255,54 @@ class Sandbox:
                 reader.close()
             engine.close()
 
+    def _probe(
+        self,
+        run: Run,
+        relations: Mapping[str, pa.Table],
+        prepared: Prepared,
+        gap_times: Sequence[GapTime],
+        sql: str,
+    ) -> tuple[Any, ...] | None:
+        """A `completeness.Probe`. It has an instance of its own, because the statement's may lack parts."""
+        if run.query.only_columns:
+            return None
+        waiting = self._engine
+        try:
+            table = self._side_query(run, relations, prepared, prepared.tables, sql, gap_times)
+        except (QueryFailedError, RefusedError) as error:
+            if isinstance(error, QueryFailedError) and error.failure is Failure.INTERRUPTED:
+                raise
+            return None
+        finally:
+            self._engine = waiting
+        return tuple(column[0].as_py() for column in table.columns)
+
+    def _side_query(
+        self,
+        run: Run,
+        relations: Mapping[str, pa.Table],
+        prepared: Prepared,
+        tables: Set[str],
+        sql: str,
+        gap_times: Sequence[GapTime] = (),
+    ) -> pa.Table:
+        """Run a query that is made of parts of the user's statement, with that user's permissions."""
+        more = [one for one in prepared.definitions if one.startswith("SET ")]
+        if "wanted" in relations:
+            more.append("CREATE VIEW wanted AS FROM store.wanted")
+        engine = self._with_tables(run, relations, tables, more, gap_times)
+        try:
+            parameters: QueryParameters = run.query.parameters
+            if run.query.postgres is not None:
+                planner = partial(_planner, run, relations, tables, more)
+                sql, parameters, _ = with_types(planner, self._parser, sql, run.query)
+            return engine.run(sql, used_parameters(sql, parameters), ROWS_PER_BATCH).read_all()
+        except (pa.ArrowException, OSError) as error:
+            raise failed(error) from error
+        finally:
+            self._engine = None
+            engine.close()
+
     def _narrowed(self, run: Run, relations: Mapping[str, pa.Table], prepared: Prepared) -> Narrowed | None:
         """Narrow the statement to the parts that it needs. None if it has to run over all parts; that run
         then reports any error in the statement."""
@@ -268,23 +313,12 @@ class Sandbox:
             parts: Sequence[str], sql: str, *, with_tail: bool, wanted: pa.Table | None = None
         ) -> pa.Table:
             given = {**relations, "tail": relations["tail"].slice(0, None if with_tail else 0)}
-            more = [one for one in prepared.definitions if one.startswith("SET ")]
             if wanted is not None:
                 given["wanted"] = wanted
-                more.append("CREATE VIEW wanted AS FROM store.wanted")
             names = {"history", *(prepared.tables - {"history_with_previous", "changes"})}
-            engine = self._with_tables(msgspec.structs.replace(run, parts=list(parts)), given, names, more)
-            try:
-                parameters: QueryParameters = run.query.parameters
-                if run.query.postgres is not None:
-                    planner = partial(_planner, run, given, names, more)
-                    sql, parameters, _ = with_types(planner, self._parser, sql, run.query)
-                return engine.run(sql, used_parameters(sql, parameters), ROWS_PER_BATCH).read_all()
-            except (pa.ArrowException, OSError) as error:
-                raise failed(error) from error
-            finally:
-                self._engine = None
-                engine.close()
+            return self._side_query(
+                msgspec.structs.replace(run, parts=list(parts)), given, prepared, names, sql
+            )
 
         try:
             return Narrowing(run, self._parser, ask, prepared.only_reader).narrowed()
@@ -313,7 +347,8 @@ class Sandbox:
             has_pairs="pairs" in relations,
             withheld=run.query.withheld,
             unknown_times=unknown_times,
-            suspects=run.timeline.suspects,
+            timeline=run.timeline,
+            gap_spans=gap_times,
         )
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)
@@ -321,9 +356,9 @@ class Sandbox:
         readable = self._readable(run, relations, tables)
         return self._begin(run, readable, [*define((), gap_times=gap_times), *more], ())
 
-    def _asked(self, engine: QueryEngine, run: Run, reference: Reference) -> Asked:
+    def _asked(self, engine: QueryEngine, run: Run, reference: Reference, limited_first: int) -> Asked:
         """A bound that cannot be evaluated is ignored."""
-        if not run.unknown and not run.timeline.unknown_times:
+        if not (run.unknown or run.timeline.unknown_times or run.timeline.late or run.query.warning):
             return Asked(reference)
 
         def evaluated(expressions: Sequence[Node]) -> Iterator[int]:
@@ -333,8 +368,15 @@ class Sandbox:
                     found = engine.run(sql, used_parameters(sql, run.query.parameters), 1).read_all()
                     yield from found[0].drop_null().to_pylist()
 
-        earliest = max(evaluated(reference.earliest), default=-NO_TIME_MS)
-        return Asked(reference, earliest, min(evaluated(reference.latest), default=NO_TIME_MS))
+        earliest, latest = list(evaluated(reference.earliest)), list(evaluated(reference.latest))
+        return Asked(
+            reference,
+            max(earliest, default=-NO_TIME_MS),
+            min(latest, default=NO_TIME_MS),
+            len(earliest + latest) == len(reference.earliest + reference.latest),
+            min(evaluated(reference.until), default=NO_TIME_MS),
+            limited_first,
+        )
 
     def _begin(
         self,
@@ -383,7 +425,7 @@ class Sandbox:
         """Computed from all rows, because the numbers and times of revisions are not secret."""
         if not run.unknown:
             return []
-        made = statements({"gaps"}, run.parts, run.position, run.unknown, suspects=run.timeline.suspects)
+        made = statements({"gaps"}, run.parts, run.position, run.unknown, timeline=run.timeline)
         found = self._ask(run, relations, made, run.parts, _GAP_TIMES).to_pylist()
         return [GapTime(Gap(row["first"], row["last"]), row["first_ms"], row["end_ms"]) for row in found]
 

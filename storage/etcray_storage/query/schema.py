@@ -23,18 +23,19 @@ compactions and members are the same for all users.
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Set
+from collections.abc import Callable, Sequence, Set
 from typing import Final, NamedTuple
 
+from etcray_storage.field_changes import fields_json
 from etcray_storage.history.parts import KEY_TEXT, quoted_list
 from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, Gap
 from etcray_storage.kubernetes import MAGIC, identity_json, object_json
 from etcray_storage.lineage import DROPPED_VALUE, UnknownTime
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
-from etcray_storage.query import json_paths
-from etcray_storage.query.kubernetes_view import OBJECTS, kubernetes_history
+from etcray_storage.query import change_log, json_paths
+from etcray_storage.query.kubernetes_view import kubernetes_history, objects
 from etcray_storage.query.sql_tokens import literal
-from etcray_storage.timeline import Suspect
+from etcray_storage.timeline import Suspect, Timeline
 
 RETENTION_MARK: Final = "etcray history: "
 WITHHELD_MARK: Final = "etcray values: "
@@ -62,6 +63,9 @@ TABLE_FUNCTIONS: Final = {
     "kv_at(revision)": "all keys at a revision",
     "kv_as_of(timestamp)": "all keys at a time; a timestamp without a zone is in the client's time zone",
     "changes(from_revision, to_revision)": "keys whose state differs between two revisions or times",
+    "change_log(since, until)": (
+        "changes in time order with their changed fields, and gaps; what `etcray log --since` shows"
+    ),
     "json_changes(old_json, new_json)": "the paths at which two JSON documents differ, with both values",
     "history_of(key)": "every revision of one key, given as text or blob",
     "prefixes(depth)": "keys, bytes and writes per prefix, to a depth of '/'-separated parts",
@@ -80,14 +84,19 @@ SCALAR_FUNCTIONS: Final = {
 NAMES: Final = frozenset({*TABLES, *(name.partition("(")[0] for name in TABLE_FUNCTIONS | SCALAR_FUNCTIONS)})
 
 ROOT_ONLY: Final = frozenset({"requests", "raft_log"})
+NOT_EXPORTED: Final = frozenset({"change_log"})
+"""It compares values in Python."""
 
 OF_REVISIONS: Final = frozenset(
     {"history", "history_with_previous", "history_of", "prefixes", "lifetimes", "kubernetes_history"}
 )
 """Tables that a gap makes incomplete. States are complete outside a gap, and refused inside."""
 
-OF_STATES: Final = frozenset({"kv", "kv_at", "kv_as_of", "changes", "leases", "revision_at"})
-"""The other tables that read the history's rows."""
+OF_STATES: Final = frozenset({"kv", "kv_at", "kv_as_of", "changes", "leases", "revision_at", "change_log"})
+"""The other tables that read the history's rows. `change_log` shows its gaps as rows."""
+
+WITH_TIMES: Final = (OF_REVISIONS - {"prefixes"}) | {"kv", "kv_at", "kv_as_of"}
+"""The tables that have `TIME_COLUMNS`, without saying in their rows which times are in doubt."""
 
 OF_TIMES: Final = frozenset({"kv_as_of", "changes", "revision_at"})
 """Functions that take a time, and so need `GapTime`."""
@@ -98,24 +107,28 @@ TIME_COLUMNS: Final = frozenset({"committed_at", "created_at", "deleted_at", "du
 OF_MEMBERS: Final = frozenset({"leases", "members"})
 """Tables without a history: they are fetched from a member when a query begins."""
 
-PYTHON_FUNCTIONS: Final = {
+PYTHON_FUNCTIONS: Final[dict[str, tuple[Callable[..., str | None], Sequence[str]]]] = {
     "decode_kubernetes": (object_json, ("BLOB", "BIGINT")),
     "identify_kubernetes": (identity_json, ("BLOB",)),
+    "compare_values": (fields_json, ("BLOB", "BLOB", "BOOLEAN", "BOOLEAN")),
 }
 """What the statements call, with the types of the parameters. Users' SQL cannot call them."""
 
 _NEEDS: Final = {
     "leases": {"kv"},
     "kubernetes_history": {"changed_paths", "store.differences", "store.identity"},
+    "change_log": {"changed_paths", "store.differences", "store.identity", "store.change_log"},
     "changed_paths": {"store.differences"},
     "json_changes": {"store.differences"},
 }
 
+_NO_TIMELINE: Final = Timeline()
 _IS_PROTOBUF: Final = f"value[:{len(MAGIC)}] = unhex('{MAGIC.hex()}')"
 _EXPIRY_AUTHOR: Final = f"decode(unhex('{EXPIRY_AUTHOR.encode().hex()}'))"
 _OBSERVED_AUTHOR: Final = f"decode(unhex('{OBSERVED_AUTHOR.encode().hex()}'))"
 _LATE_AUTHOR: Final = f"decode(unhex('{LATE_AUTHOR.encode().hex()}'))"
 _IS_OWN: Final = f"author NOT IN ({_OBSERVED_AUTHOR}, {_LATE_AUTHOR})"
+_IS_ON_TIME: Final = f"author IS DISTINCT FROM {_LATE_AUTHOR}"
 _LEASE_EXPIRED: Final = f"""CASE WHEN tombstone AND sub IS DISTINCT FROM {LOST_DELETION_SUB} AND {_IS_OWN}
     THEN author = {_EXPIRY_AUTHOR} END"""
 _TIME_SOURCE: Final = f"""CASE author WHEN {_OBSERVED_AUTHOR} THEN 'observed' WHEN {_LATE_AUTHOR} THEN 'late'
@@ -151,7 +164,7 @@ class GapTime(NamedTuple):
 def may_use_times(sql: str) -> bool:
     """Whether a statement needs the history's timeline."""
     lowered = sql.lower()
-    return any(name in lowered for name in OF_TIMES | TIME_COLUMNS)
+    return any(name in lowered for name in (*OF_TIMES, *TIME_COLUMNS, "change_log"))
 
 
 def _text(column: str) -> str:
@@ -178,8 +191,9 @@ def statements(
     exported: str = "",
     unknown_times: Sequence[UnknownTime] = (),
     has_pairs: bool = False,
-    suspects: Sequence[Suspect] = (),
     withheld: str = "",
+    timeline: Timeline = _NO_TIMELINE,
+    gap_spans: Sequence[GapTime] = (),
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -188,7 +202,8 @@ def statements(
     `gap_times` is given for a user who may not read all rows: then `store.sealed` replaces the files.
     `exported` is a FROM clause with `EXPORT_COLUMNS`: it replaces files and tail, and needs no Python.
     A state in one of the `unknown_times` raises an error with its text. With `has_pairs`,
-    `history_with_previous` has only the changes that the relation `store.pairs` lists: see `narrowing`."""
+    `history_with_previous` has only the changes that the relation `store.pairs` lists: see `narrowing`.
+    `gap_spans` is needed for `change_log`."""
     identity = "decoded" if exported else "identify_kubernetes(value)"
     with_previous = _LISTED_WITH_PREVIOUS if has_pairs else _with_previous()
     made = {
@@ -205,11 +220,15 @@ def statements(
         "changed_paths": json_paths.CHANGED_PATHS,
         "json_changes": json_paths.JSON_CHANGES,
         "store.identity": _json_macro("identity_json", "value, decoded", identity),
-        "kubernetes_history": kubernetes_history(_with_previous(OBJECTS)),
         **_SIDES,
         "gaps": _gaps(gaps),
         "requests": _requests(request_files),
     }
+    if "kubernetes_history" in names:
+        made["kubernetes_history"] = kubernetes_history(_with_previous(objects()))
+    if "change_log" in names:
+        made["store.change_log"] = change_log.inner_macro(gap_spans, timeline, _HISTORY_COLUMNS)
+        made["change_log"] = change_log.MACRO
     wanted = set(names).union(*(_NEEDS.get(name, ()) for name in names))
     chosen = [statement for name, statement in made.items() if name in wanted]
     if any("store.value_json" in statement for statement in chosen):
@@ -218,7 +237,7 @@ def statements(
     rows = _exported_rows(exported) if exported else _rows(parts) if gap_times is None else _READABLE_ROWS
     if withheld:  # the optimizer drops the column, and so the error, if the query does not need it
         rows = rows.replace(_SHOWN["value"], f"error({literal(WITHHELD_MARK + withheld)})::BLOB AS value")
-    return [rows, _dated(suspects), *_revisions(position, gaps, gap_times, unknown_times), *chosen]
+    return [rows, _dated(timeline.suspects), *_revisions(position, gaps, gap_times, unknown_times), *chosen]
 
 
 def _gaps(gaps: Sequence[Gap]) -> str:
@@ -442,8 +461,9 @@ _LIFETIMES: Final = f"""CREATE VIEW lifetimes AS
     FROM (SELECT *, lead(struct_pack(main, time_ms, tombstone, lease_expired))
                 OVER (PARTITION BY key, key_text ORDER BY main) AS after
           FROM (SELECT key, key_text, tombstone, max(create_revision) AS create_revision, max(main) AS main,
-                    max(version) AS writes, arg_max(lease, main) AS lease, max(time_ms) AS time_ms,
-                    min(time_ms) FILTER (main = create_revision) AS created_ms,
+                    max(version) AS writes, arg_max(lease, main) AS lease,
+                    max(time_ms) FILTER ({_IS_ON_TIME}) AS time_ms,
+                    min(time_ms) FILTER (main = create_revision AND {_IS_ON_TIME}) AS created_ms,
                     any_value({_LEASE_EXPIRED}) AS lease_expired
                 FROM store.rows
                 GROUP BY key, key_text, tombstone, CASE WHEN tombstone THEN main ELSE create_revision END))

@@ -34,11 +34,7 @@ def test_log_names_the_manager_and_diff_shows_only_the_changed_field(tmp_path):
             options = [*arguments, f"--endpoints={port.gateway.address}"]
             return CliRunner().invoke(app, options, catch_exceptions=False).stdout.splitlines()
 
-        assert run("log", KEY)[0].endswith("by resizer  changed spec.size")
-        assert [line.split() for line in run("diff", "2", "3")] == [
-            ["~", KEY],
-            ["-", '"size":', "1"],
-            ["+", '"size":', "2"],
-        ]
+        assert run("log", KEY)[0].endswith("Widget  by resizer  spec.size: 1 → 2")
+        assert run("diff", "2", "3") == [f"~ {KEY}", "    spec.size: 1 → 2"]
         assert run("log", "/manifest")[0].endswith(manifest)
     store.close()

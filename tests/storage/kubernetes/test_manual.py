@@ -78,21 +78,16 @@ def test_the_commands_of_the_page(served):
     run, revisions = served
     lines = example("kubernetes-history.md", "etcray log").splitlines()
     log, values, diff = (run(*shlex.split(line, comments=True)[1:]).splitlines() for line in lines)
-    assert '{"apiVersion": "apps/v1", "kind": "Deployment"' in log[-2]
-    assert log[-2].endswith("by kubectl  changed metadata.generation, spec.replicas")
+    assert log[-2].endswith("v2  Deployment  by kubectl  spec.replicas: 2 → 5")
     assert [json.loads(line[line.index("{") :]) for line in reversed(values)] == [
         shown(place, revision) for place, revision in enumerate(revisions)
     ]
     assert json.loads("".join(line.removeprefix("    + ") for line in diff[1:])) == shown(-1, revisions[-1])
 
 
-def test_diff_shows_the_changed_lines_and_json_the_whole_objects(served):
+def test_diff_shows_the_changed_fields_and_json_the_whole_objects(served):
     run, (first, second, *_) = served
-    assert [" ".join(line.split()) for line in run("diff", str(first), str(second)).splitlines()[1:]] == [
-        *('- "generation": 1,', '+ "generation": 2,'),
-        *(f'- "resourceVersion": "{first}",', f'+ "resourceVersion": "{second}",'),
-        *('- "replicas": 2,', '+ "replicas": 5,'),
-    ]
+    assert run("diff", str(first), str(second)).splitlines()[1:] == ["    spec.replicas: 2 → 5"]
     [change] = json.loads(run("diff", str(first), str(second), "--json"))["changes"]
     assert change["old_value_json"] == shown(0, first, with_managers=True)
     assert change["new_value_json"] == shown(1, second, with_managers=True)

@@ -7,6 +7,7 @@ import json
 import duckdb
 import pytest
 
+from etcray_storage.lineage import DROPPED_VALUE
 from etcray_storage.query.schema import EXPORT_COLUMNS, statements
 from tests.history.model import Model, ask, open_store, rows_of, table_of
 from tests.storage.kubernetes.scenario import recorded, stored_part
@@ -73,7 +74,7 @@ def check_view(rows, records):
 
 def test_the_view_has_what_kubectl_showed_and_who_changed_it(store):
     rows = table_of(ask(store, "FROM kubernetes_history")).to_pylist()
-    assert len(rows) == len(recorded())
+    assert len(rows) == len(recorded()) + 2  # the encrypted and the broken one
     check_view(rows, recorded())
 
 
@@ -130,6 +131,17 @@ def test_a_removed_value_shows_nowhere(tmp_path):
         WHERE mod_revision IN (?, ?) ORDER BY mod_revision"""
     assert rows_of(ask(store, sql, *revisions[1:3])) == [(True, False, None), (False, True, None)]
     store.close()
+
+
+@pytest.mark.parametrize("value", [None, DROPPED_VALUE, b"k8s:enc:aescbc:v1:key1:\xff"])
+def test_objects_without_a_readable_value_keep_their_rows(store, tmp_path, value):
+    model = recorded_model()
+    model.rows = [row if row.tombstone else row._replace(value=value) for row in model.rows]
+    without = store_of(tmp_path, model)
+    sql = """SELECT key, mod_revision, op, nullif(kind, 'Cart'), namespace, name FROM kubernetes_history
+        ORDER BY ALL"""  # the key of a custom resource does not tell its kind
+    assert rows_of(ask(without, sql)) == rows_of(ask(store, sql))
+    without.close()
 
 
 @pytest.mark.slow

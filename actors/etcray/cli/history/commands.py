@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from datetime import datetime
 from typing import Annotated
 
 import typer
@@ -90,9 +91,42 @@ def sql(
     program.run(text, parameter or [], chosen, output, at, asked)
 
 
+Since = Annotated[
+    str | None,
+    typer.Option(
+        "--since",
+        metavar="WHEN",
+        help="Start at this time (14:00, '2026-12-20 14:00', or 10m for ten minutes ago), or after this "
+        "revision.",
+    ),
+]
+Until = Annotated[str | None, typer.Option("--until", metavar="WHEN", help="End at this time or revision.")]
+Namespaces = Annotated[
+    list[str] | None,
+    typer.Option("--namespace", metavar="NAME", help="Only Kubernetes objects in this namespace."),
+]
+Kinds = Annotated[
+    list[str] | None, typer.Option("--kind", metavar="KIND", help="Only Kubernetes objects of this kind.")
+]
+Managers = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--manager", metavar="NAME", help="Only changes by this field manager, or for other keys this user."
+    ),
+]
+Shown = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--show", metavar="WHAT", help="Also show hidden changes: events, leases, status, initial or all."
+    ),
+]
+
+
 @app.command()
 def log(
-    key: Key,
+    key: Annotated[
+        str | None, typer.Argument(metavar="KEY", help="Default: all keys.", show_default=False)
+    ] = None,
     prefix: Prefix = False,
     limit: Annotated[
         int, typer.Option("--limit", "-n", help="Show only this many of the newest changes; 0 shows all.")
@@ -108,31 +142,51 @@ def log(
             "values, then wait for more.",
         ),
     ] = False,
-    since: Annotated[
-        int | None,
-        typer.Option("--since", metavar="REVISION", min=0, help="With --follow: start after this revision."),
-    ] = None,
+    since: Since = None,
+    until: Until = None,
+    namespace: Namespaces = None,
+    kind: Kinds = None,
+    manager: Managers = None,
+    show: Shown = None,
     *,
     at: PatientAt,
 ) -> None:
-    """Show the changes of a key, newest first, with their time and author."""
-    from etcray.cli.history import follow as history_follow
-    from etcray.cli.history import key_log
+    """Show what changed, when, and who changed it.
 
+    With KEY alone, it shows that key's versions, newest first. Without KEY, or with a time or a filter, it
+    shows a timeline: oldest first, with the changed fields. Filters take several values, separated by commas;
+    a value after ! is excluded.
+    """
+    from etcray.cli.history import change_log, key_log, moments
+    from etcray.cli.history import follow as history_follow
+
+    if limit < 0:
+        raise OptionsError(f"--limit must not be negative, got {limit}")
+    span = moments.parse_range(since, until, datetime.now())
+    filters = change_log.Filters(*(",".join(one or ()) for one in (namespace, kind, manager, show)))
     if follow:
-        history_follow.follow(key, at, since=since, limit=limit, full=values, stale=stale)
-    elif since is not None:
-        raise OptionsError("--since needs --follow")
+        if until is not None or any(filters):
+            raise OptionsError(
+                "--follow cannot be used with --until, --namespace, --kind, --manager or --show"
+            )
+        history_follow.follow(key or "", at, since=span[0], limit=limit, full=values, stale=stale)
+    elif key is None or span != (None, None) or any(filters):
+        change_log.log(key, at, span, filters, prefix=prefix, limit=limit, full=values, stale=stale)
     else:
         key_log.log(key, at, prefix=prefix, limit=limit, full=values, stale=stale)
 
 
 @app.command()
 def diff(
-    from_revision: Annotated[int, typer.Argument(metavar="REVISION1", show_default=False)],
+    from_revision: Annotated[
+        str,
+        typer.Argument(
+            metavar="FROM", help="A revision, or a time as for `etcray log --since`.", show_default=False
+        ),
+    ],
     to_revision: Annotated[
-        int | None,
-        typer.Argument(metavar="REVISION2", help="Default: the current revision.", show_default=False),
+        str | None,
+        typer.Argument(metavar="TO", help="Default: the current revision.", show_default=False),
     ] = None,
     prefix: Annotated[str, typer.Option("--prefix", help="Only keys with this prefix.")] = "",
     stat: Annotated[
@@ -142,10 +196,12 @@ def diff(
     *,
     at: PatientAt,
 ) -> None:
-    """Show the differences between two revisions."""
-    from etcray.cli.history import key_log
+    """Show the differences between two revisions or times: by path for JSON, and by line for text."""
+    from etcray.cli.history import key_log, moments
 
-    key_log.diff(from_revision, to_revision, at, prefix=prefix, stat=stat, stale=stale)
+    since, until = moments.parse_range(from_revision, to_revision, datetime.now())
+    assert since is not None, "FROM is required"
+    key_log.diff(since, until, at, prefix=prefix, stat=stat, stale=stale)
 
 
 @history_app.command()

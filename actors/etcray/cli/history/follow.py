@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import os
 import sys
+from datetime import datetime
 from typing import Any
 
 from etcray.cli.client_options import At
-from etcray.cli.history.key_log import key_condition, log_json, log_line, shown_value
+from etcray.cli.history.key_log import changed_fields, key_condition, log_json, log_line, shown_value
+from etcray.cli.history.moments import Moment
+from etcray.cli.history.sql import warn_of_gaps
 from etcray.cli.interrupts import until_interrupted
 from etcray.cli.output import print_json
 from etcray.client import Change, Client, HistoryGapError
@@ -15,14 +18,17 @@ from etcray.errors import CommandFailedError, OptionsError
 from etcray.support.terminal import say
 
 
-def follow(prefix: str, at: At, *, since: int | None, limit: int, full: bool, stale: bool) -> None:
+def follow(prefix: str, at: At, *, since: Moment | None, limit: int, full: bool, stale: bool) -> None:
     """Print changes until interrupted. Raises OptionsError, CommandFailedError or EtcrayError."""
     if stale:
         raise OptionsError("--stale cannot be used with --follow")
-    if limit < 0 or (limit and since is not None):
-        raise OptionsError("--limit must not be negative, and cannot be used with --since")
+    if limit and since is not None:
+        raise OptionsError("with --follow, --limit cannot be used with --since")
     key = os.fsencode(prefix)
     with until_interrupted(), at.client() as client:
+        if isinstance(since, datetime):
+            warn_of_gaps(found := client.sql("SELECT revision_at(?)", [since]))
+            since = int(found.fetchall()[0][0])
         try:
             for change in client.changes(key, since=_start(client, key, limit) if since is None else since):
                 _print(change, at, full)
@@ -67,6 +73,8 @@ def _print(change: Change, at: At, full: bool) -> None:
     else:
         line = log_line(row, with_key=True, full=full)
         if change.previous_revision:
-            line += f"  (was: {shown_value(change.previous_value, change.previous_revision, full=full)})"
+            line += changed_fields(change.previous_value, change.value, full=full) or (
+                f"  (was: {shown_value(change.previous_value, change.previous_revision, full=full)})"
+            )
         say(line)
     sys.stdout.flush()

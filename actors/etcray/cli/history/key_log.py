@@ -1,4 +1,4 @@
-"""`etcray log KEY` and `etcray diff REVISION1 REVISION2`."""
+"""`etcray log KEY` and `etcray diff FROM TO`."""
 
 from __future__ import annotations
 
@@ -10,28 +10,29 @@ import sys
 from typing import Any, Final
 
 from etcray.cli.client_options import At
+from etcray.cli.history.moments import Moment
 from etcray.cli.history.sql import Asked, ask, warn_of_gaps
 from etcray.cli.output import print_json
 from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
+from etcray_storage.field_changes import Field, compare
 from etcray_storage.kubernetes import MAGIC, object_json
 from etcray_storage.query.result_types import timeline_in
 
 ROWS_MAX: Final = 1_000_000
 VALUE_CHARACTERS: Final = 60
 """How many characters of a value are shown without --values."""
-PATHS_MAX: Final = 4
-"""Changed paths shown for a change of a Kubernetes object."""
+FIELD_CHARACTERS: Final = 100
+"""How many characters of a changed field are shown in a line of `log KEY`."""
 ERASED: Final = "(erased)"
 
-# A pattern, because the history of an earlier version lacks the last two columns.
-_LOG: Final = """SELECT mod_revision, sub_revision, committed_at, op, key, version, lease, author,
-    COLUMNS('^(value|lease_expired|time_source)$')
+_LOG: Final = """SELECT mod_revision, sub_revision, committed_at, op, key, version, lease, author, value,
+    lease_expired, time_source
     FROM history WHERE {condition} ORDER BY mod_revision DESC, sub_revision DESC"""
 
-_MANAGERS: Final = """SELECT mod_revision, field_manager, changed_paths FROM kubernetes_history
+_MANAGERS: Final = """SELECT mod_revision, field_manager, previous_object, object FROM kubernetes_history
     WHERE key = ? AND mod_revision >= ?"""
 
 _DIFF: Final = """SELECT key, change, old_value, new_value, old_mod_revision, new_mod_revision
@@ -40,8 +41,6 @@ _DIFF: Final = """SELECT key, change, old_value, new_value, old_mod_revision, ne
 
 def log(key: str, at: At, *, prefix: bool, limit: int, full: bool, stale: bool) -> None:
     """Every change of a key, or of all keys with a prefix, the newest first."""
-    if limit < 0:
-        raise OptionsError(f"--limit must not be negative, got {limit}")
     condition, parameters = key_condition(os.fsencode(key), prefix=prefix)
     query = _LOG.format(condition=condition) + (f" LIMIT {limit}" if limit else "")
     rows, revision = _rows(query, parameters, at, stale)
@@ -55,15 +54,12 @@ def log(key: str, at: At, *, prefix: bool, limit: int, full: bool, stale: bool) 
         say(f"no changes to {text_of(os.fsencode(key))} up to revision {revision}", sys.stderr)
 
 
-def diff(first: int, last: int | None, at: At, *, prefix: str, stat: bool, stale: bool) -> None:
-    """The keys that differ between two revisions."""
-    if first < 1 or (last is not None and last < first):
-        raise OptionsError(
-            f"REVISION1 must be at least 1 and REVISION2 must not be lower; got {first} and {last}"
-        )
+def diff(since: Moment, until: Moment | None, at: At, *, prefix: str, stat: bool, stale: bool) -> None:
+    """The keys that differ between two revisions or times."""
     condition, parameters = key_condition(os.fsencode(prefix), prefix=True)
-    if last is None:
-        _, last = _rows("SELECT 1", [], at, stale)
+    first, last = (_revision(one, at, stale) for one in (since, until))
+    if first < 1 or last < first:
+        raise OptionsError(f"FROM must be at least revision 1, and TO not before it; got {first} and {last}")
     rows, _ = _rows(_DIFF.format(first=first, last=last, condition=condition), parameters, at, stale)
     if at.json:
         print_json(
@@ -99,22 +95,55 @@ def _rows(query: str, parameters: list[Any], at: At, stale: bool) -> tuple[list[
     table = result.arrow()
     rows = table.to_pylist()
     for one in timeline_in(table.schema.metadata).suspects:
-        if any(one.first <= row["mod_revision"] <= one.last for row in rows):
+        if any(one.first <= row.get("mod_revision", 0) <= one.last for row in rows):
             say(f"Warning: {one.reason}", sys.stderr)
     return rows, result.revision
 
 
+def _revision(moment: Moment | None, at: At, stale: bool) -> int:
+    if moment is None:
+        return _rows("SELECT 1", [], at, stale)[1]
+    if isinstance(moment, int):
+        return moment
+    return int(_rows("SELECT revision_at(?) AS revision", [moment], at, stale)[0][0]["revision"])
+
+
 def _kubernetes_notes(rows: list[dict[str, Any]], at: At, stale: bool) -> dict[int, str]:
-    """The field manager and changed paths of each revision of a Kubernetes object."""
-    if not any("lease_expired" in row and _kubernetes_object(row["value"], 0) for row in rows):
+    """The field manager and changed fields of each revision of a Kubernetes object."""
+    if not any(_kubernetes_object(row["value"], 0) for row in rows):
         return {}
+    with at.client() as client:  # the first query has given the warnings
+        asked = Asked(stale, ROWS_MAX, client.timeout)
+        found = ask(client, _MANAGERS, [rows[-1]["key"], rows[-1]["mod_revision"]], asked)
     notes = {}
-    for row in _rows(_MANAGERS, [rows[-1]["key"], rows[-1]["mod_revision"]], at, stale)[0]:
-        paths = [path.removeprefix("$.") for path in row["changed_paths"] or ()]
-        more = f" and {len(paths) - PATHS_MAX} more" if len(paths) > PATHS_MAX else ""
-        by = f"  by {row['field_manager']}" if row["field_manager"] else ""
-        notes[row["mod_revision"]] = by + (f"  changed {', '.join(paths[:PATHS_MAX])}{more}" if paths else "")
+    for revision, manager, old, new in found:
+        notes[revision] = f"  by {manager}" if manager else ""
+        if old and new:
+            notes[revision] += changed_fields(old.encode(), new.encode(), full=False)
     return notes
+
+
+def changed_fields(old: bytes | None, new: bytes | None, *, full: bool) -> str:
+    """For the end of a line of `log`. Empty unless both are Kubernetes objects that are not shown in full."""
+    if full or not (_kubernetes_object(old, 0) and _kubernetes_object(new, 0)):
+        return ""
+    compared = compare(_as_kubectl_shows(old, 0), _as_kubectl_shows(new, 0), is_object=True, whole=False)
+    if compared.is_status:
+        return "  status changed" if compared.fields else "  only bookkeeping changed"
+    more = len(compared.fields) - 1 + compared.more
+    first = _beginning(field_lines(compared.fields[0])[0].removesuffix(":"), FIELD_CHARACTERS)
+    return f"  {first}, and {more} more" if more else f"  {first}"
+
+
+def field_lines(field: Field) -> list[str]:
+    """`spec.replicas: 2 → 0`, or the path and then the lines that differ."""
+    if field.lines is not None:
+        return [f"{field.path}:", *(f"  {line}" for line in field.lines)] if field.path else field.lines
+    if not field.path and field.change != "changed":
+        return [f"+ {field.new}" if field.old is None else f"- {field.old}"]
+    sides = " → ".join("(none)" if one is None else one for one in (field.old, field.new))
+    path = f"{field.path} (order)".lstrip() if field.change == "reordered" else field.path
+    return [f"{path}: {sides}" if path else sides]
 
 
 def _kubernetes_object(value: bytes | None, revision: int | None) -> dict[str, Any] | None:
@@ -162,26 +191,28 @@ def log_line(row: dict[str, Any], *, with_key: bool, full: bool) -> str:
 
 def shown_value(value: bytes | None, revision: int | None = None, *, full: bool) -> str:
     """The value of a put, for one line of `log`."""
+    if not full and (found := _kubernetes_object(value, revision)):
+        return str(found["kind"])
     shown = _as_kubectl_shows(value, revision)
     text = ERASED if shown is None else text_of(shown)
     return text if full else _beginning(text)
 
 
-def _beginning(text: str) -> str:
+def _beginning(text: str, most: int = VALUE_CHARACTERS) -> str:
     line = text.replace("\n", "⏎")
-    return line if len(line) <= VALUE_CHARACTERS else f"{line[: VALUE_CHARACTERS - 1]}…"
+    return line if len(line) <= most else f"{line[: most - 1]}…"
 
 
 def log_json(row: dict[str, Any]) -> dict[str, Any]:
-    texts = {**_texts(row, "key"), **_texts(row, "value")}
+    texts = {**texts_json(row, "key"), **texts_json(row, "value")}
     if "previous_value" not in row:
         return {**json_value({**row, **texts}), **_decoded(row, "")}
-    texts |= _texts(row, "previous_value")
+    texts |= texts_json(row, "previous_value")
     return {**json_value({**row, **texts}), **_decoded(row, ""), **_decoded(row, "previous_")}
 
 
 def _diff_json(row: dict[str, Any]) -> dict[str, Any]:
-    texts = {**_texts(row, "key"), **_texts(row, "old_value"), **_texts(row, "new_value")}
+    texts = {**texts_json(row, "key"), **texts_json(row, "old_value"), **texts_json(row, "new_value")}
     return {**json_value({**row, **texts}), **_decoded(row, "old_"), **_decoded(row, "new_")}
 
 
@@ -190,7 +221,7 @@ def _decoded(row: dict[str, Any], side: str) -> dict[str, Any]:
     return {} if found is None else {f"{side}value_json": found}
 
 
-def _texts(row: dict[str, Any], name: str) -> dict[str, Any]:
+def texts_json(row: dict[str, Any], name: str) -> dict[str, Any]:
     """A column's JSON fields, as in all commands: text if it is UTF-8, else null and the bytes in base64."""
     raw = row[name]
     try:
@@ -209,6 +240,11 @@ def _diff_head(row: dict[str, Any]) -> str:
 def _diff_lines(row: dict[str, Any]) -> list[str]:
     sides = [(row[f"{side}_value"], row[f"{side}_mod_revision"]) for side in ("old", "new")]
     before, after = (_as_kubectl_shows(value, revision, indent=4) for value, revision in sides)
+    if before is not None and after is not None:
+        is_object = all(_kubernetes_object(*side) for side in sides)
+        fields = compare(before, after, is_object=is_object, whole=True).fields
+        if (is_object or fields) and all(field.path for field in fields):
+            return [_diff_head(row), *(f"    {line}" for field in fields for line in field_lines(field))]
     old_erased, new_erased = ([ERASED] if value is None and revision else [] for value, revision in sides)
     lines = [*(f"- {line}" for line in old_erased), *changed_lines(before, after)]
     lines += [f"+ {line}" for line in new_erased]
