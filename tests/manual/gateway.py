@@ -46,9 +46,11 @@ DESCRIPTIONS = {
     "for [Prometheus service discovery](../monitoring.md#prometheus).",
     "/sql": "[Run a SQL query](../http-api.md#sql-queries).",
     "/tree": "[List one level of the key tree](../http-api.md#key-tree).",
+    "/kubernetes/decode": "[Decode a Kubernetes object](../http-api.md#kubernetes-objects).",
     "/watchers": "[Count this gateway's watchers by prefix](../http-api.md#watcher-counts).",
     "/cluster": "[Cluster status and recent events](../http-api.md#cluster-status).",
     "/cluster/status": "[Cluster status that needs no supervisor](../http-api.md#cluster-status).",
+    "/cluster/source": "[Whether this is a copy, and its lag](../http-api.md#cluster-status).",
     "/cluster/changes": "[Change the membership](../http-api.md#membership-changes).",
 }
 """Add a line here for each new route."""

@@ -12,7 +12,7 @@ from etcray.gateway.json.gateway import HTTP_STATUSES
 from etcray_storage.errors import EtcdError
 
 _JSON_API: Final = ("/v3/", "/v3beta/")
-_OWN: Final = ("/cluster", "/sql", "/tree", "/watchers")
+_OWN: Final = ("/cluster", "/kubernetes", "/sql", "/tree", "/watchers")
 """Prefixes of the paths that etcd does not have."""
 _MONITORING: Final = ("/metrics", "/health", "/livez", "/readyz")
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from etcray.gateway.api.health_checks import HealthChecks, add_health, tell_version
+from etcray.gateway.api.kubernetes import KubernetesApi
 from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.api.tree import TreeApi
 from etcray.gateway.api.watchers import WatchersApi
@@ -114,9 +115,11 @@ class GatewayServer:
         routes.add("GET, HEAD", "/version", tell_version)
         routes.add("POST", "/sql", self.sql.handle)
         routes.add("POST", "/tree", TreeApi(self.context, listener).handle)
+        routes.add("POST", "/kubernetes/decode", KubernetesApi(self.context).handle)
         routes.add("GET", "/watchers", WatchersApi(self.context, self.watches.hub).handle)
         routes.add("GET", "/cluster", cluster.show)
         routes.add("GET", "/cluster/status", self._status.handle)
+        routes.add("GET", "/cluster/source", self._status.handle_source)
         routes.add("POST", "/cluster/changes", cluster.change)
         self.member_ports = MemberPorts(self._router, self.context, self.metrics, traffic, self._tls)
         self.members = ClusterService(self.context, self.member_ports)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -28,13 +29,19 @@ def revisions(cluster: ServedCluster) -> Iterator[list[int]]:
         yield made
 
 
+def rows_of(page: Page) -> list[str]:
+    """The changes, without their times."""
+    texts = page.run("[...document.querySelectorAll('.changes tbody')].map((one) => one.innerText)")
+    return [re.sub(r"^[\d: -]+", "", " ".join(text.split())) for text in texts]
+
+
 def test_the_tree_is_shown_as_it_was(page: Page, revisions: list[int]) -> None:
     page.go(f"{page.address}#/time?prefix=/log/&at={revisions[1] + 1}")
     page.wait_for_text("log/", ".tree")
     page.click("[role=treeitem]", "log/")
     page.wait_for_text("running", ".tree")
     assert "done" not in page.text(".tree")
-    page.type(str(revisions[0] + 1), ".moment input[type=number]")
+    page.type(str(revisions[0] + 1), ".moment.at input[type=number]")
     page.press("Enter")
     page.wait("!document.querySelector('.tree').innerText.includes('running')")
     assert "queued" in page.text(".tree")
@@ -46,10 +53,10 @@ def test_the_tree_is_shown_as_it_was(page: Page, revisions: list[int]) -> None:
 def test_writes_do_not_reset_a_field_that_is_being_edited(
     page: Page, cluster: ServedCluster, revisions: list[int], kind: str, begun: str
 ) -> None:
-    field = f"document.querySelector('.moment input[type={kind}]')"
+    field = f"document.querySelector('.moment.at input[type={kind}]')"
     page.go(f"{page.address}#/time")
     page.wait_for_text("log/", ".tree")
-    page.wait("document.querySelector('.moment input[type=datetime-local]').value")
+    page.wait("document.querySelector('.moment.at input[type=datetime-local]').value")
     page.run(f"{field}.focus(); {field}.value = '{begun}'")
     with Client(cluster.address) as client:
         for key in (f"/{kind}/first", f"/{kind}/second"):
@@ -58,7 +65,7 @@ def test_writes_do_not_reset_a_field_that_is_being_edited(
     assert page.run(f"{field}.value") == begun
     page.run(f"{field}.dispatchEvent(new Event('blur')); {field}.blur()")
     page.wait(f"{field}.value !== '{begun}'")
-    assert page.run("document.querySelector('.moment input[type=number]').value") == str(revision)
+    assert page.run("document.querySelector('.moment.at input[type=number]').value") == str(revision)
 
 
 def test_two_versions_are_compared_and_one_is_restored(
@@ -79,11 +86,10 @@ def test_two_versions_are_compared_and_one_is_restored(
 
 def test_what_changed_between_two_moments(page: Page, revisions: list[int]) -> None:
     page.go(f"{page.address}#/time?since={revisions[1]}&at={revisions[2]}")
-    page.wait_for_text("between revision")
-    assert page.text(".detail table").split() == [
-        *("Change", "Key", "Before", "After"),
-        *("changed", "/jobs/17/state", '{"state":', '"running"}', '{"state":', '"done"}'),
-        *("added", "/log/running", "x"),
+    page.wait_for_text("2 changes, oldest first")
+    assert rows_of(page) == [
+        'created /log/running "x"',
+        'changed /jobs/17/state state: "running" → "done"',
     ]
 
 
@@ -100,11 +106,11 @@ def test_changes_of_long_values_show_the_changed_paths(page: Page, cluster: Serv
         values = [one.value for one in recorded() if one.key == key]
         first, second = (client.put(key, value).revision for value in values[:2])
     page.go(f"{page.address}#/time?since={first}&at={second}")
-    page.wait_for_text("spec.replicas: 2", ".changes td:nth-child(3)")
-    assert page.text(".changes td:nth-child(4)").split("\n") == ["metadata.generation: 2", "spec.replicas: 5"]
-    page.run("document.querySelector('.changes a').click()")
+    page.wait_for_text("1 change,")
+    assert rows_of(page) == ["changed Deployment shop/web kubectl spec.replicas: 2 → 5"]
+    page.click(".changes a")
     page.wait_for_text("replicas: 5", ".difference")
-    assert '"kind":"Deployment"' in page.text(".versions")
+    assert "version 2 by kubectl spec.replicas: 2 → 5" in " ".join(page.text(".versions").split())
     page.click("a", "See it as it is now")
     page.wait_for_text("tier: frontend", "pre.value")
 
@@ -115,26 +121,26 @@ def test_an_erased_value_is_neither_compared_nor_restored(page: Page, cluster: S
         client.sql("SELECT 1")
     cluster.server.sql.channel._service.erase(EraseRequest(key=b"/erased"))
     page.go(f"{page.address}#/time?since={first}&at={second}")
-    page.wait_for_text("(erased)", ".changes td:nth-child(3)")
-    assert page.text(".changes td:nth-child(4)") == "new"
+    page.wait_for_text("the previous value is dropped, redacted, erased", ".changes")
     page.go(f"{page.address}#/time?key=/erased")
     page.wait_for_text(f"the value at revision {first} was erased")
     assert page.text(".versions").count("Restore") == 1
     assert "secret" not in page.text("body")
 
 
-def test_a_time_is_chosen_only_if_its_state_is_known(
+def test_a_time_whose_state_is_unknown_has_a_warning(
     page: Page, cluster: ServedCluster, revisions: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ancestors = Lineage().restored(1, -NO_TIME_MS, 1_500_000_000_000)  # a snapshot, restored in 2017
     monkeypatch.setattr(cluster.server.sql.channel._service._opened.store, "ancestors", ancestors)
     clock, number = (
-        f"document.querySelector('.moment input[type={kind}]')" for kind in ("datetime-local", "number")
+        f"document.querySelector('.moment.at input[type={kind}]')" for kind in ("datetime-local", "number")
     )
     page.go(f"{page.address}#/time?at={revisions[1]}")
     page.wait(f"{clock}?.value")
     page.run(f"{clock}.value = '2010-01-02T03:04:05'; {clock}.dispatchEvent(new Event('change'))")
-    page.wait("document.body.innerText.includes('come from a snapshot')")
-    assert page.run(f"{number}.value") == str(revisions[1])
+    page.wait_for_text("come from a snapshot", ".list")
+    page.wait_for_text("gap: ", ".changes")
     page.run(f"{clock}.value = '2020-01-02T03:04:05'; {clock}.dispatchEvent(new Event('change'))")
-    page.wait(f"{number}.value === '1'")
+    page.wait("!document.querySelector('.list').innerText.includes('snapshot')")
+    assert page.run(f"{number}.value") == "1"

@@ -74,8 +74,8 @@ PIECES = (
 
 def call(page: Page, module: str, function: str, inputs: list[Any]) -> Any:
     """What a function of a module returns for each input."""
-    script = f"import('/console/shared/{module}.js').then((it) => {json.dumps(inputs)}.map({function}))"
-    return page.run(script)
+    results = f"Promise.all({json.dumps(inputs)}.map({function}))"
+    return page.run(f"import('/console/shared/{module}.js').then((it) => {results})")
 
 
 def encoded(value: bytes) -> str:
@@ -98,7 +98,12 @@ def test_a_document_is_the_same_as_json_and_as_yaml(page: Page) -> None:
     values = [
         encoded(json.dumps(document, ensure_ascii=rng.random() < 0.5).encode()) for document in documents
     ]
-    views = call(page, "views", "(value) => it.viewsOf(value).slice(0, 2).map((view) => view.read())", values)
+    views = call(
+        page,
+        "views",
+        "async (value) => (await it.viewsOf(value)).slice(0, 2).map((view) => view.read())",
+        values,
+    )
     for document, (as_json, as_yaml) in zip(documents, views, strict=True):
         assert json.loads(as_json) == document
         assert yaml.safe_load(as_yaml) == document, as_yaml
@@ -108,7 +113,7 @@ def test_numbers_keep_their_digits_and_members_their_order(page: Page) -> None:
     (shown,) = call(
         page,
         "views",
-        "(value) => it.viewsOf(value)[0].read()",
+        "async (value) => (await it.viewsOf(value))[0].read()",
         [encoded(b'{"b":12345678901234567890.10,"2":1,"1":2}')],
     )
     assert shown == '{\n  "b": 12345678901234567890.10,\n  "2": 1,\n  "1": 2\n}'
@@ -121,8 +126,7 @@ def test_kubernetes_objects_are_decoded_as_in_sql(page: Page) -> None:
         if record.value and record.value[:3] == b"k8s"
     ]
     stored += [(value, 0) for value in (*(value for value, _ in CASES.values()), nested(100), *NOT_OBJECTS)]
-    page.run(f"import('/console/shared/views.js').then((it) => it.prepareViews('{encoded(stored[0][0])}'))")
-    read = "(pair) => it.viewsOf(...pair).map((view) => [view.name, view.read()])"
+    read = "async (pair) => (await it.viewsOf(...pair)).map((view) => [view.name, view.read()])"
     shown = call(page, "views", read, [(encoded(value), revision) for value, revision in stored])
     for pair, views in zip(stored, map(dict, shown), strict=True):
         if expected := object_json(*pair):
@@ -154,6 +158,16 @@ def test_a_large_comparison_shows_its_beginning_and_every_change_in_a_long_line(
     assert "new 1999" in shown[0]
     for word in ("old", "new"):
         assert f"…{'x' * 500}{word}{'y' * 500}…" in shown[1]
+
+
+def test_the_ticks_of_an_axis_differ(page: Page) -> None:
+    draw = """async (top) => {
+      const chart = it.lines([{ name: "a", points: [[0, 0], [top, top]] }], { x: "x", y: "y" });
+      document.body.append(chart);
+      while (!chart.querySelector("text")) await new Promise(requestAnimationFrame);
+      return [...chart.querySelectorAll("text")].slice(0, 3).map((one) => one.textContent);
+    }"""
+    assert call(page, "chart", draw, [0.25, 0.005]) == [["0", "0.05", "0.1"], ["0", "0.001", "0.002"]]
 
 
 def test_numbers_have_their_units(page: Page) -> None:

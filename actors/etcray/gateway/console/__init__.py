@@ -8,12 +8,13 @@ console costs nothing while no page is open. User data is always rendered as tex
 Design
 ------
 `pages` serves the files, with security headers. The page gets all data from public routes: JSON under /v3/,
-watches over WebSocket, and /sql. If it needs more, add a documented route. There is no framework: `element()`
-is enough for trees, lists and forms that change in few places.
+watches over WebSocket, /sql and others. If it needs more, add a documented route. There is no framework:
+`element()` is enough for trees, lists and forms that change in few places.
 
     static/main.js     the router: maps the URL `#/keys?key=/a` to the area `areas/keys.js`
     static/areas/      one module per area (tab), and a folder of that name for the parts of a large one
-    static/shared/     requests: `calls` (JSON, SQL), `store`, `watches`, `streams`, `session`, `permissions`
+    static/shared/     requests: `calls` (JSON, SQL), `store`, `watches`, `streams`, `session`, `source`,
+                       `permissions`
                        rendering: `dom`, `components`, `format`, `tree`, `diff`, `chart`, `live_table`
                        values: `bytes`, and `views` of them as JSON, YAML, hex and Kubernetes objects
     static/style.css   colours and shared styles

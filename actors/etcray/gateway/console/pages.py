@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Final
 
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, text_response
-from etcray_storage.kubernetes.table import TABLE_FILE
 
 PATH: Final = "/console/"
 _FILES: Final = Path(__file__).parent / "static"
@@ -16,7 +15,6 @@ _TYPES: Final = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
-    ".json": "application/json",
     ".svg": "image/svg+xml",
 }
 _POLICY: Final = "; ".join(
@@ -48,7 +46,7 @@ _GUARDS: Final = (
 def _files() -> dict[str, Path]:
     """By URL path. No other file can be requested."""
     found = {PATH + path.relative_to(_FILES).as_posix(): path for path in _FILES.rglob("*.*")}
-    return {"/": _FILES / "index.html", PATH + "kubernetes.json": TABLE_FILE, **found}
+    return {"/": _FILES / "index.html", **found}
 
 
 def find_page(request: HttpRequest) -> HttpResponse | None:

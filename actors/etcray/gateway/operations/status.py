@@ -51,6 +51,14 @@ class StatusApi:
         shown = {key: value for key, value in as_json(status).items() if is_root or key not in FOR_OPERATORS}
         return json_response(200, replace(view, conditions=status.conditions, supervised=shown))
 
+    async def handle_source(self, request: HttpRequest) -> HttpResponse:
+        """GET /cluster/source: whether this is a copy of another cluster, and how far behind it is."""
+        await self._is_root(await self._context.caller_of(request))
+        is_copy = self._context.dispatcher.is_read_only
+        seen = await self._history() if is_copy else None
+        follow = seen.follow if isinstance(seen, history.HistoryStatus) else None
+        return json_response(200, {"is_copy": is_copy, "follow": follow})
+
     async def conditions(self) -> Sequence[Condition]:
         """The supervisor's conditions, or else this gateway's. Anybody may cause this call, so concurrent
         callers share one."""

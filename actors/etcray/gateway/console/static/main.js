@@ -5,6 +5,7 @@ import { element } from "./shared/dom.js";
 import { showError } from "./shared/components.js";
 import { showTrouble } from "./shared/trouble.js";
 import { showSession } from "./shared/session.js";
+import { showSource } from "./shared/source.js";
 
 /**
  * What the module of an area exports.
@@ -85,5 +86,6 @@ async function open(name) {
 document.querySelector(".skip")?.addEventListener("click", () => place.focus());
 showTrouble();
 showSession();
+showSource();
 addEventListener("hashchange", show);
 show();

@@ -9,6 +9,7 @@ import { watch } from "../shared/watches.js";
 import { makeEditor } from "./sql/editor.js";
 import { makeGrid } from "./sql/grid.js";
 import { canPlot, makePlot } from "./sql/plot.js";
+import { isCopy } from "../shared/source.js";
 import { PREFIX, RANGE, readSaved, remove, save } from "./sql/saved.js";
 import { tables } from "./sql/schema.js";
 
@@ -47,6 +48,7 @@ export function open(place, signal) {
   const start = element("button", { type: "button", class: "primary", title: "Ctrl+Enter", onclick: run }, "Run");
   const stop = element("button", { type: "button", hidden: true, onclick: () => asking.abort() }, "Cancel");
   const keep = button("Save", () => save(editor.text.value, opened));
+  isCopy().then((is) => is && keep.remove());
   const state = element("p", { class: "quiet", role: "status" }, "Ctrl+Enter runs it, Ctrl+Space completes a word");
   const outcome = element("div", { class: "outcome" });
   const work = element(
@@ -215,5 +217,7 @@ function showSavedQueries(load, signal) {
     (revision) => watch(RANGE, revision + 1, () => refresh(), signal, () => refresh()),
     (error) => signal.aborted || fill(list, element("li", {}, error.status === FORBIDDEN ? hidden : showError(error))),
   );
-  return element("details", { class: "saved", open: innerWidth > 900 }, element("summary", {}, "Saved queries"), list);
+  const whole = element("details", { class: "saved", open: innerWidth > 900 }, element("summary", {}, "Saved queries"), list);
+  isCopy().then((is) => (whole.hidden = is)); // they are keys, which a copy cannot write
+  return whole;
 }

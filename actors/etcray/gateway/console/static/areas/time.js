@@ -1,43 +1,43 @@
 /**
- * The Time area: the key tree at a past revision, the versions of a key, and the changes between two revisions.
+ * The Time area: the key tree at a past revision, the versions of a key, and the changes in a range of time.
  */
 import { fromParameter, toParameter } from "../shared/bytes.js";
+import { isAbort } from "../shared/calls.js";
 import { showError } from "../shared/components.js";
-import { element, fill, go } from "../shared/dom.js";
+import { addressOf, element, fill, go } from "../shared/dom.js";
 import { levelsNow } from "../shared/store.js";
 import { Tree } from "../shared/tree.js";
 import { follow } from "../shared/watches.js";
-import { showChanges } from "./time/changes.js";
+import { Changes } from "./time/changes.js";
 import { Moment, showWrites } from "./time/moment.js";
-import { levelsAt, readExtent } from "./time/past.js";
+import { BARS, doubtOf, levelsAt, pointOf, readExtent } from "./time/past.js";
 import { showVersions } from "./time/versions.js";
 
 /** @import { Moved } from "../main.js" */
 /** @import { Extent } from "./time/past.js" */
 
 /** By default, changes are shown for this many revisions before the selected one. */
-const REVISIONS_COMPARED = 10_000;
+const REVISIONS_SHOWN = 1000;
 
-/** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
+/**
+ * The URL's `since` and `at` are each a revision or a time. Without `at`, the area shows the present and follows it.
+ * @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved}
+ */
 export function open(place, signal) {
   /** @type {Extent} */
   let extent = { first: 1, last: 1, begins: 0, ends: 0, bars: [] };
   let address = new URLSearchParams();
   let shown = "";
   let leaving = new AbortController();
+  let revision = 1;
+  let range = { since: "0", at: "1" };
 
-  // With no revision selected, show the latest and follow new ones.
-  const at = () => Math.min(Number(address.get("at")) || extent.last, extent.last);
-  const since = () => Math.min(Number(address.get("since")) || Math.max(extent.first, at() - REVISIONS_COMPARED), at());
-
-  const moment = new Moment("Moment", (revision) => go({ at: revision, new: null }), "Now", () => go({ at: null, new: null }), signal);
-  const before = new Moment(
-    "Compared with",
-    (revision) => go({ since: revision, old: null }),
-    "First",
-    () => go({ since: extent.first, old: null }),
-    signal,
-  );
+  const at = () => revision;
+  const choose = (/** @type {string | number | null} */ value) => go({ at: value, new: null });
+  const from = new Moment("since", "From", (value) => go({ since: value, old: null }), { label: "First", border: 0, value: 0 });
+  const to = new Moment("at", "To", choose, { label: "Now", border: BARS, value: null });
+  const changes = new Changes(() => new URL(addressOf("time", { ...Object.fromEntries(address), ...range }), location.href).href);
+  const doubt = element("p", { class: "notice warn", hidden: true });
   const writes = element("div", { class: "moment writes" });
   const [now, past] = [levelsNow(signal), levelsAt(at, signal)];
   const tree = new Tree(
@@ -50,55 +50,70 @@ export function open(place, signal) {
     "Keys at that moment",
   );
   const detail = element("section", { class: "detail", "aria-label": "Changes" });
-  const list = element("section", { class: "list" }, tree.head, tree.element);
+  const list = element("section", { class: "list" }, doubt, tree.head, tree.element);
   const panes = element("div", { class: "panes" }, list, detail);
-  place.append(element("section", { class: "moments", "aria-label": "Moments" }, writes, moment.element, before.element), panes);
+  place.append(element("section", { class: "moments", "aria-label": "Range of time" }, writes, from.element, to.element), panes);
 
   /** Render what the URL selects, if that has changed. */
   async function show() {
-    moment.show(extent, at());
-    before.show(extent, since());
-    showWrites(writes, extent, [since(), at()], (revision) => go({ at: revision, new: null }));
-    const [key, prefix] = [address.get("key"), address.get("prefix")];
-    panes.classList.toggle("has-choice", key !== null || prefix !== null);
-    before.element.hidden = key !== null; // its versions are compared in their list
-    const wanted = JSON.stringify([at(), since(), key, prefix, address.get("old"), address.get("new")]);
+    const [asked, until] = [address, AbortSignal.any([signal, leaving.signal])];
+    const [key, prefix] = [asked.get("key"), asked.get("prefix")];
+    const last = await pointOf(asked.get("at") ?? String(extent.last), extent, until);
+    const since = asked.get("since") ?? String(last.revision - REVISIONS_SHOWN > extent.first ? last.revision - REVISIONS_SHOWN : 0);
+    const first = await pointOf(since, extent, until);
+    [revision, range] = [last.revision, { since, at: asked.get("at") ?? String(last.revision) }];
+    from.show(extent, first);
+    to.show(extent, last);
+    showWrites(writes, extent, [key === null ? first.ms : extent.begins, last.ms], choose);
+    panes.classList.toggle("has-choice", key !== null || prefix !== null || asked.has("since"));
+    from.element.hidden = key !== null; // its versions are compared in their list
+    const wanted = `${revision} ${asked}`;
     if (wanted === shown) {
       return;
     }
     shown = wanted;
-    leaving.abort();
-    leaving = new AbortController();
-    const until = AbortSignal.any([signal, leaving.signal]);
-    if (key !== null) {
-      showVersions(detail, fromParameter(key), address, at(), until);
-    } else {
-      showChanges(detail, fromParameter(prefix ?? ""), since(), at(), until);
+    if (key === null && !changes.element.isConnected) {
+      fill(detail, changes.element);
     }
-    await tree.refresh();
-    const name = key ?? prefix;
-    await tree.reveal(name === null ? null : fromParameter(name));
+    await Promise.all([
+      key === null
+        ? changes.show(asked, fromParameter(prefix ?? ""), since, range.at, until)
+        : showVersions(detail, fromParameter(key), asked, revision, until),
+      showTree(key ?? prefix, asked.get("at"), until),
+    ]);
   }
 
+  /** The changes of a time are known also where its state is not. @param {string | null} name @param {string | null} moment @param {AbortSignal} until */
+  async function showTree(name, moment, until) {
+    const { text, isKnown } = moment === null ? { text: "", isKnown: true } : await doubtOf(moment, extent, until);
+    doubt.textContent = text;
+    doubt.hidden = !text;
+    tree.head.hidden = tree.element.hidden = !isKnown;
+    if (isKnown) {
+      await (isStarted ? tree.refresh() : tree.start());
+      isStarted = true;
+      await tree.reveal(name === null ? null : fromParameter(name));
+    }
+  }
+
+  /** @param {unknown} error */
+  const failed = (error) => signal.aborted || isAbort(error) || fill(panes, showError(error));
+  let [isRead, isStarted] = [false, false];
   const refresh = async () => {
     extent = await readExtent(signal);
-    await show();
+    isRead = true;
+    await show().catch((error) => isAbort(error) || Promise.reject(error));
     return extent.last;
   };
-  /** @param {unknown} error */
-  const failed = (error) => signal.aborted || fill(panes, showError(error));
-  let isRead = false;
-  refresh()
-    .then(() => tree.start())
-    .then(async () => {
-      isRead = true;
-      const { ranges = [] } = await now("", "", 1);
-      await follow(refresh, () => ranges, signal);
-    })
+  now("", "", 1)
+    .then(({ ranges = [] }) => follow(refresh, () => ranges, signal))
     .catch(failed);
 
   return (parameters) => {
     address = parameters;
+    shown = "";
+    leaving.abort();
+    leaving = new AbortController();
     if (isRead) {
       show().catch(failed);
     }

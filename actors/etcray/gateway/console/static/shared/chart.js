@@ -24,6 +24,10 @@ const TICK_PIXELS = { x: 90, y: 36 };
 export const SERIES_MAX = 8;
 export const BARS_MAX = 50;
 
+/** Small numbers keep enough digits to tell the ticks of an axis apart. */
+const numbers = new Intl.NumberFormat("en", { maximumFractionDigits: 2, maximumSignificantDigits: 3, roundingPriority: "morePrecision" });
+const number = (/** @type {number} */ value) => numbers.format(value);
+
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
 const HOUR = 60 * MINUTE;
@@ -94,7 +98,7 @@ export function liveLines(axes) {
 
 /** @param {Series[]} series @param {Axes} axes */
 function describe(series, axes) {
-  const format = axes.format ?? count;
+  const format = axes.format ?? number;
   const spans = series.map(({ name, points }) => {
     const values = points.map(([, y]) => y);
     return `${name} from ${format(least(values))} to ${format(most(values))}`;
@@ -105,7 +109,7 @@ function describe(series, axes) {
 /** @param {Series[]} series @param {Axes} axes @param {number} width @param {HTMLElement} readout */
 function draw(series, axes, width, readout) {
   const height = axes.height ?? 280;
-  const format = axes.format ?? count;
+  const format = axes.format ?? number;
   const xs = series.flatMap(({ points }) => [points[0][0], points[points.length - 1][0]]);
   const ys = series.flatMap(({ points }) => [least(points.map(([, y]) => y)), most(points.map(([, y]) => y))]);
   const x = scale(least(xs), most(xs), LEFT, width - RIGHT);
@@ -120,7 +124,7 @@ function draw(series, axes, width, readout) {
     ...yTicks.map((tick) => svg("line", { class: "rule", x1: LEFT, x2: width - RIGHT, y1: y(tick), y2: y(tick) })),
     ...yTicks.map((tick) => svg("text", { x: LEFT - 8, y: y(tick) + 4, "text-anchor": "end" }, format(tick))),
     ...xTicks.map((tick) => {
-      const text = axes.isTime ? timeFormat.format(tick) : count(tick);
+      const text = axes.isTime ? timeFormat.format(tick) : number(tick);
       const isLast = x(tick) > width - RIGHT - 20;
       const at = isLast ? { x: width - 1, "text-anchor": "end" } : { x: x(tick), "text-anchor": "middle" };
       return svg("text", { ...at, y: height - 8 }, text);
@@ -151,7 +155,7 @@ function draw(series, axes, width, readout) {
     const values = found
       .filter(({ point }) => point[0] === at)
       .map(({ name, point }) => (series.length > 1 ? `${name} ${format(point[1])}` : format(point[1])));
-    readout.textContent = `${axes.isTime ? new Date(at).toLocaleString("sv") : count(at)}: ${values.join(", ")}`;
+    readout.textContent = `${axes.isTime ? new Date(at).toLocaleString("sv") : number(at)}: ${values.join(", ")}`;
   }
 
   return { picture, read };
@@ -162,7 +166,7 @@ function draw(series, axes, width, readout) {
  * @param {[string, number][]} values
  * @param {{ format?: (value: number) => string }} [how]
  */
-export function bars(values, { format = count } = {}) {
+export function bars(values, { format = number } = {}) {
   const shown = values.slice(0, BARS_MAX);
   const largest = most(shown.map(([, value]) => Math.abs(value))) || 1;
   const rows = shown.map(([name, value]) => {

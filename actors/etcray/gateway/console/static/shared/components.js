@@ -6,6 +6,7 @@ import { element, fill } from "./dom.js";
 /** @import { Child } from "./dom.js" */
 
 const MESSAGE_SECONDS = 6;
+const BREAKABLE_MAX = 500;
 
 /** @param {unknown} error */
 export function textOf(error) {
@@ -22,6 +23,12 @@ export function tell(text, kind = "good") {
   const message = element("p", { class: `notice ${kind}` }, text);
   document.getElementById("messages")?.append(message);
   setTimeout(() => message.remove(), MESSAGE_SECONDS * 1000);
+}
+
+/** A key or path whose lines break after its separators, and not within a word. @param {string} text */
+export function breakable(text) {
+  const parts = text.slice(0, BREAKABLE_MAX).split(/(?<=[/.\]])(?!\.)/);
+  return element("span", {}, parts.flatMap((part, at) => (at ? [element("wbr"), part] : [part])), text.slice(BREAKABLE_MAX));
 }
 
 /** A link from the detail pane back to the list, for windows that fit only one of them. */

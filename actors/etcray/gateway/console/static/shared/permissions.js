@@ -3,6 +3,7 @@
  */
 import { call } from "./calls.js";
 import { userName } from "./session.js";
+import { isCopy } from "./source.js";
 
 /** @import { Base64 } from "./bytes.js" */
 
@@ -15,6 +16,9 @@ const PERMISSION_DENIED = 7;
  * @returns {Promise<boolean>}
  */
 export async function mayWrite(key, signal) {
+  if (await isCopy()) {
+    return false;
+  }
   const name = userName();
   try {
     if (name !== null) {

@@ -53,11 +53,6 @@ export function readJson(text) {
   return read();
 }
 
-/** @param {string} text @returns {Structure} */
-export function textNode(text) {
-  return { literal: JSON.stringify(text) };
-}
-
 /** @param {Structure} node @returns {string} */
 export function toJson(node, indent = "") {
   if ("literal" in node) {

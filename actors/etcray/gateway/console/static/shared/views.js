@@ -2,25 +2,26 @@
  * The formats in which a value can be shown.
  */
 import { toBytes, toText } from "./bytes.js";
-import { isKubernetes, loadTable, readKubernetes, withoutManagedFields } from "./kubernetes.js";
+import { post } from "./calls.js";
 import { readJson, toJson, toYaml } from "./structure.js";
 
 /** @import { Base64 } from "./bytes.js" */
+/** @import { Structure } from "./structure.js" */
 /** @typedef {{ name: string, read: () => string }} View */
 
 const HEX_BYTES_MAX = 65_536;
 const LINE = 16;
+const KUBERNETES = "k8s\0";
 
-/** Load what `viewsOf` needs for these values. @param {...(Base64 | null | undefined)} values */
-export async function prepareViews(...values) {
-  if (values.some((value) => value && isKubernetes(toBytes(value.slice(0, 8))))) {
-    await loadTable();
-  }
-}
-
-/** A value's formats, most readable first. @param {Base64 | undefined} value @param {number} [revision] The value's revision. @returns {View[]} */
-export function viewsOf(value, revision) {
-  const object = readKubernetes(toBytes(value), revision);
+/**
+ * A value's formats, most readable first.
+ * @param {Base64} value
+ * @param {number} [revision] The value's revision.
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<View[]>}
+ */
+export async function viewsOf(value, revision, signal) {
+  const object = atob(value.slice(0, 8)).startsWith(KUBERNETES) ? await decoded(value, revision, signal) : null;
   const text = object ? null : toText(value);
   const structure = text === null ? object : readJson(text);
   /** @type {View[]} */
@@ -38,6 +39,23 @@ export function viewsOf(value, revision) {
     views.push({ name: "Text", read: () => text });
   }
   return [...views, { name: "Hex", read: () => hexOf(toBytes(value)) }];
+}
+
+/** Null if it is no Kubernetes object after all. @param {Base64} value @param {number} [revision] @param {AbortSignal} [signal] */
+async function decoded(value, revision, signal) {
+  const response = await post("kubernetes/decode", JSON.stringify({ value, revision }), { signal, isRepeated: Boolean(signal) });
+  return readJson(await response.text());
+}
+
+/** @param {Structure} node @returns {Structure} */
+function withoutManagedFields(node, isMetadata = false) {
+  if (!("members" in node)) {
+    return node;
+  }
+  if (isMetadata) {
+    return { members: node.members.filter(([name]) => name !== '"managedFields"') };
+  }
+  return { members: node.members.map(([name, value]) => [name, name === '"metadata"' ? withoutManagedFields(value, true) : value]) };
 }
 
 /** A hex dump: offset, bytes, characters. @param {Uint8Array} bytes */

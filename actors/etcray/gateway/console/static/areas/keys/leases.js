@@ -6,6 +6,7 @@ import { call } from "../../shared/calls.js";
 import { backLink, showError } from "../../shared/components.js";
 import { addressOf, element, fill } from "../../shared/dom.js";
 import { count, duration } from "../../shared/format.js";
+import { isCopy } from "../../shared/source.js";
 
 const LEASES_MAX = 100;
 const KEYS_MAX = 20;
@@ -25,12 +26,19 @@ export function remainingOf(id, signal) {
     if (document.hidden) {
       return;
     }
+    if (await isCopy()) {
+      place.textContent = "it ends when it does at the source";
+      return;
+    }
     const { TTL = "0", grantedTTL = "0" } = await call("lease/timetolive", { ID: id }, signal);
     ends = Date.now() + Number(TTL) * 1000;
     granted = Number(grantedTTL);
     show();
   };
   const show = () => {
+    if (!ends) {
+      return;
+    }
     const left = Math.max(0, Math.round((ends - Date.now()) / 1000));
     place.textContent = left ? `${duration(left)} left of ${duration(granted)}` : "ended";
   };

@@ -3,18 +3,20 @@
  */
 import { nameOf, toBytes, toParameter, toText } from "../../shared/bytes.js";
 import { sql } from "../../shared/calls.js";
-import { backLink, button, copy, showError } from "../../shared/components.js";
+import { backLink, breakable, button, copy, showError } from "../../shared/components.js";
 import { addressOf, element, fill } from "../../shared/dom.js";
 import { bytes, count, several, time } from "../../shared/format.js";
 import { mayWrite } from "../../shared/permissions.js";
 import { readPair } from "../../shared/store.js";
-import { prepareViews, viewsOf } from "../../shared/views.js";
+import { viewsOf } from "../../shared/views.js";
 import { follow } from "../../shared/watches.js";
+import { showLate } from "../time/changes.js";
 import { deleteKey, editValue } from "./editing.js";
 import { remainingOf } from "./leases.js";
 
 /** @import { Base64 } from "../../shared/bytes.js" */
 /** @import { Pair } from "../../shared/store.js" */
+/** @import { View } from "../../shared/views.js" */
 
 /** Browsers need seconds to break a megabyte into lines. */
 const CHARACTERS_MAX = 100_000;
@@ -25,7 +27,7 @@ let preferred = "";
 /** Follow a key until the signal is aborted. @param {HTMLElement} place @param {Base64} key @param {AbortSignal} signal */
 export async function showKey(place, key, signal) {
   const content = element("div", { class: "content" });
-  fill(place, backLink(), element("h2", { class: "mono" }, nameOf(key)), content);
+  fill(place, backLink(), element("h2", { class: "mono" }, breakable(nameOf(key))), content);
   /** @type {boolean | undefined} */
   let isWritable;
   try {
@@ -33,8 +35,8 @@ export async function showKey(place, key, signal) {
       async () => {
         const { pair, revision } = await readPair(key, signal);
         isWritable ??= await mayWrite(key, signal); // after the first read, which may have asked for a login
-        await prepareViews(pair?.value);
-        fill(content, pair ? showPair(pair, isWritable, signal) : showNothing(key));
+        const views = pair ? await viewsOf(pair.value, pair.mod_revision, signal) : [];
+        fill(content, pair ? showPair(pair, views, isWritable, signal) : showNothing(key));
         return revision;
       },
       () => [{ key }],
@@ -53,8 +55,8 @@ function showNothing(key) {
   return element("p", { class: "notice" }, "There is no such key now. If there was one, see ", versions, ".");
 }
 
-/** @param {Pair} pair @param {boolean} isWritable @param {AbortSignal} signal */
-function showPair(pair, isWritable, signal) {
+/** @param {Pair} pair @param {View[]} views @param {boolean} isWritable @param {AbortSignal} signal */
+function showPair(pair, views, isWritable, signal) {
   const when = element("span");
   const lease =
     pair.lease === "0"
@@ -75,7 +77,7 @@ function showPair(pair, isWritable, signal) {
       fact("History", versions, ` since revision ${count(pair.create_revision)}`),
       fact("Lease", lease),
     ),
-    ...showValue(pair),
+    ...showValue(views),
     element(
       "div",
       { class: "buttons" },
@@ -93,17 +95,16 @@ function fact(name, ...content) {
 
 /** Members do not know when a revision was made; the history does. @param {Pair} pair @param {HTMLElement} place @param {AbortSignal} signal */
 async function tellTime(pair, place, signal) {
-  const query = "SELECT committed_at, author FROM history_of(?) WHERE mod_revision = ?";
+  const query = "SELECT committed_at, author, time_source FROM history_of(?) WHERE mod_revision = ?";
   const answer = await sql(query, [{ base64: pair.key }, pair.mod_revision], { signal }).catch(() => null);
   const [row] = answer?.rows ?? [];
   if (row) {
-    fill(place, ", ", time(row[0]), row[1] === null ? " (observed)" : row[1] && ` by ${row[1]}`);
+    fill(place, ", ", time(row[0]), showLate(row[2]), row[1] && ` by ${row[1]}`);
   }
 }
 
-/** @param {Pair} pair */
-function showValue(pair) {
-  const views = viewsOf(pair.value, pair.mod_revision);
+/** @param {View[]} views */
+function showValue(views) {
   const text = element("pre", { class: "value", tabindex: "0", "aria-label": "Value" });
   const rest = element("div");
   const tabs = views.map((view) =>

@@ -2,7 +2,7 @@
  * A prefix: the number of keys under it, and its largest children.
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
-import { backLink, showError } from "../../shared/components.js";
+import { backLink, breakable, showError } from "../../shared/components.js";
 import { addressOf, element, fill } from "../../shared/dom.js";
 import { bytes, count, several } from "../../shared/format.js";
 import { levelsNow } from "../../shared/store.js";
@@ -18,7 +18,7 @@ const CHILDREN_MAX = 200;
 export async function showPrefix(place, prefix, signal) {
   const content = element("div", { class: "content" }, "…");
   const past = element("a", { href: addressOf("time", { prefix: toParameter(prefix) }) }, "What has changed here?");
-  fill(place, backLink(), element("h2", { class: "mono" }, nameOf(prefix)), content, element("p", {}, past));
+  fill(place, backLink(), element("h2", { class: "mono" }, breakable(nameOf(prefix))), content, element("p", {}, past));
   const load = levelsNow(signal);
   /** @type {Range[]} */
   let ranges = [];
@@ -35,7 +35,7 @@ export async function showPrefix(place, prefix, signal) {
           return element(
             "tr",
             {},
-            element("td", { class: "mono" }, element("a", { href: addressOf("keys", where) }, nameOf(child.name))),
+            element("td", { class: "mono" }, element("a", { href: addressOf("keys", where) }, breakable(nameOf(child.name)))),
             element("td", { class: "number" }, count(child.keys)),
             element("td", { class: "number" }, sizeOf(child)),
           );

@@ -1,80 +1,174 @@
 /**
- * The changes under a prefix between two revisions.
+ * The changes in a range of time, oldest first: the rows of `change_log`, and a form for its filters.
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
-import { backLink, showError } from "../../shared/components.js";
-import { addressOf, element, fill } from "../../shared/dom.js";
-import { bytes, count, several } from "../../shared/format.js";
-import { changesOf } from "./past.js";
+import { backLink, breakable, button, copy, showError } from "../../shared/components.js";
+import { addressOf, element, fill, go } from "../../shared/dom.js";
+import { count, several, time } from "../../shared/format.js";
+import { changeLog } from "./past.js";
 
 /** @import { Base64 } from "../../shared/bytes.js" */
-/** @import { Changed } from "./past.js" */
+/** @import { Entry, Field } from "./past.js" */
 
 const CHANGES_MAX = 500;
+/** With their placeholders. */
+const FILTERS = { namespace: "all", kind: "all, or !Pod", manager: "all" };
+const CATEGORIES = { events: "Events", leases: "Leases", status: "Status", initial: "Initial keys" };
 
-/**
- * @param {HTMLElement} place
- * @param {Base64} prefix
- * @param {number} from
- * @param {number} to
- * @param {AbortSignal} signal
- */
-export async function showChanges(place, prefix, from, to, signal) {
-  const content = element("div", { class: "content" }, "…");
-  const title = prefix ? element("h2", { class: "mono" }, nameOf(prefix)) : element("h2", {}, "All keys");
-  fill(place, backLink(), title, content);
-  try {
-    const { changes, counts } = await changesOf(prefix, from, to, CHANGES_MAX, signal);
-    const span = `between revision ${count(from)} and ${count(to)}`;
-    if (!changes.length) {
-      fill(content, element("p", {}, `Nothing is different ${span}.`));
-      return;
-    }
-    const summary = Object.entries(counts).map(([change, total]) => `${count(total)} ${change}`);
-    const rows = changes.map((changed) => {
-      const { key, change } = changed;
-      const link = addressOf("time", { key: toParameter(key), old: from, new: to, at: to, since: from });
-      return element(
-        "tr",
-        {},
-        element("td", {}, element("span", { class: `change ${change}` }, change)),
-        element("td", { class: "mono" }, element("a", { href: link }, nameOf(key))),
-        element("td", { class: "shown" }, change !== "added" && showSide(changed, "before")),
-        element("td", { class: "shown" }, change !== "removed" && showSide(changed, "after")),
-      );
-    });
-    const names = ["Change", "Key", "Before", "After"];
-    const heads = names.map((name) => element("th", { scope: "col" }, name));
-    fill(
-      content,
-      element("p", {}, `${summary.join(", ")} ${span}:`),
-      element("table", { class: "changes" }, element("thead", {}, element("tr", {}, heads)), element("tbody", {}, rows)),
-      changes.length === CHANGES_MAX && element("p", { class: "quiet" }, `Only the first ${CHANGES_MAX} are shown. Choose a folder to see others.`),
+export class Changes {
+  #title = element("h2");
+  #summary = element("div", { class: "summary" });
+  #list = element("div", { class: "entries", tabindex: "0", role: "region", "aria-label": "Changes in time order" });
+  #inputs = Object.entries(FILTERS).map(([name, placeholder]) => {
+    const title = "Names, separated by commas. A name after ! is excluded.";
+    const input = element("input", { type: "search", name, placeholder, title, spellcheck: "false" });
+    input.addEventListener("change", () => go({ [name]: input.value.trim() || null }));
+    return input;
+  });
+  #boxes = Object.entries(CATEGORIES).map(([name, text]) => {
+    const box = element("input", { type: "checkbox", name });
+    box.addEventListener("change", () => go({ show: this.#checked().join() || null }));
+    const hidden = element("span", { class: "quiet" });
+    return { box, hidden, label: element("label", {}, box, ` ${text} `, hidden) };
+  });
+  #address = "";
+  #rows = "";
+
+  /** @param {() => string} link The address of what is shown, which later changes do not alter. */
+  constructor(link) {
+    const share = button("Copy link", () => copy(link()));
+    this.element = element(
+      "div",
+      { class: "change-log" },
+      backLink(),
+      element("div", { class: "buttons filters" }, this.#title, this.#inputs.map((input) => element("label", {}, `${input.name} `, input)), share),
+      element("div", { class: "buttons categories" }, element("span", { class: "quiet" }, "Also show"), this.#boxes.map((one) => one.label)),
+      this.#summary,
+      this.#list,
     );
-  } catch (error) {
-    if (!signal.aborted) {
-      fill(content, showError(error));
+  }
+
+  /** @returns {string[]} */
+  #checked() {
+    return this.#boxes.filter(({ box }) => box.checked).map(({ box }) => box.name);
+  }
+
+  /**
+   * @param {URLSearchParams} address
+   * @param {Base64} prefix
+   * @param {string | null} since A revision or a time.
+   * @param {string} until
+   * @param {AbortSignal} signal
+   */
+  async show(address, prefix, since, until, signal) {
+    const isNew = address.toString() !== this.#address;
+    if (isNew) {
+      this.#address = address.toString();
+      this.#showForm(address, prefix);
+    }
+    const [namespaces, kinds, managers, show] = [...Object.keys(FILTERS), "show"].map((name) => address.get(name));
+    try {
+      const filters = { since, until, prefix: { base64: prefix }, namespaces, kinds, managers, show, newest: CHANGES_MAX };
+      const { entries, warning } = await changeLog(filters, signal);
+      this.#showCounts(entries, warning);
+      this.#showEntries(entries.filter(({ entry }) => entry !== "hidden"), isNew && !address.has("since"), isNew);
+    } catch (error) {
+      if (!signal.aborted) {
+        this.#rows = "";
+        fill(this.#summary, showError(error));
+        fill(this.#list);
+      }
+    }
+    this.#list.ariaBusy = String(signal.aborted);
+  }
+
+  /** @param {URLSearchParams} address @param {Base64} prefix */
+  #showForm(address, prefix) {
+    const all = element("button", { type: "button", class: "link", onclick: () => go({ prefix: null }) }, "all keys");
+    fill(this.#title, prefix ? [element("span", { class: "mono" }, breakable(nameOf(prefix))), " ", all] : "All keys");
+    for (const input of this.#inputs) {
+      input.value = address.get(input.name) ?? "";
+    }
+    const shown = (address.get("show") ?? "").split(",");
+    for (const { box } of this.#boxes) {
+      box.checked = shown.includes(box.name) || shown.includes("all");
+    }
+    this.#list.ariaBusy = "true";
+  }
+
+  /** @param {Entry[]} entries @param {string} warning */
+  #showCounts(entries, warning) {
+    for (const { box, hidden, label } of this.#boxes) {
+      const found = entries.find(({ category }) => category === box.name);
+      hidden.textContent = found ? `(${count(found.changes)} hidden)` : "";
+      label.title = found?.note ?? "";
+    }
+    const others = entries.filter(({ entry, category }) => entry === "hidden" && !(category in CATEGORIES));
+    const total = entries.filter(({ entry }) => entry === "change").length;
+    fill(
+      this.#summary,
+      element("p", {}, total ? `${several(total, "change")}, oldest first.` : "No changes.", others.map((one) => ` Not shown: ${count(one.changes)} ${one.note}.`)),
+      warning && element("p", { class: "notice warn" }, warning),
+    );
+  }
+
+  /** Unchanged rows are left alone, so that a selection lasts. @param {Entry[]} entries @param {boolean} toEnd @param {boolean} isNew */
+  #showEntries(entries, toEnd, isNew) {
+    const list = this.#list;
+    const wasAtEnd = list.scrollTop > 0 && list.scrollTop + list.clientHeight >= list.scrollHeight - 2;
+    const rows = JSON.stringify(entries);
+    if (rows !== this.#rows) {
+      this.#rows = rows;
+      const heads = ["Time", "Change", "Object or key", "By"].map((name) => element("th", { scope: "col" }, name));
+      fill(list, entries.length > 0 && element("table", { class: "changes" }, element("thead", {}, element("tr", {}, heads)), entries.map(showEntry)));
+    }
+    if (isNew || wasAtEnd) {
+      list.scrollTop = toEnd || !isNew ? list.scrollHeight : 0;
     }
   }
 }
 
-/**
- * The start of a value; for a long JSON value the changed paths, because both sides would start alike.
- * @param {Changed} changed
- * @param {"before" | "after"} side
- */
-function showSide(changed, side) {
-  const quiet = (/** @type {string} */ text) => element("span", { class: "quiet" }, text);
-  const line = (/** @type {string} */ text) => element("code", { title: text }, text);
-  const { size, begin } = changed[side];
-  if (size === null) {
-    return quiet("(erased)");
+/** @param {Entry} row */
+function showEntry(row) {
+  if (row.entry !== "change") {
+    const note = element("p", { class: "notice warn" }, element("b", {}, `${row.entry}: `), row.note);
+    return element("tbody", { class: "mark" }, element("tr", {}, element("td", { colspan: 4 }, note)));
   }
-  if (changed.paths.length) {
-    const lines = changed.paths.map(([path, before, after]) =>
-      line(`${path.replace(/^\$\.?/, "")}: ${(side === "before" ? before : after) ?? "(absent)"}`),
-    );
-    return [...lines, changed.morePaths > 0 && quiet(several(changed.morePaths, "more path"))];
+  const filter = (/** @type {string} */ name, /** @type {string} */ value) =>
+    element("button", { type: "button", class: "filter", title: `Only this ${name}`, onclick: () => go({ [name]: value }) }, value);
+  const href = addressOf("time", { key: toParameter(row.key), new: row.mod_revision, at: row.mod_revision });
+  const link = element("a", { href, class: "mono", title: nameOf(row.key) }, breakable(row.kind ? row.name : nameOf(row.key)));
+  const what = row.kind ? [filter("kind", row.kind), " ", row.namespace && [filter("namespace", row.namespace), "/"]].flat() : [];
+  const details = [...row.fields.map(showField), row.note && element("div", { class: "quiet" }, row.note)].filter(Boolean);
+  return element(
+    "tbody",
+    {},
+    element(
+      "tr",
+      {},
+      element("td", { title: `revision ${count(row.mod_revision)}` }, time(row.committed_at), showLate(row.time_source)),
+      element("td", {}, element("span", { class: `change ${row.action}` }, row.action)),
+      element("td", { class: "what" }, what, link),
+      element("td", {}, row.manager ? filter("manager", row.manager) : row.kind && element("span", { class: "quiet" }, "unknown")),
+    ),
+    details.length > 0 && element("tr", { class: "fields" }, element("td", { colspan: 2 }), element("td", { colspan: 2 }, details)),
+  );
+}
+
+/** @param {string} source The column `time_source`. */
+export function showLate(source) {
+  const title = "The time of its arrival at this copy. It may have been committed much earlier.";
+  return source === "late" && [" ", element("span", { class: "late", title }, "late")];
+}
+
+/** `spec.replicas: 2 → 0`, or the path and the lines that differ. @param {Field} field */
+export function showField({ path, change, old, new: now, lines }) {
+  const name = (path || change === "reordered") && [breakable(path), change === "reordered" && " (order)", ": "];
+  if (lines) {
+    const marked = lines.map((line) => element(line[0] === "+" ? "ins" : line[0] === "-" ? "del" : "span", { class: "line" }, line));
+    return element("div", { class: "field mono" }, name, marked);
   }
-  return begin ? line(begin) : quiet(size ? `binary, ${bytes(size)}` : "(empty)");
+  const [before, after] = [old === null ? "(none)" : element("del", {}, old), now === null ? "(none)" : element("ins", {}, now)];
+  const sides = name || change === "changed" ? [before, " → ", after] : old === null ? after : before;
+  return element("div", { class: "field mono" }, name, sides);
 }

@@ -3,23 +3,13 @@
  */
 import { endOfPrefix, toBytes, toText } from "../../shared/bytes.js";
 import { sql } from "../../shared/calls.js";
+import { CallError } from "../../shared/gateway.js";
 
 /** @import { Base64 } from "../../shared/bytes.js" */
 /** @import { Load } from "../../shared/tree.js" */
 
-const BARS = 150;
+export const BARS = 150;
 const SLASH = 0x2f;
-/** The most characters of a value that a list shows. */
-const CHARACTERS_MAX = 200;
-/** The most changed paths that a list shows for a JSON value that is longer than a line but not too large. */
-const PATHS_MAX = 5;
-const LINE_BYTES = 60;
-const COMPARED_BYTES_MAX = 32_768;
-
-/** SQL for a value as text: decoded if it is a Kubernetes object, NULL if it is binary. @param {string} column */
-function shown(column) {
-  return `CASE WHEN hex(${column}[:4]) = '6B387300' THEN ${column}_json::VARCHAR ELSE ${column}_text END`;
-}
 
 /**
  * @typedef {object} Extent
@@ -27,8 +17,7 @@ function shown(column) {
  * @property {number} last
  * @property {number} begins The time of the oldest retained change, in milliseconds since 1970.
  * @property {number} ends
- * @property {{ writes: number, revision: number }[]} bars Equal spans of time; the newest revision of each, or of
- *   the one before if nothing was written.
+ * @property {number[]} bars The number of writes in each of `BARS` equal spans of time.
  */
 
 /** @param {AbortSignal} signal @returns {Promise<Extent>} */
@@ -37,35 +26,50 @@ export async function readExtent(signal) {
     WITH changes AS (SELECT mod_revision AS revision, epoch_ms(committed_at) AS ms FROM history),
       whole AS (SELECT min(ms) AS begins, max(ms) AS ends, max(revision) AS last FROM changes)
     SELECT least(floor((ms - begins) * ${BARS} / greatest(ends - begins, 1)), ${BARS - 1})::INTEGER AS bar,
-      count(*) AS writes, max(revision) AS revision, any_value(begins), any_value(ends), any_value(last),
+      count(*) AS writes, any_value(begins), any_value(ends), any_value(last),
       (SELECT coalesce(max(last_revision) + 1, 1) FROM gaps WHERE first_revision <= 2)
     FROM changes, whole GROUP BY bar ORDER BY bar`;
   const { rows } = await sql(query, [], { signal });
-  const [, , , begins = 0, ends = 0, last = 1, first = 1] = rows[0] ?? [];
-  const found = new Map(rows.map(([bar, writes, revision]) => [bar, { writes, revision }]));
-  let revision = first;
-  const bars = Array.from({ length: BARS }, (_, bar) => {
-    revision = found.get(bar)?.revision ?? revision;
-    return { writes: found.get(bar)?.writes ?? 0, revision };
-  });
-  return { first, last, begins, ends, bars };
+  const [, , begins = 0, ends = 0, last = 1, first = 1] = rows[0] ?? [];
+  const found = new Map(rows.map(([bar, writes]) => [bar, writes]));
+  return { first, last, begins, ends, bars: Array.from({ length: BARS }, (_, bar) => found.get(bar) ?? 0) };
 }
 
-/** The newest revision at a time, or null if there was none yet. @param {Date} when @param {AbortSignal} signal */
-export async function revisionAt(when, signal) {
-  // A time in a gap is refused, and any other unknown one has a warning. The future is shown as the present.
-  const { rows, warning } = await sql("SELECT nullif(revision_at(?), 1)", [when.toISOString()], { signal });
-  if (warning && when.getTime() <= Date.now()) {
-    throw new Error(warning);
+/** @typedef {{ revision: number, ms: number }} Point */
+
+/** @param {string} moment */
+function isRevision(moment) {
+  return /^\d+$/.test(moment);
+}
+
+/** A revision with its time, or a time with the newest revision then. @param {string} moment @param {Extent} extent @param {AbortSignal} signal @returns {Promise<Point>} */
+export async function pointOf(moment, extent, signal) {
+  if (!isRevision(moment)) {
+    const query = "SELECT coalesce(max(mod_revision), 1), epoch_ms($1::TIMESTAMPTZ) FROM history WHERE committed_at <= $1::TIMESTAMPTZ";
+    const [[revision, ms]] = (await sql(query, [moment], { signal })).rows;
+    return { revision: Math.min(revision, extent.last), ms };
   }
-  return /** @type {number | null} */ (rows[0][0]);
+  const revision = Math.min(Math.max(Number(moment), 1), extent.last);
+  if (revision === 1 || revision === extent.last) {
+    return { revision, ms: revision === 1 ? extent.begins : extent.ends };
+  }
+  const query = "SELECT epoch_ms(committed_at) FROM history WHERE mod_revision <= ? ORDER BY mod_revision DESC LIMIT 1";
+  return { revision, ms: (await sql(query, [revision], { signal })).rows[0]?.[0] ?? extent.begins };
 }
 
-/** The commit time of a revision, or of the last retained one before it. @param {number} revision @param {AbortSignal} signal */
-export async function timeOf(revision, signal) {
-  const query = "SELECT arg_max(committed_at, mod_revision) FROM history WHERE mod_revision <= ?";
-  const { rows } = await sql(query, [revision], { signal });
-  return /** @type {string | null} */ (rows[0][0]);
+/** What is wrong with the state at a revision or time: it is unknown, or has a warning. @param {string} moment @param {Extent} extent @param {AbortSignal} signal */
+export async function doubtOf(moment, extent, signal) {
+  const [query, parameter] = isRevision(moment)
+    ? ["SELECT 1 FROM kv_at(?) LIMIT 1", Math.min(Math.max(Number(moment), 1), extent.last)]
+    : ["SELECT revision_at(least(?::TIMESTAMPTZ, now()))", moment];
+  try {
+    return { text: (await sql(query, [parameter], { signal })).warning, isKnown: true };
+  } catch (error) {
+    if (error instanceof CallError && error.code === "retention") {
+      return { text: error.message, isKnown: false };
+    }
+    throw error;
+  }
 }
 
 /**
@@ -110,37 +114,6 @@ export function levelsAt(revision, signal) {
 }
 
 /**
- * @typedef {object} Version
- * @property {number} revision
- * @property {number} version
- * @property {"put" | "delete"} op
- * @property {string} time
- * @property {string | null} author Null in a copy of another cluster, whose times are those of arrival.
- * @property {number | null} size Null if the value was erased.
- * @property {string | null} begin The start of the value, if that is text or a Kubernetes object.
- * @property {boolean | null} isExpiry
- */
-
-/**
- * The versions of a key, newest first.
- * @param {Base64} key
- * @param {number} before Only older ones; 0: all.
- * @param {number} limit
- * @param {AbortSignal} signal
- * @returns {Promise<Version[]>}
- */
-export async function versionsOf(key, before, limit, signal) {
-  const query = `
-    SELECT mod_revision, version, op, committed_at, author, octet_length(value),
-      substr(${shown("value")}, 1, ${CHARACTERS_MAX}), lease_expired
-    FROM history_of($key) WHERE $before = 0 OR mod_revision < $before ORDER BY mod_revision DESC LIMIT $limit`;
-  const { rows } = await sql(query, { key: { base64: key }, before, limit }, { signal });
-  return rows.map(([revision, version, op, time, author, size, begin, isExpiry]) => (
-    { revision, version, op, time, author, size, begin, isExpiry }
-  ));
-}
-
-/**
  * The value at a revision, and when it was written. Null if there was no such key; `value` is null if it was erased.
  * @param {Base64} key
  * @param {number} revision
@@ -157,68 +130,51 @@ export async function valueAt(key, revision, signal) {
   return op === "delete" ? null : { value, revision: written };
 }
 
+/** @typedef {{ path: string, change: string, old: string | null, new: string | null, lines: string[] | null }} Field */
 /**
- * @typedef {object} Changed
+ * @typedef {object} Entry A row of `change_log`. Which columns are null depends on `entry`.
+ * @property {"change" | "gap" | "late" | "clock" | "hidden"} entry
+ * @property {number} mod_revision
+ * @property {string} committed_at
+ * @property {string} time_source
  * @property {Base64} key
- * @property {"added" | "removed" | "changed"} change
- * @property {Shown} before
- * @property {Shown} after
- * @property {[path: string, before: string | null, after: string | null][]} paths The first changed paths, if any.
- * @property {number} morePaths
+ * @property {string} action
+ * @property {string | null} kind
+ * @property {string | null} namespace
+ * @property {string} name
+ * @property {string | null} manager
+ * @property {Field[]} fields
+ * @property {string | null} note
+ * @property {string} category
+ * @property {number} changes
  */
-/** @typedef {{ size: number | null, begin: string | null }} Shown `size` is null if the value is absent or erased. */
 
-/**
- * @param {Base64} prefix
- * @param {number} from
- * @param {number} to
- * @param {number} limit
- * @param {AbortSignal} signal
- * @returns {Promise<{ changes: Changed[], counts: Record<string, number> }>}
- */
-export async function changesOf(prefix, from, to, limit, signal) {
-  const end = endOfPrefix(prefix);
-  const query = `
-    SELECT key, change, count(*) OVER (PARTITION BY change)
-    FROM changes($from, $to) WHERE key >= $start AND ($is_open OR key < $end) ORDER BY key LIMIT $limit`;
-  const parameters = { from, to, limit, start: { base64: prefix }, end: { base64: end }, is_open: end === "AA==" };
-  const { rows } = await sql(query, parameters, { signal });
-  return {
-    changes: rows.length ? await valuesOf(rows[0][0], rows[rows.length - 1][0], from, to, signal) : [],
-    counts: Object.fromEntries(rows.map(([, change, total]) => [change, total])),
-  };
+/** @param {Record<string, any>} filters The arguments of `change_log`. @param {AbortSignal} signal */
+export async function changeLog(filters, signal) {
+  const named = Object.keys(filters).map((name) => `"${name}" := $${name}`);
+  const { columns, rows, warning } = await sql(`FROM change_log(${named.join(", ")})`, filters, { signal });
+  const entries = rows.map((row) => /** @type {Entry} */ (Object.fromEntries(columns.map(({ name }, at) => [name, row[at]]))));
+  return { entries, warning };
 }
 
-/**
- * A second query, so that only the listed keys are decoded and compared.
- * @param {Base64} first
- * @param {Base64} last
- * @param {number} from
- * @param {number} to
- * @param {AbortSignal} signal
- * @returns {Promise<Changed[]>}
- */
-async function valuesOf(first, last, from, to, signal) {
-  const cut = (/** @type {string} */ text) => `substr(${text}, 1, ${CHARACTERS_MAX})`;
-  const query = `
-    SELECT key, change, octet_length(old_value), ${cut(shown("old_value"))}, octet_length(new_value), ${cut(shown("new_value"))},
-      list_transform(paths[:${PATHS_MAX}], lambda path:
-        [path, ${cut("try(json_extract(old_value_json, path))")}, ${cut("try(json_extract(new_value_json, path))")}]), len(paths)
-    FROM (SELECT *, CASE WHEN greatest(octet_length(old_value), octet_length(new_value)) BETWEEN ${LINE_BYTES} AND $compared
-            THEN list_filter(changed_paths(old_value_json, new_value_json), lambda path:
-              path NOT IN ('$', '$.metadata.resourceVersion') AND NOT starts_with(path, '$.metadata.managedFields')) END AS paths
-          FROM changes($from, $to) WHERE key BETWEEN $first AND $last)
-    ORDER BY key`;
-  const ask = (/** @type {number} */ compared) =>
-    sql(query, { from, to, compared, first: { base64: first }, last: { base64: last } }, { signal });
-  // If the comparison runs out of memory, show the starts of the values instead.
-  const { rows } = await ask(COMPARED_BYTES_MAX).catch((error) => (error.code === "out_of_memory" ? ask(0) : Promise.reject(error)));
-  return rows.map(([key, change, oldSize, oldBegin, newSize, newBegin, paths, count]) => ({
-    key,
-    change,
-    before: { size: oldSize, begin: oldBegin },
-    after: { size: newSize, begin: newBegin },
-    paths: paths ?? [],
-    morePaths: Math.max(0, count - PATHS_MAX),
-  }));
+/** @typedef {{ revision: number, version: number, hasValue: boolean, change: Entry }} Version */
+
+/** The newest changes of a key up to a revision. @param {Base64} key @param {number} until @param {number} limit @param {AbortSignal} signal */
+export async function revisionsOf(key, until, limit, signal) {
+  const query = `SELECT mod_revision, version, op = 'put' AND value IS NOT NULL
+    FROM history_of($key) WHERE mod_revision <= $until ORDER BY mod_revision DESC LIMIT $limit`;
+  const { rows } = await sql(query, { key: { base64: key }, until, limit }, { signal });
+  return rows.map(([revision, version, hasValue]) => ({ revision, version, hasValue }));
+}
+
+/** The same, with what changed. @param {Base64} key @param {number} until @param {number} limit @param {AbortSignal} signal @returns {Promise<Version[]>} */
+export async function versionsOf(key, until, limit, signal) {
+  const found = await revisionsOf(key, until, limit, signal);
+  const since = (found.at(-1)?.revision ?? until + 1) - 1;
+  const { entries } = await changeLog({ since, until, one_key: { base64: key }, show: "all" }, signal);
+  const changes = new Map(entries.filter(({ entry }) => entry === "change").map((one) => [one.mod_revision, one]));
+  return found.flatMap((one) => {
+    const change = changes.get(one.revision);
+    return change ? [{ ...one, change }] : [];
+  });
 }
