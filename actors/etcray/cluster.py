@@ -428,7 +428,8 @@ class Cluster(Membership, Programs):
             watch(status)
             if waiting.is_over(status, clock()):
                 assert status is not None, "no answer, and yet it serves"
-                for line in filter(None, (waiting.warning, *notes_of_copy(status))):
+                notes = notes_of_copy(status, are_conditions_shown=tell is not _warn)
+                for line in filter(None, (waiting.warning, *notes)):
                     tell(line)
                 self.announce(status)
                 return status

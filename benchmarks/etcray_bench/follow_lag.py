@@ -61,7 +61,11 @@ def main() -> None:
         tempfile.TemporaryDirectory() as directory,
         EtcdCluster(Path(directory, "etcd"), members=1) as etcd,
         Cluster.launch(
-            name="follow-lag", data_dir=f"{directory}/copy", listen="127.0.0.1:0", follow=etcd.endpoints[0]
+            name="follow-lag",
+            nodes=3,
+            data_dir=f"{directory}/copy",
+            listen="127.0.0.1:0",
+            follow=etcd.endpoints[0],
         ) as cluster,
     ):
         asyncio.run(measure(etcd.endpoints[0], cluster.endpoints[0], rate, seconds))

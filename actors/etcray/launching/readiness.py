@@ -102,12 +102,12 @@ class Waiting:
         return bool(further)
 
 
-def notes_of_copy(status: ClusterStatus) -> Iterator[str]:
+def notes_of_copy(status: ClusterStatus, *, are_conditions_shown: bool) -> Iterator[str]:
     """What the start of a cluster with `--follow` has to say, once it serves."""
     follow = status.history.follow if status.history is not None else None
     if follow is not None and follow.catch_up:
         yield f"warning: {follow.catch_up}" if follow.catch_up.startswith(SKIPPED) else follow.catch_up
-    for exposed in kinds.SECRETS_EXPOSED.among(status.conditions):
+    for exposed in kinds.SECRETS_EXPOSED.among(() if are_conditions_shown else status.conditions):
         yield f"warning: {exposed.message}. {exposed.advice}"
 
 

@@ -241,7 +241,7 @@ def _notes_of_backup(
             if (name, value) not in usual and name not in skipped
         ]:
             yield f"settings are not restored. The original cluster had {' '.join(words)}"
-    if found.revision + bump < found.newest.revision and not new.source.endpoints:
+    if found.revision + bump < found.newest.revision:
         yield (
             f"warning: the original cluster reached revision {found.newest.revision:,}. If its clients will "
             "connect to this one, restore with --bump-revision and --mark-compacted to go beyond that"

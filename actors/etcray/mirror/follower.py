@@ -186,8 +186,9 @@ class Follower:
                     self._identify(events)
                 self._poll(source, is_verified=False)
                 self._compacted = source.compact_revision()
+                kept = (prefix for prefix in plan.SECRETS if not prefix.startswith(source.dropped))
                 self._secrets = self._secrets or _secrets_among(
-                    pair for prefix in plan.SECRETS for pair in source.first_pairs(prefix, SECRETS_SAMPLE)
+                    pair for prefix in kept for pair in source.first_pairs(prefix, SECRETS_SAMPLE)
                 )
                 self._resume(source)
             except DivergedError as error:

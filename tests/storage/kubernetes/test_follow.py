@@ -26,7 +26,7 @@ pytestmark = [
         not (shutil.which("kube-apiserver") and shutil.which("kubectl")),
         reason="kube-apiserver and kubectl are not on PATH",
     ),
-    pytest.mark.filterwarnings("ignore:.*(history lacks|may lack)"),
+    pytest.mark.filterwarnings("ignore:.*(history lacks|may lack|Kubernetes Secrets)"),
 ]
 
 SAMPLES_PER_PHASE = 25
