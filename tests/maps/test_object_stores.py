@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import os
 import re
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import pytest
 from pyarrow import dataset
 
 from etcray.maps import MapError
+from etcray_bench import failures
 from tests.maps.test_files import jobs
 from tests.storage.backup.conftest import emulator_of, location
 from tests.storage.backup.locations import on_object_stores, only_on
@@ -23,7 +25,8 @@ from tests.waiting import wait_for
 __all__ = ["emulator_of", "jobs", "location"]
 
 EXAMPLE = Path(__file__).parents[2] / "actors" / "docs" / "examples" / "embeddings.py"
-TEXTS = 3_000
+TEXTS = 1_500 * (os.cpu_count() or 1)
+"""There is a worker for each CPU, and the job must outlast three runs of a few seconds."""
 
 READ_BY_RAY_DATA = """
 import sys, numpy, pyarrow.fs, ray
@@ -77,6 +80,7 @@ def test_the_embedding_example_is_killed_three_times_and_read_by_duckdb_and_ray_
     ]
     (tmp_path / "texts.txt").write_text("\n".join([*texts, texts[0]]))
     command = [sys.executable, EXAMPLE, "texts.txt", location.url]
+    failures.expect("died")  # the example's cluster ends with it
     for _ in range(3):
         before = location.names()
         with subprocess.Popen(command, cwd=tmp_path) as job:

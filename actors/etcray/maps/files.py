@@ -9,6 +9,7 @@ transaction. A file without a key is never read, and the next run removes it.
 
 from __future__ import annotations
 
+import io
 import warnings
 from array import array
 from bisect import bisect_left, bisect_right
@@ -48,11 +49,12 @@ Decode = Callable[[bytes, bytes], Any]
 
 
 def _encoded(rows: Rows) -> Any:
+    """Not into a buffer of Arrow, whose allocator would keep the memory of each size that it grew through."""
     table = rows.table.replace_schema_metadata({_LAYOUT_KEY: msgspec.json.encode(rows.layout)})
-    sink, group_rows = pa.BufferOutputStream(), max(1, len(table) * ROW_GROUP_BYTES // max(table.nbytes, 1))
+    sink, group_rows = io.BytesIO(), max(1, len(table) * ROW_GROUP_BYTES // max(table.nbytes, 1))
     scalars = [field.name for field in table.schema if not field.type.num_fields]
     parquet.write_table(table, sink, group_rows, use_dictionary=False, write_statistics=scalars)
-    return sink.getvalue()
+    return pa.py_buffer(sink.getbuffer())
 
 
 def _decoded(source: Any, *, only_ids: bool = False) -> Rows:

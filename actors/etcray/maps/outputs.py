@@ -33,7 +33,7 @@ from etcray_storage.limits import MIB
 
 TASK_BYTES_MAX: Final = 8 * MIB
 """A task whose results have so many bytes starts no further call."""
-HELD_BYTES_MAX: Final = 32 * MIB
+HELD_BYTES_MAX: Final = 16 * MIB
 HELD_ITEMS_MAX: Final = 100_000
 """With so many items and results in memory, the driver waits until they are written, or reads them."""
 
