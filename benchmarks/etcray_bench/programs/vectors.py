@@ -5,8 +5,9 @@ from __future__ import annotations
 import resource
 import shutil
 import statistics
+import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -23,6 +24,7 @@ DIMENSIONS: Final = 384
 BATCH_ITEMS: Final = 100
 POOL_FILE_ITEMS: Final = 5_000
 """The rows of one task and one file of the pool. It has smaller ones if an actor would get fewer than ten."""
+SAMPLE_SECONDS: Final = 1.0
 STATUS_LAG_SECONDS: Final = 16.0
 """The store's figure of its size follows the writes within this time."""
 
@@ -86,13 +88,31 @@ def _with_map(cluster: Cluster, items: int, item_seconds: float, workers: int, d
     return cluster.map_files(JOB)
 
 
-def _cpu_seconds() -> float:
-    """Of this process and its descendants, which include Ray and the store. Ray reaps the ended actors."""
-    total, me = 0.0, psutil.Process()
-    for process in (me, *me.children(recursive=True)):
-        with suppress(psutil.Error):
-            total += sum(process.cpu_times()[:4])
-    return total
+def _timed(compute: Callable[[], list[str]]) -> tuple[list[str], float, float]:
+    """The files, the seconds, and the CPU seconds of this process and its descendants, which include Ray and
+    the store. They are sampled, because the time of an actor that has ended cannot be read."""
+    me, latest, ended = psutil.Process(), dict[int, float](), threading.Event()
+
+    def sample() -> float:
+        for process in (me, *me.children(recursive=True)):
+            with suppress(psutil.Error):
+                latest[process.pid] = sum(process.cpu_times()[:2])
+        return sum(latest.values())
+
+    def keep_sampling() -> None:
+        while not ended.wait(SAMPLE_SECONDS):
+            sample()
+
+    before, started = sample(), time.monotonic()
+    sampler = threading.Thread(target=keep_sampling)
+    sampler.start()
+    try:
+        files = compute()
+        seconds = time.monotonic() - started
+    finally:
+        ended.set()
+        sampler.join()
+    return files, seconds, sample() - before
 
 
 def _check(files: list[str], items: int) -> None:
@@ -114,12 +134,10 @@ def run(cluster: Cluster, directory: Path, items: int, item_seconds: float, turn
     }
     ratios = []
     for turn in range(turns):
-        seconds = {}
+        seconds: dict[str, float] = {}
         for side, compute in sides.items():
             folder.mkdir()
-            started, cpu = time.monotonic(), _cpu_seconds()
-            files = compute()
-            seconds[side], cpu = time.monotonic() - started, _cpu_seconds() - cpu
+            files, seconds[side], cpu = _timed(compute)
             yield f"{side}: {seconds[side]:.1f} s, {cpu:.1f} s of CPU, {len(files)} files"
             if (turn, side) == (0, "map"):
                 yield _footprint(cluster)
