@@ -50,19 +50,23 @@ def test_an_entry_that_somebody_waits_for_is_applied_at_once(applier: Applier) -
 
 @pytest.mark.parametrize(
     ("puts", "order"),
-    [(EVENTS_FIRST_MAX, ["events", "answer"]), (EVENTS_FIRST_MAX + 1, ["answer", "events"])],
+    [
+        (EVENTS_FIRST_MAX, ["events", "answer", "history"]),
+        (EVENTS_FIRST_MAX + 1, ["answer", "events", "history"]),
+    ],
 )
 def test_watchers_hear_of_few_changes_before_the_writer_and_of_many_after(
     applier: Applier, puts: int, order: list[str]
 ) -> None:
     told = []
     applier.expect((SESSION, 1)).then(lambda: told.append("answer"))
-    next(applier.events.wait_beyond(1, 10.0)).waiter.then(lambda: told.append("events"))
+    next(applier.events.wait_for(1, 1_000, 10.0)).waiter.then(lambda: told.append("events"))
+    next(applier.events.wait_beyond(1, 10.0)).waiter.then(lambda: told.append("history"))
     batch = put_batch(SESSION, 1, {b"%d" % number: b"" for number in range(puts)})
     data = encode_payload(Payload(2, [encode_batch(batch)]))
     applier.enqueue([entry(1), Entry(Index(2), Term(1), EntryKind.COMMANDS, data)])
     applier.wake()
-    wait_for(lambda: len(told) == 2 or None, "both")
+    wait_for(lambda: len(told) == 3 or None, "all three")
     assert told == order
 
 

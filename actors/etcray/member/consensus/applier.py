@@ -43,7 +43,8 @@ UNAWAITED_BYTES: Final = 8 * 1024
 
 EVENTS_FIRST_MAX: Final = 4
 """For an entry with at most this many changes, watchers are notified before writers, as in etcd. Otherwise
-the writers come first, so that their next entry is under way while the events are delivered."""
+the writers come first, so that their next entry is under way while the events are delivered. The
+history is always last."""
 
 HERE_BYTES_MAX: Final = 32 * 1024
 """The most that is applied inline: the calling thread also has a peer's next messages to handle."""
@@ -368,10 +369,9 @@ class Applier:
             self._on_membership(entry.index, membership)
         self.compactable_index = max(self.compactable_index, entry.index)
         if changes <= EVENTS_FIRST_MAX:
-            self.events.notify()
+            self.events.notify(only_watches=True)
         for waiter, answer in resolved:
             waiter.resolve(answer)
         for read in applied:
             read.resolve(True)
-        if changes > EVENTS_FIRST_MAX:
-            self.events.notify()
+        self.events.notify()

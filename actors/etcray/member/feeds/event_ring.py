@@ -78,7 +78,7 @@ def columns_of(changes: Sequence[Change], with_previous: bool) -> Columns:
 class _Poll:
     """A waiting poll. Its parameters are as in `api.WatchPoll`."""
 
-    __slots__ = ("after", "bounds", "due_revision", "gateway")
+    __slots__ = ("after", "bounds", "due_revision", "gateway", "is_watch")
 
     def __init__(self, after: int, bounds: list[bytes] | None, due_revision: int, gateway: int) -> None:
         self.after = after
@@ -86,6 +86,7 @@ class _Poll:
         self.bounds = bounds
         self.due_revision = due_revision
         self.gateway = gateway
+        self.is_watch = True
 
 
 class EventRing:
@@ -145,13 +146,17 @@ class EventRing:
             self._closed = True
         self.notify()
 
-    def notify(self) -> None:
+    def notify(self, only_watches: bool = False) -> None:
         """Wake the polls that now have events. They may continue on this thread."""
         if not self._waiting:
             return
         with self._changing:
             keys: dict[int, list[bytes] | None] = {}
-            woken = [waiter for waiter, poll in self._waiting.items() if self._is_due(poll, keys)]
+            woken = [
+                waiter
+                for waiter, poll in self._waiting.items()
+                if (poll.is_watch or not only_watches) and self._is_due(poll, keys)
+            ]
             for waiter in woken:
                 del self._waiting[waiter]
         for waiter in woken:
@@ -240,7 +245,9 @@ class EventRing:
 
     def wait_beyond(self, after: int, wait_seconds: float) -> Steps[None]:
         """Return once the revision is above `after`, `wait_seconds` have passed, or the ring is closed."""
-        return self._wait(_Poll(after, None, 0, 0), wait_seconds)
+        poll = _Poll(after, None, 0, 0)
+        poll.is_watch = False
+        return self._wait(poll, wait_seconds)
 
     def _wait(self, poll: _Poll, wait_seconds: float) -> Steps[None]:
         waiter: Waiter[bool] = Waiter()
