@@ -6,6 +6,7 @@ import queue
 import threading
 from concurrent.futures import Future, wait
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
@@ -102,6 +103,14 @@ class Observer:
 
     def __getattr__(self, name):
         return lambda *arguments: self.events.append((name, *arguments))
+
+
+@pytest.mark.parametrize(("timeout", "interval"), [(0.6, 0.05), (3.0, 0.25), (300.0, 0.25)])
+def test_a_call_with_a_long_timeout_wakes_less_often(timeout, interval):
+    waits = []
+    pending = SimpleNamespace(answer=lambda seconds: waits.append(seconds) or b"reply")
+    link = CallTransport(1.0).link(2, SimpleNamespace(begin=lambda *_: pending))
+    assert (link.call(Kind.HISTORY_ROWS, b"", timeout), waits) == (b"reply", [interval])
 
 
 def test_one_envelope_is_in_flight_and_its_reply_is_received():

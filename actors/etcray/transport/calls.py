@@ -22,7 +22,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
 from etcray.protocol.methods import Kind
-from etcray.support.tick_clock import TickClock
+from etcray.support.tick_clock import TICK_SECONDS, TickClock
 from etcray.support.waiters import run
 from etcray.transport.link import Address, MemberUnreachableError, Observer, Service, encoded, failed_call
 from etcray_storage.limits import MIB
@@ -39,6 +39,10 @@ PING_SECONDS: Final = 5.0
 
 POLL_SECONDS: Final = 1.0
 """How often an idle link checks whether its peer was removed, and tries a peer that it has not reached."""
+
+TICKS_PER_CALL: Final = 6
+TICK_SECONDS_MAX: Final = 0.5
+"""A waiting call wakes twice per tick of its timeout's clock, so a long poll has longer ticks."""
 
 _REQUEST: Final = struct.Struct("<Q")
 """The prefix of a request: the member whose messages to return. Without an envelope it is a ping."""
@@ -203,7 +207,8 @@ class CallLink(_Calling):
             answer = pending.answer(seconds)
             return answer is not None or self._is_closed or callee is not self._callee
 
-        TickClock(time.monotonic).wait(is_over, seconds)
+        tick_seconds = min(max(seconds / TICKS_PER_CALL, TICK_SECONDS), TICK_SECONDS_MAX)
+        TickClock(time.monotonic, tick_seconds).wait(is_over, seconds)
         if answer is None:
             pending.abandon()
             raise MemberUnreachableError(f"member {self.member:x} did not answer within {seconds:g} s")
