@@ -43,6 +43,7 @@ Shared state, and what guards it:
     the tables, the log          their own locks; any thread may flush or read
     flush and scrub schedules    see the attributes of `MemberStorage`
     held answers, events, peers  a lock each, or replaced as a whole
+    calls waiting to be merged   a lock for each queue
     settings, free bytes         replaced as a whole
     counters for metrics         nothing: an update may be lost
 

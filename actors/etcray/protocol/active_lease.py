@@ -2,8 +2,7 @@
 """The lease that makes one copy of the history active. The Raft leader grants it, so it needs neither the
 supervisor nor Ray's head.
 
-A claim is part of a copy's position report (`member.HistoryRowsRequest`). A member of an earlier release
-ignores it there, whereas it would close the connection at a call of an unknown kind.
+A claim is part of a copy's position report (`member.HistoryRowsRequest`).
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ class Verdict(IntEnum):
     """A member's answer to a claim."""
 
     UNKNOWN = 0
-    """There was no claim, or the member's release has no leases."""
+    """There was no claim."""
     GRANTED = 1
     RENEWED = 2
     """A new leader has taken the copy's word that it holds the lease. This counts only if it still does."""

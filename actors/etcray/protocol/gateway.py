@@ -21,7 +21,7 @@ class GatewayCounters(msgspec.Struct, frozen=True, kw_only=True):
     requests: int = 0
     """Calls and plain HTTP requests, without scrapes and health checks."""
     has_clients: bool = True
-    """Whether a connection is open for more than scrapes and health checks. Older gateways omit it."""
+    """Whether a connection is open for more than scrapes and health checks."""
 
 
 class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -224,7 +224,7 @@ class WatchPoll(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A random ID, if the gateway uses relays. The poll then ends an earlier one with the same ID, and waits
     even while the member knows no leader."""
     bounds: list[bytes] | None = None
-    """The keys whose events are needed, as in `key_ranges`; None for all. An older member ignores it."""
+    """The keys whose events are needed, as in `key_ranges`; None for all."""
     due_revision: int = 0
     """If positive, the member replies as soon as it has applied this revision, even without events."""
 

@@ -41,8 +41,7 @@ HISTORY_FEEDS_MAX: Final = 8
 """The most row requests that a member serves at once, including those of copies that have just died."""
 
 ONE_BATCH_BYTES_MAX: Final = 2**31 - 1
-"""The size limit of an Arrow array. A larger revision is sent as an IPC stream, on whose schema a history of
-an earlier release fails instead of losing rows."""
+"""The size limit of an Arrow array. A larger revision is sent as an IPC stream."""
 
 COPY_LIVE_SECONDS: Final = 30.0
 """A copy that is silent for this long while another one is heard no longer holds rows back."""
