@@ -171,7 +171,7 @@ MUTANTS: dict[str, Planted] = {
     "vote answered before its sync": Planted(_leaves_at_once(VoteResponse), "storm"),
     "ack before its sync": Planted(_leaves_at_once(AppendResponse), "disks"),
     "commit of an old term by counting": Planted(_commit_by_counting, "storm"),
-    "ReadIndex before the first commit of the term": Planted(_read_before_first_commit, "replacement"),
+    "ReadIndex before the first commit of the term": Planted(_read_before_first_commit, "failovers"),
     "read without confirmation": Planted(_read_without_confirmation, "storm"),
     "followers confirm a read in any term": Planted(_terms_are_not_checked, "superseded"),
     "double apply on retry": Planted(_double_apply, "gateways"),

@@ -264,6 +264,23 @@ PROFILES: tuple[tuple[float, Profile], ...] = (
         ),
     ),
     (
+        1,
+        Profile(
+            "failovers",
+            seconds=3,
+            members=(3,),
+            watchers=0,
+            clients=5,
+            gateways=2,
+            keys=2,
+            think_seconds=0.03,
+            faults_per_second=2.5,
+            faults={"crash_leader": 1},
+            restart_seconds=0.2,
+            write_seconds=(0.001, 0.03),
+        ),
+    ),
+    (
         2,
         Profile(
             "clocks",
