@@ -256,6 +256,7 @@ class Calls:
         waiters = [self._applier.expect(batch_id) for batch_id in ids]
         is_applied = self._append(encoded)
         logged = time.monotonic()
+        self._driver.write_and_apply(self._write_seconds_max)
         for waiter in waiters[::-1]:  # the last is resolved last, so one wait usually suffices
             # Not in the condition: compiled code would take `waiter.value` for None after the wait too.
             is_pending = waiter.value is None
@@ -280,9 +281,10 @@ class Calls:
         return replies
 
     def _append(self, batches: list[bytes]) -> bool:
-        """Propose one entry with these batches. Returns False if this member does not take it now."""
+        """Propose one entry with these batches. Returns False if this member does not take it now. The
+        caller calls `Driver.write_and_apply` next."""
         try:
-            self._driver.propose(encode_payload(Payload(self._time_ms(), batches)))
+            self._driver.propose(encode_payload(Payload(self._time_ms(), batches)), inline=True)
         except (NotLeaderError, ProposalDroppedError):
             return False
         return True
