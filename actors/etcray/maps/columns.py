@@ -281,7 +281,7 @@ def _array_column(kind: Type, cells: Sequence[tuple[tuple[int, ...], bytes] | No
     column = pa.array(elements, mask=None if kind.depth else is_null)
     sizes = numpy.array(shapes, "int64")
     for level in reversed(range(kind.depth)):
-        lengths = numpy.repeat(sizes[:, level], sizes[:, :level].prod(axis=1))
+        lengths: Any = numpy.repeat(sizes[:, level], sizes[:, :level].prod(axis=1))
         offsets = pa.array(numpy.concatenate([[0], lengths.cumsum()]), pa.int32())
         column = pa.ListArray.from_arrays(offsets, column, mask=None if level else pa.array(is_null))
     return column
