@@ -54,7 +54,7 @@ def test_the_leader_is_killed_and_no_client_sees_an_error(victim: Cluster) -> No
 def test_writes_reads_renewals_and_watches_go_through_relays_while_the_leader_is_killed(
     tmp_path: Path,
 ) -> None:
-    options = {"data_dir": str(tmp_path), "history": False, "tune": {"relay_above_gateways": 1}}
+    options = {"data_dir": str(tmp_path), "history": False, "tune": {"relay_above_gateways": 0}}
     with (
         Cluster.launch(3, 2, name="relayed", listen="127.0.0.1:0", **options) as cluster,
         Client(cluster.endpoints[1]) as client,

@@ -15,9 +15,9 @@ from etcray.raft.ready import Role
 MEMBERS, LEADER = (1, 2, 3), 3
 
 
-def relays_of(gateways: int) -> Relays:
+def relays_of(gateways: int, relay_above: int = 8) -> Relays:
     relays = Relays()
-    relays.set_gateways(gateways, 0, 8)
+    relays.set_gateways(gateways, 0, relay_above)
     return relays
 
 
@@ -46,8 +46,8 @@ def test_only_a_reported_follower_is_chosen_while_the_report_is_recent() -> None
 
 
 def test_one_slow_call_of_a_lone_client_starts_no_relaying_but_a_large_cluster_always_relays() -> None:
-    for gateways, should_relay in ((10, False), (100, True)):
-        relays = relays_of(gateways)
+    for gateways, relay_above, should_relay in ((10, 8, False), (100, 8, True), (1, 0, True)):
+        relays = relays_of(gateways, relay_above)
         for seconds in (0.004, 0.004, 0.2):
             relays.observe(0.0, LeaderLoad(250.0, (1, 2)), seconds)
         assert relays.should_relay(0.0, LEADER) == should_relay

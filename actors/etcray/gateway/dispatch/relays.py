@@ -62,6 +62,7 @@ class Relays:
         """The shortest interval between repeated polls; 0 without relays."""
         self._wanted = 1
         self._place = 0
+        self._is_always_used = False
         self._leader = NOBODY
         """The leader of the newest known term."""
         self._failures: dict[MemberId, _Failure] = {}
@@ -74,10 +75,12 @@ class Relays:
         self._last_round_seconds = 0.0
 
     def set_gateways(self, count: int, place: int, relay_above: int) -> None:
-        """Set the number of gateways in the cluster, and the index of this one."""
+        """Set the number of gateways in the cluster, and the index of this one. With a `relay_above` of 0,
+        relays are used whatever the load."""
         self.is_used = count > relay_above
         self.pause_seconds = count / CALLS_PER_SECOND_MAX if self.is_used else 0.0
         self._wanted, self._place = max(1, ceil(count / GATEWAYS_PER_RELAY)), place
+        self._is_always_used = self._wanted > 1 or not relay_above
         if not self.is_used:
             self._failures.clear()
 
@@ -91,7 +94,7 @@ class Relays:
 
     def should_relay(self, now: float, leader: MemberId) -> bool:
         """Whether batches should go to the relay, also because the leader is unknown or does not answer."""
-        return self._wanted > 1 or now < self._busy_until or leader == NOBODY or leader in self._failures
+        return self._is_always_used or now < self._busy_until or leader == NOBODY or leader in self._failures
 
     def choose(self, members: Sequence[MemberId], leader: MemberId) -> MemberId:
         """Return the relay among these sorted members, or NOBODY to call the leader itself."""
