@@ -248,7 +248,7 @@ class LocalMember:
             api.WatchEvents(api.Outcome.NOT_LEADER, MEMBER_ID, self.term, 0, -1, False, *NO_EVENTS)
         )
 
-    async def history(self, request: bytes) -> bytes:
+    async def past_events(self, request: bytes) -> bytes:
         await self._arrive()
         found = read_past_events(self.past, self.past, api.decode_history_request(request))
         assert found is not None, "the only member lags behind"
