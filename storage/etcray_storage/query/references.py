@@ -24,7 +24,16 @@ _OPERATORS: Final = {
     "COMPARE_LESSTHANOREQUALTO": "<=",
 }
 _MIRRORED: Final = str.maketrans("<>", "><")
-_TIME_FUNCTIONS: Final = ("now", "trunc", "date_trunc", "make_timestamptz", "epoch_ms")
+_TIME_FUNCTIONS: Final = (
+    "year",
+    "month",
+    "day",
+    "now",
+    "trunc",
+    "date_trunc",
+    "make_timestamptz",
+    "epoch_ms",
+)
 """The functions that a constant time expression may call, besides operators and `to_*` functions such as
 to_days()."""
 _VARYING: Final = (
@@ -256,7 +265,7 @@ def _is_constant(expression: Node) -> bool:
     return all(
         node["is_operator"] or node["function_name"] in _TIME_FUNCTIONS or node["function_name"][:3] == "to_"
         if node["class"] == "FUNCTION"
-        else node["class"] in ("CONSTANT", "PARAMETER", "CAST", "TYPE")
+        else node["class"] in ("CONSTANT", "PARAMETER", "CAST", "TYPE", "CASE", "COMPARISON", "CONJUNCTION")
         for node in nodes_in(expression)
         if "class" in node
     )

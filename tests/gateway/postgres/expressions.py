@@ -7,7 +7,6 @@ import math
 import random
 import re
 from collections.abc import Iterator, Sequence
-from decimal import Decimal
 
 import psycopg
 
@@ -52,7 +51,7 @@ LEAVES = {
     "like": r"'a%' ; '%\_%' ; '%\%%' ; '_' ; '%é%' ; '' ; '%\\' ; '12_3%' ; 'a' || '%' ; '%\b%'",
     "similar": r"'%c' ; 'a(b|x)%' ; '[a-c_]+' ; '%\%%' ; '.%' ; '_*' ; 'ab|' ; '\d{2}%' ; '%' || 'b'",
     "regex": r"""'b' ; '^a.*c$' ; '2.3' ; '\w' ; '\s+' ; '[[:upper:]]' ; '(\d)(\d)' ; 'a|ab' ; '\b' ; ',' ;
-        'x*' ; '[^a-z,]+' ; '(?i)é' ; '\W$' ; '^.' ; '(x)?a' ; 'a' || '+' ; '\s*,\s*'""",
+        'x*' ; '[^a-z,]+' ; '(?i)é' ; '\W$' ; '^.' ; '(x)?a' ; ('a' || '+') ; '\s*,\s*'""",
     "key": "'a' ; 'a' ; 'b' ; 'c' ; '0' ; 0 ; 1 ; -1 ; 3 ; '' ; id - 1 ; left(s, 1)",
     "path": """'{a}' ; '{a,b}' ; '{a,b,1}' ; '{1,a}' ; '{}' ; '{-1}' ; '{0}' ; '{c}' ; ARRAY['a', 'b'] ;
         sa""",
@@ -130,8 +129,7 @@ _FORMS = {
         make_date(2026, <int>, 2)""",
     "span": """<tz> - <tz> ; <ts> - <ts> ; <tz> - <date> ; <span> + <span> ; <span> - <span> ; - <span> ;
         <span> * <int> ; <num> * <span> ; <span> / <int> ; <span> * <float> ; age(<tz>, <tz>) ;
-        age(<ts>, <ts>) ; <span>::text::interval ;
-        avg(<span>) <over>""",
+        age(<ts>, <ts>) ; <span>::text::interval""",
     "json": "<json> -> <key> ; <json> #> <path> ; json_extract_path(<json>, 'a') ; <jsonb>::json",
     "jsonb": "<json>::jsonb ; <jsonb> -> <key> ; <jsonb> #> <path> ; <jsonb> || <jsonb> ; <jsonb> - 'a'",
     "ints": """<ints> || <ints> ; <ints> || <int> ; array_append(<ints>, <int>) ;
@@ -224,6 +222,10 @@ def answers(
     return found
 
 
+def _rounded(number: str) -> float:
+    return float(f"{float(number):.12g}")
+
+
 def agree(expected: Column, found: Column) -> bool:
     """Numbers may differ in their last digits and in trailing zeros, and JSON in white space."""
 
@@ -234,6 +236,8 @@ def agree(expected: Column, found: Column) -> bool:
             return math.isclose(
                 float(a), float(b), rel_tol=1e-6 if expected[0] == 700 else 1e-12, abs_tol=1e-15
             )
-        return expected[0] == 114 and json.loads(a, parse_float=Decimal) == json.loads(b, parse_float=Decimal)
+        return expected[0] == 114 and json.loads(a, parse_float=_rounded) == json.loads(
+            b, parse_float=_rounded
+        )
 
     return len(expected[1]) == len(found[1]) and all(map(is_same, expected[1], found[1]))

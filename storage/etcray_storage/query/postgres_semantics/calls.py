@@ -236,6 +236,14 @@ class Call:
     def unnest(self) -> Value | None:
         return self.foreign() if self._kinds and not self._kinds[0].endswith("[]") else None
 
+    def neighbour(self) -> Value | None:
+        """`lag` and `lead`. DuckDB would round the default to the decimal places of the value."""
+        if len(self._kinds) == 3 and common_kind(self._kinds[::2]) in ("int8", "numeric", "inexact"):
+            value, offset, default = self._arguments
+            widened = self._build("CASE WHEN true THEN a ELSE b END", value.kind, value, default)
+            self._arguments = [widened, offset, default]
+        return None
+
     def extreme(self) -> Value | None:
         """GREATEST and LEAST."""
         kind = common_kind(self._kinds)
@@ -486,6 +494,7 @@ SPECIAL: Final[dict[str, Callable[[Call], Value | None]]] = {
     "generate_series": Call.series,
     "unnest": Call.unnest,
     **dict.fromkeys(("greatest", "least"), Call.extreme),
+    **dict.fromkeys(("lag", "lead"), Call.neighbour),
     "||": Call.concatenate,
     **dict.fromkeys(("concat", "concat_ws"), Call.concat),
     **dict.fromkeys(_LIKE, Call.like),

@@ -130,7 +130,7 @@ _FIELD: Final = re.compile(
 
 def time_format(text: str) -> str:
     """A template that formats the timestamp `a`."""
-    parts = ["left(a::VARCHAR, 0)"]
+    parts = ["left(a::VARCHAR, 0)" if text else "NULL::VARCHAR"]
     for field in _FIELD.finditer(text):
         name = field["name"]
         if field["other"]:

@@ -50,6 +50,17 @@ _JOINED: Final = (
 _IN_UTC: Final = "timezone('UTC', a) - timezone('UTC', b)"
 
 
+def _shifted(time: str, sign: str, span: str) -> str:
+    """PostgreSQL moves by months, days and the rest, in this order, and the first two in local time."""
+    months, days = (
+        f"to_months((12 * year({span}) + month({span}))::INTEGER)",
+        f"to_days(day({span})::INTEGER)",
+    )
+    local = f"(({time}::TIMESTAMP {sign} {months})::TIMESTAMPTZ::TIMESTAMP {sign} {days})::TIMESTAMPTZ"
+    is_short = f"year({span}) = 0 AND month({span}) = 0 AND day({span}) = 0"
+    return f"CASE WHEN {is_short} THEN {time} ELSE {local} END {sign} ({span} - {months} - {days})"
+
+
 def _scaled(span: str, factor: str, operation: str) -> str:
     """DuckDB does not carry the fraction of a month or a day as PostgreSQL does."""
     return checked(
@@ -64,13 +75,15 @@ _TABLE: Final[dict[str, tuple[str, ...]]] = {
     # numbers
     "+": (
         *_each(f"{_NUMBERS} real interval", "T T -> T"), *_each(_NUMBERS, "T -> T"),
-        *_each("timestamp timestamptz time", "T interval -> T"),
-        *_each("timestamp timestamptz time", "interval T -> T"),
+        *_each("timestamp time", "T interval -> T"), *_each("timestamp time", "interval T -> T"),
+        f"timestamptz interval -> timestamptz: {_shifted('a', '+', 'b')}",
+        f"interval timestamptz -> timestamptz: {_shifted('b', '+', 'a')}",
         "date int4 -> date: a + b::INTEGER", "int4 date -> date: a::INTEGER + b", "date time -> timestamp",
     ),
     "-": (
         *_each(f"{_NUMBERS} real interval", "T T -> T"), *_each(f"{_NUMBERS} real interval", "T -> T"),
-        *_each("timestamp timestamptz time", "T interval -> T"),
+        *_each("timestamp time", "T interval -> T"),
+        f"timestamptz interval -> timestamptz: {_shifted('a', '-', 'b')}",
         "date int4 -> date: a - b::INTEGER", "date date -> int4", "timestamp timestamp -> interval",
         f"timestamptz timestamptz -> interval: {_IN_UTC}",
     ),
@@ -178,7 +191,7 @@ _TABLE: Final[dict[str, tuple[str, ...]]] = {
     "&&": ("same[] same[] -> bool",),
     "unnest": ("same[] -> same",),
     # JSON; see also `documents`
-    "json_array_length": ("json -> int4", "json text -> foreign", "text -> foreign"),
+    "json_array_length": ("json -> int4: call::INTEGER", "json text -> foreign", "text -> foreign"),
     # aggregates and windows
     "count": ("any -> int8", "-> int8"),
     "count_star row_number rank dense_rank": ("-> int8",),

@@ -138,6 +138,8 @@ class _Translation:
             first = self.query(node["left"], outer, tables)
             own = {**tables, node["cte_name"].lower(): _named(first, "", node["aliases"])}
             columns = self._united([first, self.query(node["right"], outer, own)])
+            if self._builder.is_strict and any(one.kind == "inexact" for one in columns):
+                raise UnsupportedError("a numeric column in a recursive query", "cast it to bigint or float")
         elif node["type"] == "SET_OPERATION_NODE":
             columns = self._united([self.query(child, outer, tables) for child in node["children"]])
             columns = list(_FOREIGN) if "BY_NAME" in node["setop_type"] else columns
