@@ -42,11 +42,8 @@ Each of these imports only from those below it:
     results        the DuckDB results file
     etcd           runs a real etcd; failures: detects unplanned actor deaths; tables: prints tables
 
-These run with `python -m etcray_bench.NAME`:
-
-    follow_cost   what a copy costs its source and its machine
-    follow_lag    how far `etcray up --follow` is behind etcd
-    programs      queues, semaphores, `Cluster.map`, cached reads and sessions under load and kills
+`python -m etcray_bench.programs` checks queues, semaphores, `Cluster.map`, cached reads and sessions under
+load and kills.
 
 PYTEST_DONT_REWRITE: see `etcray`.
 """

@@ -25,6 +25,7 @@ MODULES: Final = (
     "versus_etcd_history",
     "history_costs",
     "query_costs",
+    "follow",
     "calibration",
 )
 """In the order of `etcray experiment list`."""

@@ -52,6 +52,9 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "start": {"keys": (100,), "system": ("etcray", "etcd")},
     "data-size": {"megabytes": (5,)},
     "idle": {"system": ("etcray", "etcd", "bare Ray"), "members": (1,)},
+    "follow-lag": {},
+    "follow-source": {},
+    "follow-footprint": {},
     "query-cost": {},
     "kubernetes-decoding": {},
     "postgres-latency": {"rows": (100,)},
@@ -79,7 +82,9 @@ def settings_in(directory: Path) -> Settings:
 def run(experiment: Experiment, clusters: Clusters) -> list[Point]:
     points = experiment.points(SMALL[experiment.name], quick=True)
     if clusters.settings.etcd is None:
-        points = [point for point in points if "etcd" not in (point.get("system"), point.get("cluster"))]
+        points = [
+            point for point in points if "etcd" not in (point.get("system"), experiment.spec(point).system)
+        ]
     clusters.want(frozenset(map(experiment.spec, points)))
     settings = settings_of(experiment, clusters)
     return [measure_once(experiment, point, settings, clusters, lambda doing: None) for point in points]
