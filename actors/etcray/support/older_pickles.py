@@ -26,7 +26,8 @@ def loads_older_pickles(*inserted: str, reordered: Sequence[str] = ()) -> Callab
             names = [name for name in names if name not in inserted]
         stored = dict(zip(names, values, strict=False))
         for field in fields(self):
-            if (value := stored.get(field.name, field.default)) is MISSING:
+            default = field.default if field.default_factory is MISSING else field.default_factory()
+            if (value := stored.get(field.name, default)) is MISSING:
                 raise TypeError(f"the pickle of a {type(self).__name__} lacks its {field.name}")
             object.__setattr__(self, field.name, value)
 

@@ -9,6 +9,8 @@ from typing import Final
 
 import msgspec
 
+from etcray.support.older_pickles import loads_older_pickles
+
 Value = int | float | str | bool
 """The value of a variable."""
 
@@ -58,6 +60,7 @@ class Event:
     detail: str = ""
 
 
+@loads_older_pickles()
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
     """One repetition on one system."""
