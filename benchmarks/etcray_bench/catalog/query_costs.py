@@ -246,7 +246,10 @@ def _by_protocol(trial: Trial) -> dict[str, float]:
             web.request("POST", "/sql", json.dumps({"query": sql}))
             return json.load(web.getresponse())["rows"]
 
-        ways = {"http_ms": over_http, "port_ms": lambda: postgres.execute(sql.encode()).fetchall()}
+        ways: dict[str, Callable[[], object]] = {
+            "http_ms": over_http,
+            "port_ms": lambda: postgres.execute(sql.encode()).fetchall(),
+        }
         times: dict[str, list[float]] = {name: [] for name in ways}
         for pair in range(WARM_UP_PAIRS + PAIRS):
             for name in sorted(ways, reverse=bool(pair % 2)):
