@@ -88,7 +88,9 @@ _FORMS = {
         floor(<int>) ; ceil(<float>) ; trunc(<float>) ; sign(<float>) ; sqrt(<int>) ; <int> ^ <int> ;
         exp(<int>) ; log(<float>) ; cbrt(<int>) ; atan2(<float>, <int>) ; sin(<num>) ; degrees(<float>) ;
         <num>::float8 ; date_part('<field>', <tz>) ; date_part('<field>', <span>) ; avg(<float>) <over> ;
-        stddev_pop(<float>) <over> ; corr(<int>, <float>) <over> ; regr_slope(<int>, <float>) <over> ;
+        stddev_pop(<float>) <over> ;
+        (corr(<int>, <float>) <over>)::numeric(20, 9)::float8 ;
+        regr_slope(<int>, <float>) <over> ;
         regr_intercept(<int>, <float>) <over> ; covar_samp(<int>, <float>) <over> ;
         cume_dist() OVER (ORDER BY <num> DESC) ; percent_rank() OVER (ORDER BY <bool>)""",
     "text": r"""<text> || <text> ; <text> || <any> ; <any>::text ; <text>::varchar(2) ; <any>::varchar(3) ;

@@ -158,6 +158,7 @@ def test_no_function_that_postgresql_has_keeps_duckdbs_meaning_unreviewed(postgr
         "value_json::jsonb FROM history ORDER BY 1 --",
         "1 UNION SELECT '10'",
         "'101'::bit",
+        "greatest(interval '36 hours', interval '1 day')",
         "('1/2/' || 2020 + version)::date",
         r"op ~ (op || '\b')",
     ],

@@ -247,7 +247,7 @@ class Call:
     def extreme(self) -> Value | None:
         """GREATEST and LEAST."""
         kind = common_kind(self._kinds)
-        if kind in _UNORDERED:
+        if kind in (*_UNORDERED, "interval"):  # here DuckDB takes 36 hours for less than a day
             return None
         return Value(
             self._with([self._builder.convert(one, kind).node for one in self._arguments]), mixed(kind)
