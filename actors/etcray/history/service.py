@@ -65,7 +65,16 @@ from etcray_storage.limits import (
     HISTORY_RESULT_ROWS_MAX,
 )
 from etcray_storage.lineage import BEHIND_SOURCE
-from etcray_storage.query.messages import BUSY, CANCELLED, INVALID, TIMEOUT, UNAVAILABLE, Query, QueryAnswer
+from etcray_storage.query.messages import (
+    BUSY,
+    CANCELLED,
+    INVALID,
+    REFUSED,
+    TIMEOUT,
+    UNAVAILABLE,
+    Query,
+    QueryAnswer,
+)
 from etcray_storage.types import NOBODY, MemberId
 
 HISTORY_FRESH_SECONDS: Final = 10.0
@@ -357,7 +366,7 @@ class HistoryService:
                 return QueryAnswer(UNAVAILABLE, "the history is erasing values: retry in a moment", 0)
             answer = opened.pool.run(query, snapshot, sides, cancelled)
             if answer.wanted_logs and query.withheld:
-                return QueryAnswer(UNAVAILABLE, query.withheld, 0)
+                return QueryAnswer(REFUSED, query.withheld, 0)
             if answer.wanted_logs and readable is None:  # payloads hold password hashes: trust no worker
                 run = partial(opened.pool.run, snapshot=snapshot, cancelled=cancelled)
                 members, erasures = self._member_ids(deadline), snapshot.erasures

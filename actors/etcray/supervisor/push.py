@@ -20,6 +20,7 @@ from etcray.supervisor import calls
 from etcray.supervisor.calls import CallError, Method
 from etcray.supervisor.history.controller import HistoryController
 from etcray.supervisor.lifecycle import Lifecycle
+from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.pacing import Pace
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
 from etcray.supervisor.spec_store import SpecStore
@@ -91,12 +92,15 @@ class Pusher:
         self._lifecycle.call(record, update.method, *update.arguments(), then=then)
 
     def without_settings(self) -> list[str]:
-        """The serving actors that have not acknowledged the current settings, as of the last `turn`."""
-        wanted = _settings_in(self._spec_store.spec)
+        """The serving actors that have not acknowledged the current settings, as of the last `turn`. Silent
+        ones are left out: like those that are down, they take the settings from the log."""
+        wanted, now = _settings_in(self._spec_store.spec), self._lifecycle.clock()
+        silent = {one.name for one in self._lifecycle.serving() if one.silent_seconds(now) >= SILENT_SECONDS}
         return [
             name
             for (name, _), deliveries in self._deliveries.items()
             if calls.CONFIGURE in deliveries and deliveries[calls.CONFIGURE].acknowledged != wanted
+            if name not in silent
         ]
 
     def _on_result(self, delivery: _Delivery, version: object, result: CallError | None) -> None:

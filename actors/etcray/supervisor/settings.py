@@ -29,6 +29,7 @@ from etcray.protocol.logged_settings import LoggedSettings, logged_in
 from etcray.protocol.spec import ClusterSpec
 from etcray.supervisor import calls
 from etcray.supervisor.lifecycle import Lifecycle
+from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.records import MemberRecord, members_of
 from etcray.supervisor.report import find_leader
 from etcray.supervisor.spec_store import SpecStore
@@ -156,10 +157,11 @@ class SettingsController:
                     f"it is not committed, but may still be: {obstacle or 'no leader answers'}"
                 )
             elif behind:
-                request.waits_for = f"it is stored, but {', '.join(behind)} has not applied it"
+                request.waits_for = f"it is stored, but not yet applied by {', '.join(behind)}"
             else:
                 if obstacle and not names <= _VERSION:
-                    request.lines.append(f"warning: this is in force, but not committed yet: {obstacle}")
+                    until = "there is a quorum" if obstacle == NO_QUORUM else "the cluster version is raised"
+                    request.lines.append(f"warning: this is in force, but only in cluster.json until {until}")
                 request.done.set()
         for request in [one for one in self._requests if one.done.is_set()]:
             if is_committed or not request.is_applied:
@@ -204,7 +206,7 @@ class SettingsController:
 
     def _obstacle(self) -> str:
         """Why no change can be committed; empty if one can, or will in a moment."""
-        if self._leader is None:
+        if self._leader is None or self._leader.silent_seconds(self._lifecycle.clock()) >= SILENT_SECONDS:
             return NO_QUORUM
         if self._has_log:
             return ""

@@ -464,7 +464,7 @@ class Sandbox:
         if error.failure is Failure.DENIED:
             return REFUSED, f"queries may only read the history tables: {message}"
         if run.query.withheld and WITHHELD_MARK in message:
-            return UNAVAILABLE, run.query.withheld
+            return REFUSED, run.query.withheld
         if RETENTION_MARK in message:
             return RETENTION, message.partition(RETENTION_MARK)[2]
         return INVALID, message if query.postgres is None else postgres_statements.explained(message)

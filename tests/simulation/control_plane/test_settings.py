@@ -7,6 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from etcray.protocol.goals import Lead
 from etcray.protocol.logged_settings import upkeep_in
 from etcray.protocol.spec import DEFAULT_UPKEEP
 from etcray.supervisor.settings import Request
@@ -57,20 +58,25 @@ def test_a_supervisor_that_finds_only_the_launchs_spec_keeps_a_redaction():
     assert (redacted(scenario), scenario.loop.spec_store.spec.history.redact) == ([b"/s/"], ("/s/",))
 
 
-def test_without_a_quorum_a_quota_takes_effect_and_other_settings_wait():
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_without_a_quorum_a_quota_takes_effect_and_other_settings_wait(is_paused):
     scenario = started()
-    for member in scenario.world.running(Member)[1:]:
+    others = [one for one in scenario.world.running(Member) if one.node != scenario.world.own_node]
+    scenario.pursue(Lead(others[0].id), 5.0)
+    scenario.run(6)
+    pause_others(scenario, is_paused)
+    for member in () if is_paused else others:
         member.host.disk.is_read_only, member.is_alive = True, False
-    scenario.run(5)
+    scenario.run(8)
     waiting = ask(scenario, history_redact=["/s/"])
     assert (waiting.done.is_set(), waiting.waits_for) == (False, "nothing was changed: there is no quorum")
     waiting.done.set()
     quota = ask(scenario, quota_backend_bytes=8 * GIB)
     assert (quota.done.is_set(), quota.refusal) == (True, "")
-    assert "not committed yet: there is no quorum" in quota.lines[-1]
+    assert "only in cluster.json until there is a quorum" in quota.lines[-1]
     assert [one.cluster.upkeep.quota_bytes for one in scenario.world.running(Member)] == [8 * GIB]
     for host in scenario.world.hosts:
-        host.disk.is_read_only = False
+        host.disk.is_read_only = host.is_paused = False
     scenario.heal()
     assert (upkeep_in(last(scenario).control.settings).quota_bytes, redacted(scenario)) == (8 * GIB, [])
 

@@ -46,7 +46,7 @@ def _by_actor(request: EraseRequest, cluster: Cluster) -> EraseReply | None:
     reply = decode_erase_reply(answer)
     if not reply.problem:
         places = [place for copy, synced in sync_copies(cluster) for place in _places(copy, synced)]
-        reply = msgspec.structs.replace(reply, other_places=places)
+        reply = msgspec.structs.replace(reply, other_places=[*reply.other_places, *places])
     return reply
 
 

@@ -36,6 +36,7 @@ CONFIRM_SECONDS: Final = 3.0
 """How long a confirmation may take, unless its caller has a deadline."""
 PROPOSED_ERASURES_MAX: Final = 500
 """The erasures in one command."""
+NEEDS_VERSION: Final = f"it needs cluster version {versions.CONTROL_RECORDS}"
 
 
 class ControlCache:
@@ -115,8 +116,7 @@ class ControlCache:
             except NoAnswerError:
                 return "there is no quorum"
             except EtcdError as error:
-                needs = f"it needs cluster version {versions.CONTROL_RECORDS}"
-                return needs if error.number == NOT_CAPABLE.number else str(error)
+                return NEEDS_VERSION if error.number == NOT_CAPABLE.number else str(error)
             if problem := self.confirm():
                 return problem
         return ""

@@ -9,12 +9,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+import msgspec
 import pyarrow.compute as compute
 
 from etcray.history.cluster_reads import ClusterReads
 from etcray.history.fetcher import Fetcher
 from etcray.history.links import NoAnswerError
-from etcray.history.maintenance.control import ControlCache
+from etcray.history.maintenance.control import NEEDS_VERSION, ControlCache
 from etcray.history.replication.copying import Copying
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import SyncReply
@@ -42,6 +43,7 @@ BUILD_SECONDS: Final = 10.0
 """How long to wait for a copy that is being built."""
 LOOK_SECONDS: Final = 0.02
 
+_UNLOGGED: Final = "other copies of the history, also those built later, until the cluster version is raised"
 _UNFINISHED: Final = "The erasure is recorded, and the history finishes it as soon as it can"
 
 
@@ -64,14 +66,20 @@ def erase_running(
     if not fetcher.wait_for(revision, deadline, is_closed):
         return EraseReply(problem=f"nothing was erased: {fetcher.why_not_at(revision)}")
 
+    places: list[str] = []
+
     def work() -> str:
         control.propose_own()  # the other copies begin at once
-        problem = _wait_until_removed(store, fetcher, is_closed)
-        if not problem and (problem := control.propose_own()):  # with the number of values
+        if problem := _wait_until_removed(store, fetcher, is_closed):
+            return problem
+        problem = control.propose_own()  # with the number of values
+        if problem == NEEDS_VERSION:
+            places.append(_UNLOGGED)
+        elif problem:
             return f"the values are erased in this copy, but the Raft log lacks the erasure: {problem}"
-        return problem
+        return ""
 
-    return _erase(request, store, work)
+    return msgspec.structs.replace(_erase(request, store, work), other_places=places)
 
 
 def finish_erasures(
