@@ -69,6 +69,22 @@ def test_filters_are_in_a_link_that_shows_the_same_changes(page: Page) -> None:
     assert rows_of(page) == shown
 
 
+def test_a_filter_that_is_being_typed_outlasts_the_answer_for_another_range(page: Page) -> None:
+    page.go("about:blank")
+    page.go(f"{page.address}#/time")
+    page.wait_for_text("oldest first")
+    assert page.text(".change-log h2") == "All keys"
+    page.type("shop", "input[name=namespace]")
+    page.run("location.hash = '#/time?since=5&prefix=/registry/'")
+    page.wait_for_text("/registry/", ".change-log h2")
+    typed = "document.querySelector('input[name=namespace]').value"
+    assert page.run(typed) == "shop"
+    page.press("Enter")
+    page.wait_for_text("5 changes,")
+    page.run("history.back()")
+    page.wait(f"{typed} === ''")
+
+
 def test_a_slider_stands_where_the_marked_bars_end(page: Page) -> None:
     page.go(f"{page.address}#/time")
     page.wait_for_text("oldest first")

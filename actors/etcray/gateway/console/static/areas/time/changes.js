@@ -31,7 +31,8 @@ export class Changes {
     const hidden = element("span", { class: "quiet" });
     return { box, hidden, label: element("label", {}, box, ` ${text} `, hidden) };
   });
-  #address = "";
+  /** @type {string | null} */
+  #address = null;
   #rows = "";
 
   /** @param {() => string} link The address of what is shown, which later changes do not alter. */
@@ -63,8 +64,8 @@ export class Changes {
   async show(address, prefix, since, until, signal) {
     const isNew = address.toString() !== this.#address;
     if (isNew) {
-      this.#address = address.toString();
       this.#showForm(address, prefix);
+      this.#address = address.toString();
     }
     const [namespaces, kinds, managers, show] = [...Object.keys(FILTERS), "show"].map((name) => address.get(name));
     try {
@@ -86,8 +87,12 @@ export class Changes {
   #showForm(address, prefix) {
     const all = element("button", { type: "button", class: "link", onclick: () => go({ prefix: null }) }, "all keys");
     fill(this.#title, prefix ? [element("span", { class: "mono" }, breakable(nameOf(prefix))), " ", all] : "All keys");
+    const before = new URLSearchParams(this.#address ?? "");
     for (const input of this.#inputs) {
-      input.value = address.get(input.name) ?? "";
+      // A new range is shown only after a query, and by then the user may be typing a filter.
+      if (input !== document.activeElement || address.get(input.name) !== before.get(input.name)) {
+        input.value = address.get(input.name) ?? "";
+      }
     }
     const shown = (address.get("show") ?? "").split(",");
     for (const { box } of this.#boxes) {
