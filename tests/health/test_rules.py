@@ -60,6 +60,13 @@ def test_a_history_that_starts_needs_no_person():
     ]
 
 
+def test_the_source_is_not_blamed_while_the_history_starts():
+    status = replace(STATUS, follows="old1:2379")
+    for usable, is_blamed in ((0, False), (1, True)):
+        found = assess(status, Observations(copies=Copies(usable, 1, is_starting=True)))
+        assert ("FollowBehind" in names(found)) == is_blamed
+
+
 def test_an_earlier_supervisor_is_never_healthy_and_its_warnings_are_kept():
     earlier = replace(STATUS, is_assessed=False)
     assert names(with_conditions(earlier).conditions) == ["Unknown", "NoBackupsScheduled"]

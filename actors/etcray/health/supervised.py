@@ -250,7 +250,7 @@ def _of_history(status: ClusterStatus, copies: Copies) -> Iterator[Condition]:
         yield kinds.HISTORY_COPIES_MISSING.found(message, host=host)
     yield from rules.of_backups(active.backup, active.node)
     yield from rules.of_source(active.follow, active.node)
-    if status.follows and active.follow is None:
+    if status.follows and copies.usable and active.follow is None:
         yield kinds.FOLLOW_BEHIND.found(f"no copy of the history follows {status.follows}", host=active.node)
 
 
