@@ -23,7 +23,7 @@ def gateway() -> Iterator[ServingGateway]:
         yield serving
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")  # its member must end before a simulation replaces time and threads
 def local_server() -> Iterator[LocalServer]:
     with LocalServer() as serving:
         yield serving

@@ -115,7 +115,8 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Recorded:
         ),
         ("resize 5", ("resize", 5), "a1"),
         ("move-leader member2", ("move_leader", "member2"), "a1"),
-        ("restart", ("restart",), "a1"),
+        ("restart", ("restart", ("hold_cluster_version", False)), "a1"),
+        ("restart --hold-cluster-version", ("restart", ("hold_cluster_version", True)), "a1"),
         ("history status", ("status",), "revisions 1 to 5, 4 rows"),
         (
             "backup /saved",

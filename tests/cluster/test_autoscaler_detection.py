@@ -116,6 +116,7 @@ def test_a_launch_that_is_interrupted_while_it_keeps_nodes_ends_its_supervisor(t
     supervisor, ended = mock.Mock(), []
     monkeypatch.setattr(launch, "_open_session", mock.Mock())
     monkeypatch.setattr(launch.ray_connection, "leave", lambda _session: ended.append("session"))
+    monkeypatch.setattr(launch, "refuse_older_release", lambda _name: None)
     monkeypatch.setattr(launch, "_prepared_nodes", lambda *_: nullcontext(True))
     monkeypatch.setattr(launch, "_start", lambda *_: SimpleNamespace(supervisor=supervisor))
     monkeypatch.setattr(ray_runtime, "wait_for", mock.Mock(side_effect=KeyboardInterrupt))

@@ -24,7 +24,7 @@ from etcray.gateway.dispatch import large_answers
 from etcray.gateway.dispatch.routing import RESEND_SECONDS
 from etcray.gateway.grpc.framing import frame
 from etcray.gateway.watch import hub
-from etcray.member.feeds import event_ring, history, watching
+from etcray.member.feeds import event_ring, past_events, watching
 from etcray.member.reads import answers, held_answers, range_reader
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
@@ -172,9 +172,9 @@ def test_transactions_and_deletes_come_in_pieces(cluster):
 
 @pytest.mark.parametrize("is_live", [False, True])
 def test_a_large_revision_reaches_a_watcher_in_pieces(cluster, monkeypatch, is_live):
-    for module in (history, watching):
+    for module in (past_events, watching):
         monkeypatch.setattr(module, "HELD_EVENTS_BYTES", PIECE_BYTES)
-    monkeypatch.setattr(history, "SLICE_KEYS", 32)
+    monkeypatch.setattr(past_events, "SLICE_KEYS", 32)
     monkeypatch.setattr(event_ring, "POLLED_REVISION_BYTES_MAX", PIECE_BYTES)
     monkeypatch.setattr(hub, "LARGE_RESPONSE_BYTES", PIECE_BYTES)
     before = whole(cluster, rpc.RangeRequest(**ALL)).kvs

@@ -378,7 +378,7 @@ def test_writes_go_on_when_the_leaders_process_is_killed_or_paused(tmp_path: Pat
         paused = wait_for(leader, "a leader")
         processes[paused].stop()
         wait_for(lambda: put(3) if leader() != paused else None, "a put while the old leader is paused")
-        processes[paused].advance()
+        processes[paused].go_on()
         wait_for(
             lambda: api.decode_status(ways[paused].call(Kind.STATUS, b"", 5.0)).revision == 4 or None,
             "what was put meanwhile at the member that was paused",

@@ -20,6 +20,8 @@ from etcray.errors import RayError
 RAY_NEWEST_TESTED: Final = "2.61"
 HEAD_RESOURCE: Final = "node:__internal_head__"
 """If Ray renames this resource, neither the head nor an autoscaler is detected."""
+CLASS_LOADER_LOGGER: Final = "ray._private.function_manager"
+"""If Ray renames it, finding an actor of an old release prints a traceback."""
 
 _CONSTANTS: Final = "ray._private.ray_constants"
 _SERVICES: Final = "ray._private.services"

@@ -213,7 +213,7 @@ def find_actor(name: str) -> Any:
     import ray
 
     # Ray logs a traceback if the actor's class is of a release that is too old; see `actor_classes`.
-    loader = logging.getLogger("ray._private.function_manager")
+    loader = logging.getLogger(ray_private.CLASS_LOADER_LOGGER)
     loader.disabled = True
     try:
         handle = ray.get_actor(name, namespace=RAY_NAMESPACE)
