@@ -21,7 +21,7 @@ from etcray.client.core import steps
 from etcray.client.generated.object_base import run
 from etcray.maps import MapError, columns, driver, files, folders, outputs, records, space
 from tests.client.objects.inline import InlinePool, InlinePrograms
-from tests.maps.values import described
+from tests.maps.describing import described
 
 
 @pytest.fixture

@@ -38,7 +38,8 @@ from etcray.maps import (
 from etcray.maps.inputs import Inputs
 from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.maps import values
-from tests.maps.values import SOURCES, VALUES, described
+from tests.maps.describing import described
+from tests.maps.values import SOURCES, VALUES
 
 pytestmark = pytest.mark.slow
 

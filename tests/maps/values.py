@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import dataclasses
 import datetime
 import decimal
 import enum
@@ -13,16 +12,13 @@ import pandas
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
 
+from tests.maps.describing import Box, described
+
 Point = collections.namedtuple("Point", "x y")
 
 
 class Level(enum.IntEnum):
     LOW = 1
-
-
-@dataclasses.dataclass
-class Box:
-    content: object
 
 
 DTYPES = st.sampled_from(
@@ -94,24 +90,6 @@ COLUMNS = TYPES.flatmap(lambda values: st.lists(st.none() | values, min_size=1, 
 def records_of(values):
     names = st.sampled_from(["a", "A", "b.c", "", "item_index", "result", "\udcff"])
     return st.dictionaries(names, values, max_size=3)
-
-
-def described(value, seen=None):
-    """Text with the types and the content of a value, which of its lists are one object, and which of its
-    arrays can be written."""
-    seen = {} if seen is None else seen
-    name = type(value).__name__
-    if isinstance(value, list | dict):
-        if id(value) in seen:
-            return f"same as {seen[id(value)]}"
-        seen[id(value)] = len(seen)
-    if isinstance(value, dict):
-        return f"{name}{[(repr(key), described(one, seen)) for key, one in value.items()]}"
-    if isinstance(value, list | tuple | Box):
-        return f"{name}{[described(one, seen) for one in ([value.content] if name == 'Box' else value)]}"
-    if isinstance(value, numpy.ndarray):
-        return f"{name} {value.dtype} {value.shape} {value.tolist()} {value.flags.writeable}"
-    return f"{name} {sorted(value) if isinstance(value, set) else value!r}"
 
 
 def spoil(value):

@@ -65,7 +65,7 @@ def running(
             simulation_over(simulation)
 
 
-@pytest.mark.parametrize(("clients", "is_relayed"), [(1, False), (GATEWAYS, True)])
+@pytest.mark.parametrize(("clients", "is_relayed"), [(1, False), (4 * GATEWAYS, True)])
 def test_gateways_use_a_relay_only_while_the_leader_is_busy(clients: int, is_relayed: bool) -> None:
     with running(1, clients, 0.0, LOG_MAINTAIN_SECONDS=0.05) as (simulation, _):
         Calls(simulation).during(0.2)

@@ -57,7 +57,9 @@ def assert_the_export_is_extended(kv: Client, directory: Path, exported: list[li
 def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_path: Path) -> None:
     expected = stored.unpack(archive, tmp_path)
     login = ("root", PASSWORDS["root"]) if "auth" in expected else ()
-    with Cluster.launch(name=stored.NAME, data_dir=str(tmp_path), listen="127.0.0.1:0") as cluster:
+    with pytest.warns(RuntimeWarning, match="ends the chance of a rollback"):
+        launched = Cluster.launch(name=stored.NAME, data_dir=str(tmp_path), listen="127.0.0.1:0")
+    with launched as cluster:
         with cluster.client(30, *login) as kv:
             assert stored.keys_of(kv) == expected["now"]
             assert sorted(kv.leases()) == sorted(expected["leases"])
