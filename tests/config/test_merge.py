@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from etcray.cli.main import app
 from etcray.config.option_table import BLANK_SPEC, OPTIONS, options_from
 from etcray.config.options import check_cluster_version, check_options, merged
-from etcray.config.settings import settings_of
+from etcray.config.settings import changed, settings_of
 from etcray.errors import OptionsError
 from etcray.protocol.spec import ClusterSpec, compose_members, decode_spec, encode_spec
 from etcray.support.quantities import settled
@@ -50,6 +50,7 @@ ALSO_CHANGES = {
     "auto-tls": TLS,
     "cert-file": TLS,
     "backup-dir": BACKUPS,
+    "cluster-version": {"hold-cluster-version"},
 }
 """The only options that may change other settings."""
 
@@ -95,8 +96,8 @@ def test_giving_one_option_changes_no_other(base: ClusterSpec, earlier: list[tup
             continue
         accepted += 1
         after = settings_of(spec)
-        changed = {option for option in before | after if before.get(option) != after.get(option)}
-        assert changed <= {name, *ALSO_CHANGES.get(name, ())}, (name, value)
+        differing = {option for option in before | after if before.get(option) != after.get(option)}
+        assert differing <= {name, *ALSO_CHANGES.get(name, ())}, (name, value)
         if OPTIONS[name].changeable:
             assert settings_of(changed(stored, options_from({OPTIONS[name].keyword: value}))) == after
     assert accepted > len(PAIRS) / 2
