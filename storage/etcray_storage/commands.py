@@ -473,7 +473,7 @@ decode_by_user = msgspec.msgpack.Decoder(ByUser).decode
 decode_auth_enable = msgspec.msgpack.Decoder(AuthEnable).decode
 encode_prefix_quotas = msgspec.msgpack.Encoder().encode
 encode_cluster_version = msgspec.msgpack.Encoder().encode
-decode_cluster_version = decode_version = msgspec.msgpack.Decoder(int).decode
+decode_version = msgspec.msgpack.Decoder(int).decode
 decode_source_changes = msgspec.msgpack.Decoder(SourceChanges).decode
 decode_prefix_quotas = msgspec.msgpack.Decoder(PrefixQuotas).decode
 decode_credentials = msgspec.msgpack.Decoder(Credentials).decode

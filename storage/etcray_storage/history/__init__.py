@@ -27,7 +27,7 @@ the same way, and `pruning` does so on request; `base` restarts the store after 
 and `merge` reads several parts at once in bounded memory. `rows` has the columns. `imports` finds the
 revisions that a migration wrote, whose states its source never had.
 
-Between copies of the history, `copying` merges erasures and `receiving` moves parts; `removal` deletes one.
+Between copies of the history, `copying` decides and `receiving` moves parts; `removal` deletes a copy.
 Parts are not merged, so a query about one key reads each of them. A damaged part and all later ones are
 dropped and fetched again; whatever neither the members nor another copy have by then becomes a gap.
 """
