@@ -14,7 +14,7 @@ from etcray.cli.history.moments import parse_range
 from etcray.cli.main import app
 from etcray.errors import OptionsError
 from etcray_storage.lineage import DROPPED_VALUE
-from etcray_storage.query import change_log
+from etcray_storage.query.views import change_log
 from tests.examples.blocks import examples
 from tests.gateway.postgres.serving import serving
 from tests.history.copied import at, copy_of

@@ -25,8 +25,8 @@ from etcray.sql.export_files import DATABASE, STATE, TEMPORARY, opened
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.history import erasing
 from etcray_storage.history.retention import Retention
-from etcray_storage.query import schema
-from etcray_storage.query.pool import QueryPool
+from etcray_storage.query.views import schema
+from etcray_storage.query.workers.pool import QueryPool
 from tests.gateway.postgres.serving import serving
 from tests.history.model import KEY_COLUMNS, Model, open_store
 from tests.history.test_users import served  # noqa: F401

@@ -12,7 +12,7 @@ import pytest
 from etcray.history.service import HistoryService
 from etcray.protocol.history import QueryReply, QueryRequest
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
-from etcray_storage.query.pool import QueryPool
+from etcray_storage.query.workers.pool import QueryPool
 from tests.history.endless import ENDLESS
 from tests.history.local_history import Workload, ask_sql, rows_from, serving_history
 from tests.member.local_cluster import STEADY, LocalCluster

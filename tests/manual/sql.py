@@ -7,8 +7,8 @@ import tempfile
 from itertools import groupby
 from pathlib import Path
 
-from etcray_storage.query import functions
-from etcray_storage.query.schema import NAMES, SCALAR_FUNCTIONS, TABLE_FUNCTIONS, TABLES
+from etcray_storage.query.checking import functions
+from etcray_storage.query.views.schema import NAMES, SCALAR_FUNCTIONS, TABLE_FUNCTIONS, TABLES
 from tests.history.model import Model, ask, open_store, rows_of
 from tests.manual.markdown import anchor, code, line, table
 

@@ -121,7 +121,9 @@ def test_what_is_compiled_defines_no_message() -> None:
 
 
 def test_duckdb_is_imported_only_by_the_engines() -> None:
-    engines = [f"storage/etcray_storage/{name}.py" for name in ("engine", "query/engine", "query/exported")]
+    engines = [
+        f"storage/etcray_storage/{name}.py" for name in ("engine", "query/engine", "query/views/exported")
+    ]
     assert importers(PRODUCT, {"duckdb"}) == engines
 
 

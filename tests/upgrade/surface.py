@@ -26,7 +26,7 @@ from etcray.protocol.history import BackupStatus, HistoryStatus
 from etcray_bench.bench_command import app as bench_app
 from etcray_bench.catalog.registry import ANSWERED, experiments
 from etcray_bench.commands.experiment import experiment_app
-from etcray_storage.query.schema import TABLE_FUNCTIONS, TABLES
+from etcray_storage.query.views.schema import TABLE_FUNCTIONS, TABLES
 from tests.gateway.metrics.reading import read_page
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.history.model import Model, ask, open_store, rows_of

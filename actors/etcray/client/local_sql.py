@@ -16,7 +16,7 @@ from etcray.support.job_paths import lasting
 from etcray_storage.limits import HISTORY_QUERY_MILLISECONDS_MAX, HISTORY_RESULT_ROWS_MAX
 
 if TYPE_CHECKING:
-    from etcray_storage.query.exported import Connection
+    from etcray_storage.query.views.exported import Connection
 
 Directory = str | os.PathLike[str] | None
 
@@ -32,7 +32,7 @@ class LocalCopy:
     def run(self, sql: Callable[..., SqlResult]) -> Connection:
         from etcray.sql import export_files
         from etcray.sql.export import Export
-        from etcray_storage.query.exported import connect
+        from etcray_storage.query.views.exported import connect
 
         is_kept = self._directory is not None
         place = (

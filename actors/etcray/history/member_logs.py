@@ -19,6 +19,7 @@ from etcray_storage.history.rows import MemberLogs, SideTables
 from etcray_storage.limits import MIB
 from etcray_storage.log.columns import arrow_table
 from etcray_storage.log.table import Piece
+from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.query.messages import (
     CANCELLED,
     INVALID,
@@ -29,7 +30,6 @@ from etcray_storage.query.messages import (
     Query,
     QueryAnswer,
 )
-from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.types import MemberId
 
 LOG_QUERY_BYTES_MAX: Final = 64 * MIB

@@ -34,7 +34,7 @@ from etcray_storage.history.requests import REQUESTS, RequestLog
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import REQUESTS_SCHEMA, Requests, empty_sides
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.query.pool import QueryPool
+from etcray_storage.query.workers.pool import QueryPool
 
 TROUBLE_SECONDS: Final = 5.0
 """A problem is logged once it has lasted this long, which is longer than a leader election."""

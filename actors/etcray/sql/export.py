@@ -29,9 +29,9 @@ from etcray_storage.history.imports import Mark, imported
 from etcray_storage.history.rows import LOST_DELETION_SUB, Gap, merged
 from etcray_storage.limits import MIB
 from etcray_storage.lineage import BEHIND_SOURCE, IMPORT_MARKER, Lineage, UnknownTime
-from etcray_storage.query import exported
 from etcray_storage.query.result_types import LINEAGE, PERMISSIONS, WARNING, timeline_in
-from etcray_storage.query.schema import EXPORT_COLUMNS, LAST_TIME_MS
+from etcray_storage.query.views import exported
+from etcray_storage.query.views.schema import EXPORT_COLUMNS, LAST_TIME_MS
 from etcray_storage.timeline import Timeline, timeline_of
 
 ROWS_PER_FILE: Final = 500_000

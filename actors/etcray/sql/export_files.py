@@ -35,7 +35,7 @@ from etcray_storage.files.locks import take_lock
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import Lineage
 from etcray_storage.object_store import ObjectStore
-from etcray_storage.query import exported
+from etcray_storage.query.views import exported
 
 FORMAT: Final = 1
 DATABASE: Final = "_history.duckdb"

@@ -34,7 +34,7 @@ from etcray_storage.machine.members import ListedMember, Members
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.mvcc.rows import NoRows, StateItem
 from etcray_storage.mvcc.tables.snapshots.snapshot import ITEMS, MANIFEST, REVISIONS, Manifest, batches_of
-from etcray_storage.query.confinement import end_with_parent
+from etcray_storage.query.workers.confinement import end_with_parent
 
 NICENESS: Final = 10
 

@@ -19,7 +19,7 @@ from etcray.protocol.spec import ListenAddress
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.query.messages import Query
-from etcray_storage.query.pool import QueryPool
+from etcray_storage.query.workers.pool import QueryPool
 from tests.gateway.serving import ServingGateway
 
 

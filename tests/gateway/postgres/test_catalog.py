@@ -6,7 +6,8 @@ import psycopg
 import pytest
 from psycopg.types import TypeInfo
 
-from etcray_storage.query import postgres_catalog, schema
+from etcray_storage.query.postgres import catalog as postgres_catalog
+from etcray_storage.query.views import schema
 
 
 def rows(port, command):

@@ -23,9 +23,9 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 
-from etcray_storage.query.functions import FUNCTIONS
-from etcray_storage.query.postgres_semantics.calls import SPECIAL
-from etcray_storage.query.postgres_semantics.signatures import REFUSED, SIGNATURES
+from etcray_storage.query.checking.functions import FUNCTIONS
+from etcray_storage.query.postgres.semantics.calls import SPECIAL
+from etcray_storage.query.postgres.semantics.signatures import REFUSED, SIGNATURES
 from tests.gateway.postgres.expressions import ZONE, agree, answers, columns_of, every_form
 from tests.gateway.postgres.serving import program, serving
 from tests.history.model import Model, open_store

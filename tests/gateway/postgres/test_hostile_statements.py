@@ -9,8 +9,8 @@ import pytest
 
 from etcray.gateway.postgres.messages import message
 from etcray_storage.query.engine import Parser, QueryFailedError
-from etcray_storage.query.postgres_semantics.calls import SPECIAL
-from etcray_storage.query.postgres_semantics.statements import translate
+from etcray_storage.query.postgres.semantics.calls import SPECIAL
+from etcray_storage.query.postgres.semantics.statements import translate
 from tests import rings
 from tests.gateway.postgres.serving import serving
 from tests.gateway.postgres.test_messages import SYNC, Raw, bind, execute, parse

@@ -12,7 +12,7 @@ import pytest
 from etcray.gateway.postgres import server, session
 from etcray.gateway.postgres.messages import CANCEL_REQUEST, SSL_REQUEST, PostgresError, message, sized, text
 from etcray.gateway.postgres.parameters import parameter
-from etcray_storage.query.postgres_types import BY_ARRAY_OID, BY_OID
+from etcray_storage.query.postgres.types import BY_ARRAY_OID, BY_OID
 from tests.history.endless import ENDLESS
 from tests.waiting import wait_for
 

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from psycopg.types.json import Json, Jsonb
 
-from etcray_storage.query.postgres_types import parse_array
+from etcray_storage.query.postgres.types import parse_array
 
 TEXTS = [
     ("true", "bool", "t"),

@@ -8,7 +8,7 @@ import duckdb
 import pytest
 
 from etcray_storage.lineage import DROPPED_VALUE
-from etcray_storage.query.schema import EXPORT_COLUMNS, statements
+from etcray_storage.query.views.schema import EXPORT_COLUMNS, statements
 from tests.history.model import Model, ask, open_store, rows_of, table_of
 from tests.storage.kubernetes.scenario import recorded, stored_part
 

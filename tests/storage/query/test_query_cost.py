@@ -13,9 +13,9 @@ from etcray.config.options import in_force
 from etcray_storage.history import erasing
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.limits import MIB
-from etcray_storage.query import sandbox
+from etcray_storage.query.execution import sandbox
 from etcray_storage.query.messages import Query
-from etcray_storage.query.pool import QueryPool
+from etcray_storage.query.workers.pool import QueryPool
 from etcray_storage.query_limits import QueryLimits
 from tests.history.local_history import ask_sql, serving_history
 from tests.history.model import Model, ask, open_store, rows_of

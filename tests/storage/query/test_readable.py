@@ -16,7 +16,7 @@ import pytest
 from etcray_storage.history.rows import LEASES_SCHEMA, empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.query.messages import Query, QueryAnswer
-from etcray_storage.query.pool import QueryPool
+from etcray_storage.query.workers.pool import QueryPool
 from tests.history.curious import TABLES, statements
 from tests.history.model import Model, Row, ask, open_store, rows_of, table_of
 

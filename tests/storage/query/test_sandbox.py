@@ -17,10 +17,10 @@ from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.limits import NO_THREADS
-from etcray_storage.query.allow_list import RefusedError, check
+from etcray_storage.query.checking.allow_list import RefusedError, check
 from etcray_storage.query.engine import Failure, Parser, QueryEngine, QueryFailedError, failed
 from etcray_storage.query.messages import Query
-from etcray_storage.query.pool import QueryPool
+from etcray_storage.query.workers.pool import QueryPool
 from tests.history.model import Model, open_store, rows_of
 
 READS = [
@@ -175,7 +175,7 @@ def test_the_locked_instance_has_limits_of_its_own(engine: QueryEngine, sql: str
 CONFINED = """
 import ctypes, os, resource, signal, socket, sys
 from pathlib import Path
-from etcray_storage.query.confinement import confine
+from etcray_storage.query.workers.confinement import confine
 readable = Path(sys.argv[1])
 import subprocess
 confine(readable, 256)

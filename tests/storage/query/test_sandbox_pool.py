@@ -19,7 +19,7 @@ from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.limits import HISTORY_QUERIES_WAITING_MAX
 from etcray_storage.query.messages import Query, QueryAnswer
-from etcray_storage.query.pool import QueryPool
+from etcray_storage.query.workers.pool import QueryPool
 from tests.history.endless import ENDLESS
 from tests.history.model import Model, open_store, rows_of
 from tests.waiting import wait_for
@@ -221,15 +221,15 @@ def test_while_no_worker_starts_queries_are_told_so(tmp_path: Path) -> None:
 
 
 def test_workers_start_on_demand_and_end_when_idle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcray_storage.query.pool._LOOK_SECONDS", 0.05)
+    monkeypatch.setattr("etcray_storage.query.workers.pool._LOOK_SECONDS", 0.05)
     with closing(open_store(tmp_path)) as store, closing(QueryPool(tmp_path, workers=3, kept=0)) as pool:
         snapshot = store.snapshot()
         for _ in range(2):
             wait_for(lambda: not pool.process_ids() or None, "the end of all workers")
-            monkeypatch.setattr("etcray_storage.query.pool.IDLE_SECONDS", 600)
+            monkeypatch.setattr("etcray_storage.query.workers.pool.IDLE_SECONDS", 600)
             assert rows_of(pool.run(Query("query", "SELECT 1"), snapshot, empty_sides())) == [(1,)]
             assert len(pool.process_ids()) == 1
-            monkeypatch.setattr("etcray_storage.query.pool.IDLE_SECONDS", 0)
+            monkeypatch.setattr("etcray_storage.query.workers.pool.IDLE_SECONDS", 0)
         snapshot.release()
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.query.schema import TABLE_FUNCTIONS, TABLES
+from etcray_storage.query.views.schema import TABLE_FUNCTIONS, TABLES
 from tests.history.model import (
     KEY_COLUMNS,
     KEYS,

@@ -16,7 +16,7 @@ from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
 from etcray_storage.field_changes import Field
-from etcray_storage.query.change_log import CATEGORIES
+from etcray_storage.query.views.change_log import CATEGORIES
 
 _INDENT = " " * 12
 

@@ -40,7 +40,7 @@ from etcray.client.watchers import WatchersCall
 from etcray_storage.limits import MIB
 
 if TYPE_CHECKING:
-    from etcray_storage.query.exported import Connection
+    from etcray_storage.query.views.exported import Connection
 
 
 class AsyncClient(AsyncCaller):

@@ -41,7 +41,7 @@ from etcray.client.watchers import WatchersCall
 from etcray_storage.limits import MIB
 
 if TYPE_CHECKING:
-    from etcray_storage.query.exported import Connection
+    from etcray_storage.query.views.exported import Connection
 
 
 class Client(Caller):

@@ -18,7 +18,7 @@ from etcray.gateway.postgres.messages import (
 )
 from etcray.gateway.postgres.settings import SETTINGS
 from etcray_storage.limits import HISTORY_QUERY_SQL_BYTES_MAX
-from etcray_storage.query.sql_tokens import QUOTED, STRING, WORD, Token, tokenize
+from etcray_storage.query.syntax.sql_tokens import QUOTED, STRING, WORD, Token, tokenize
 
 ALL_ROWS: Final = 1 << 62
 NAME_CHARACTERS_MAX: Final = 256

@@ -16,7 +16,7 @@ from etcray.gateway.postgres.messages import (
     message,
     sized,
 )
-from etcray_storage.query.sql_tokens import Token, closing_of
+from etcray_storage.query.syntax.sql_tokens import Token, closing_of
 
 _SIGNATURE: Final = b"PGCOPY\n\xff\r\n\0" + bytes(8)
 _TRAILER: Final = b"\xff\xff"

@@ -24,15 +24,15 @@ from etcray.gateway.postgres.messages import (
     decoded,
 )
 from etcray.sql.parameters import decimal_of, typed
-from etcray_storage.query import postgres_types as types
-from etcray_storage.query.postgres_types import (
+from etcray_storage.query.postgres import types
+from etcray_storage.query.postgres.types import (
     BY_ARRAY_OID,
     BY_OID,
     DIMENSIONS_MAX,
     PostgresType,
     parse_array,
 )
-from etcray_storage.query.sql_tokens import PARAMETER, tokenize
+from etcray_storage.query.syntax.sql_tokens import PARAMETER, tokenize
 
 PARAMETERS_MAX: Final = 65_535
 

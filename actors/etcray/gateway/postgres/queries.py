@@ -20,7 +20,7 @@ from etcray.protocol.history import QueryReply, QueryRequest
 from etcray_storage.commands import By
 from etcray_storage.errors import INVALID_AUTH_TOKEN, USER_EMPTY, Code, EtcdError
 from etcray_storage.limits import MIB
-from etcray_storage.query.postgres_types import TEXT
+from etcray_storage.query.postgres.types import TEXT
 
 HELD_BYTES_MAX: Final = 1_024 * MIB
 """The limit on results, parameters and prepared statements, across all sessions of a gateway."""

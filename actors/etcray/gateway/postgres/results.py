@@ -26,8 +26,8 @@ from etcray.gateway.postgres.messages import (
 from etcray.sql.json_answers import plain
 from etcray.sql.values import exact_values, sql_type, text_of
 from etcray_storage.limits import KIB
-from etcray_storage.query import postgres_types as types
-from etcray_storage.query.postgres_types import PostgresType, postgres_type
+from etcray_storage.query.postgres import types
+from etcray_storage.query.postgres.types import PostgresType, postgres_type
 from etcray_storage.query.result_types import PARAMETER_TYPES, POSTGRES_FUNCTION, WARNING
 
 PIECE_ROWS: Final = 2_048

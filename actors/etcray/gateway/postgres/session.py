@@ -30,7 +30,7 @@ from etcray.gateway.postgres.queries import Queries, Rows, TextRows, text_column
 from etcray.gateway.postgres.settings import SETTINGS, Settings
 from etcray.gateway.postgres.stream import Stream
 from etcray_storage.limits import KIB
-from etcray_storage.query.postgres_types import TEXT
+from etcray_storage.query.postgres.types import TEXT
 
 STATEMENTS_MAX: Final = 1_024
 PORTALS_MAX: Final = 64

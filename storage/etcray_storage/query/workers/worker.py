@@ -24,10 +24,10 @@ import pyarrow as pa
 from etcray_storage.history.requests import REQUESTS
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, empty_sides
 from etcray_storage.kubernetes.table import table as kubernetes_table
-from etcray_storage.query.confinement import confine
+from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA
+from etcray_storage.query.execution.sandbox import Sandbox
 from etcray_storage.query.messages import Kind, Query, QueryAnswer, Run, read_frame, write_frame
-from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
-from etcray_storage.query.sandbox import Sandbox
+from etcray_storage.query.workers.confinement import confine
 from etcray_storage.query_limits import THREAD_ADDRESS_SPACE_MIB
 
 HISTORY_QUERY_ADDRESS_SPACE_MIB: Final = 1_536

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from etcray_storage.query.schema import SCALAR_FUNCTIONS
-from etcray_storage.query.schema import TABLE_FUNCTIONS as HISTORY_FUNCTIONS
+from etcray_storage.query.views.schema import SCALAR_FUNCTIONS
+from etcray_storage.query.views.schema import TABLE_FUNCTIONS as HISTORY_FUNCTIONS
 
 TABLE_FUNCTIONS: Final = frozenset({
     "range", "generate_series", "unnest", "json_each", "json_tree",

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from etcray_storage.query.sql_tokens import Edit, Token, closing_of, edited, tokenize
+from etcray_storage.query.syntax.sql_tokens import Edit, Token, closing_of, edited, tokenize
 
 PIVOT_VALUES_MAX: Final = 10_000
 """Distinct values of one expression after ON."""

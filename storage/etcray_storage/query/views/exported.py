@@ -13,8 +13,8 @@ import pyarrow as pa
 
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import UnknownTime
-from etcray_storage.query import schema
-from etcray_storage.query.sql_tokens import literal
+from etcray_storage.query.syntax.sql_tokens import literal
+from etcray_storage.query.views import schema
 from etcray_storage.timeline import Suspect, Timeline
 
 Connection: TypeAlias = duckdb.DuckDBPyConnection

@@ -32,9 +32,9 @@ from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, 
 from etcray_storage.kubernetes import MAGIC, identity_json, object_json
 from etcray_storage.lineage import DROPPED_VALUE, UnknownTime
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
-from etcray_storage.query import change_log, json_paths
-from etcray_storage.query.kubernetes_view import kubernetes_history, objects
-from etcray_storage.query.sql_tokens import literal
+from etcray_storage.query.syntax.sql_tokens import literal
+from etcray_storage.query.views import change_log, json_paths
+from etcray_storage.query.views.kubernetes_view import kubernetes_history, objects
 from etcray_storage.timeline import Suspect, Timeline
 
 RETENTION_MARK: Final = "etcray history: "

@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from etcray_storage.query.engine import Parser, QueryEngine, QueryFailedError, QueryParameters
-from etcray_storage.query.postgres_types import BY_DUCKDB_NAME, parse_bytea
-from etcray_storage.query.references import Node, nodes_in, parameter_value
-from etcray_storage.query.sql_tokens import Edit, edited
+from etcray_storage.query.postgres.types import BY_DUCKDB_NAME, parse_bytea
+from etcray_storage.query.syntax.references import Node, nodes_in, parameter_value
+from etcray_storage.query.syntax.sql_tokens import Edit, edited
 
 SINGLE_PROBES_MAX: Final = 32
 """A probe fails if the type of any one place cannot be inferred. Then up to this many places are probed one

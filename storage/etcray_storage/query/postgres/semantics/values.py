@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from etcray_storage.query.engine import Parser
-from etcray_storage.query.postgres_semantics.patterns import UnsupportedError
-from etcray_storage.query.postgres_semantics.signatures import CASTS, FORMS, IMPLICIT
-from etcray_storage.query.postgres_types import parse_array, parse_bytea
-from etcray_storage.query.references import Node, nodes_in
+from etcray_storage.query.postgres.semantics.patterns import UnsupportedError
+from etcray_storage.query.postgres.semantics.signatures import CASTS, FORMS, IMPLICIT
+from etcray_storage.query.postgres.types import parse_array, parse_bytea
+from etcray_storage.query.syntax.references import Node, nodes_in
 
 UNKNOWN: Final = "unknown"
 """The type of NULL, and of a quoted literal or a parameter whose place decides its type."""

@@ -19,8 +19,8 @@ from typing import Final
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import ALL_REVISIONS, IMPORT_MARKER, NO_TIME_MS
 from etcray_storage.mvcc.rows import LATE_AUTHOR
-from etcray_storage.query.kubernetes_view import ENTRIES, FIELD_MANAGER, objects
-from etcray_storage.query.sql_tokens import literal
+from etcray_storage.query.syntax.sql_tokens import literal
+from etcray_storage.query.views.kubernetes_view import ENTRIES, FIELD_MANAGER, objects
 from etcray_storage.timeline import Timeline
 
 COMPARED_MAX: Final = 5_000

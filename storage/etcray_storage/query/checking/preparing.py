@@ -8,8 +8,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from etcray_storage.limits import HISTORY_QUERY_SQL_BYTES_MAX
-from etcray_storage.query import postgres_catalog
-from etcray_storage.query.allow_list import Allowed, RefusedError, check
+from etcray_storage.query.checking.allow_list import Allowed, RefusedError, check
 from etcray_storage.query.engine import (
     Failure,
     Parser,
@@ -19,13 +18,14 @@ from etcray_storage.query.engine import (
     without_explain,
 )
 from etcray_storage.query.messages import Query
-from etcray_storage.query.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
-from etcray_storage.query.postgres_dialect import to_duckdb
-from etcray_storage.query.postgres_inference import Inferred, infer
-from etcray_storage.query.postgres_semantics.statements import PYTHON_FUNCTIONS, Describe, translate
-from etcray_storage.query.references import Reference, TimeUse, references, time_use
-from etcray_storage.query.schema import OF_REVISIONS, OF_STATES, ROOT_ONLY, TIME_COLUMNS
-from etcray_storage.query.sql_tokens import PARAMETER, tokenize
+from etcray_storage.query.postgres import catalog as postgres_catalog
+from etcray_storage.query.postgres.dialect import to_duckdb
+from etcray_storage.query.postgres.inference import Inferred, infer
+from etcray_storage.query.postgres.semantics.statements import PYTHON_FUNCTIONS, Describe, translate
+from etcray_storage.query.syntax.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
+from etcray_storage.query.syntax.references import Reference, TimeUse, references, time_use
+from etcray_storage.query.syntax.sql_tokens import PARAMETER, tokenize
+from etcray_storage.query.views.schema import OF_REVISIONS, OF_STATES, ROOT_ONLY, TIME_COLUMNS
 
 _ROWS_PER_BATCH: Final = 2_048
 _NARROWED: Final = frozenset({"history", "history_with_previous", "history_of", "changes"})

@@ -1,7 +1,7 @@
 # etcray: pure
 """Rewrites the PostgreSQL spellings that clients and drivers send, and DuckDB does not understand.
 
-`postgres_semantics` then translates its meaning. The result is checked against the allow list like any
+`semantics` then translates its meaning. The result is checked against the allow list like any
 other statement.
 """
 
@@ -13,11 +13,10 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
-from etcray_storage.query.postgres_catalog import FUNCTIONS, INFORMATION_SCHEMA, TABLES
-from etcray_storage.query.postgres_types import parse_array
+from etcray_storage.query.postgres.catalog import FUNCTIONS, INFORMATION_SCHEMA, TABLES
+from etcray_storage.query.postgres.types import parse_array
 from etcray_storage.query.result_types import POSTGRES_FUNCTION
-from etcray_storage.query.schema import NAMES
-from etcray_storage.query.sql_tokens import (
+from etcray_storage.query.syntax.sql_tokens import (
     PARAMETER,
     QUOTED,
     STRING,
@@ -30,6 +29,7 @@ from etcray_storage.query.sql_tokens import (
     literal,
     tokenize,
 )
+from etcray_storage.query.views.schema import NAMES
 
 OPERATORS: Final = {"->": "@>@", "#>": "@@>", "#>>": "@>>"}
 """DuckDB parses these operators not at all, or with another precedence. It parses the replacements."""

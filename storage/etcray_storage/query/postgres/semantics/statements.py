@@ -10,11 +10,11 @@ from typing import Final
 import msgspec
 
 from etcray_storage.query.engine import Failure, Parser, PythonFunction, QueryFailedError, QueryParameters
-from etcray_storage.query.postgres_dialect import OPERATORS
-from etcray_storage.query.postgres_semantics import documents, patterns
-from etcray_storage.query.postgres_semantics.expressions import ANY_NAME, Column, Expressions, Scope
-from etcray_storage.query.postgres_semantics.patterns import UnsupportedError
-from etcray_storage.query.postgres_semantics.values import (
+from etcray_storage.query.postgres.dialect import OPERATORS
+from etcray_storage.query.postgres.semantics import documents, patterns
+from etcray_storage.query.postgres.semantics.expressions import ANY_NAME, Column, Expressions, Scope
+from etcray_storage.query.postgres.semantics.patterns import UnsupportedError
+from etcray_storage.query.postgres.semantics.values import (
     FOREIGN,
     UNKNOWN,
     Builder,
@@ -22,8 +22,8 @@ from etcray_storage.query.postgres_semantics.values import (
     kind_of,
     mixed,
 )
-from etcray_storage.query.references import Node, nodes_in
-from etcray_storage.query.schema import NAMES
+from etcray_storage.query.syntax.references import Node, nodes_in
+from etcray_storage.query.views.schema import NAMES
 
 Describe = Callable[[str, int | None], Sequence[tuple[str, str]]]
 """The names and DuckDB types of the columns of a table, or of a table function with so many arguments."""
@@ -86,7 +86,7 @@ def _copied(node: Node) -> Node:
 
 
 def _encoded(tree: Node) -> str:
-    """Without the schema by which `postgres_dialect` marks calls, and the types of sort keys."""
+    """Without the schema by which `dialect` marks calls, and the types of sort keys."""
     tree = _copied(tree)
     for node in nodes_in(tree):
         if "null_order" in node:

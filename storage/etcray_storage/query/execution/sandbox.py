@@ -23,8 +23,8 @@ from etcray_storage.history import erasures
 from etcray_storage.history.rows import Gap
 from etcray_storage.limits import MIB
 from etcray_storage.lineage import NO_TIME_MS, UnknownTime
-from etcray_storage.query.allow_list import RefusedError
-from etcray_storage.query.completeness import Asked, Completeness
+from etcray_storage.query.checking.allow_list import RefusedError
+from etcray_storage.query.checking.preparing import Prepared, prepare, used_parameters, with_types
 from etcray_storage.query.engine import (
     SCHEMA,
     Failure,
@@ -35,6 +35,10 @@ from etcray_storage.query.engine import (
     Resources,
     failed,
 )
+from etcray_storage.query.execution.completeness import Asked, Completeness
+from etcray_storage.query.execution.narrowing import Narrowed, Narrowing
+from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
+from etcray_storage.query.execution.readable import readable_parts, readable_rows
 from etcray_storage.query.messages import (
     CANCELLED,
     INVALID,
@@ -49,12 +53,7 @@ from etcray_storage.query.messages import (
     QueryAnswer,
     Run,
 )
-from etcray_storage.query.narrowing import Narrowed, Narrowing
-from etcray_storage.query.postgres_semantics import statements as postgres_statements
-from etcray_storage.query.preparing import Prepared, prepare, used_parameters, with_types
-from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
-from etcray_storage.query.readable import readable_parts, readable_rows
-from etcray_storage.query.references import Node, Reference
+from etcray_storage.query.postgres.semantics import statements as postgres_statements
 from etcray_storage.query.result_types import (
     LINEAGE,
     LOCAL_TIMES,
@@ -66,7 +65,8 @@ from etcray_storage.query.result_types import (
     TIMELINE,
     WARNING,
 )
-from etcray_storage.query.schema import (
+from etcray_storage.query.syntax.references import Node, Reference
+from etcray_storage.query.views.schema import (
     LAST_TIME_MS,
     LATE_TIME,
     OF_MEMBERS,

@@ -24,6 +24,7 @@ from etcray_storage.history.tail import above
 from etcray_storage.limits import (
     MIB,
 )
+from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.query.messages import (
     FrameError,
     Kind,
@@ -33,8 +34,7 @@ from etcray_storage.query.messages import (
     read_frame,
     write_frame,
 )
-from etcray_storage.query.raft_log import LOG_ROWS_SCHEMA
-from etcray_storage.query.schema import may_use_times
+from etcray_storage.query.views.schema import may_use_times
 from etcray_storage.query_limits import THREAD_ADDRESS_SPACE_MIB, QueryLimits
 from etcray_storage.timeline import Timeline
 

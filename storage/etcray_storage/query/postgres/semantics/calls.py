@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from etcray_storage.query.postgres_semantics import documents, patterns
-from etcray_storage.query.postgres_semantics.patterns import UnsupportedError
-from etcray_storage.query.postgres_semantics.signatures import REFUSED, SIGNATURES, Signature, checked
-from etcray_storage.query.postgres_semantics.values import (
+from etcray_storage.query.postgres.semantics import documents, patterns
+from etcray_storage.query.postgres.semantics.patterns import UnsupportedError
+from etcray_storage.query.postgres.semantics.signatures import REFUSED, SIGNATURES, Signature, checked
+from etcray_storage.query.postgres.semantics.values import (
     FOREIGN,
     UNKNOWN,
     Builder,
@@ -22,7 +22,7 @@ from etcray_storage.query.postgres_semantics.values import (
     mixed,
     shown,
 )
-from etcray_storage.query.references import Node
+from etcray_storage.query.syntax.references import Node
 
 _TIMES: Final = ("date", "timestamp", "timestamptz")
 _JSON: Final = ("json", "jsonb")
@@ -464,7 +464,7 @@ class Call:
         return documents.relate(self._builder, first, second, "@>")
 
     def to_json(self) -> Value | None:
-        """Also `json_build_object`, which `postgres_dialect` has renamed."""
+        """Also `json_build_object`, which `dialect` has renamed."""
         if FOREIGN in self._kinds:
             return self.foreign()
         if self._name == "json_object" and not self._node["schema"]:  # PostgreSQL's takes arrays
@@ -519,4 +519,4 @@ SPECIAL: Final[dict[str, Callable[[Call], Value | None]]] = {
     **dict.fromkeys(("to_json", "json_object"), Call.to_json),
 }
 """Calls whose translation depends on more than the types of their arguments. For the names of the JSON
-operators, see `postgres_dialect.OPERATORS`."""
+operators, see `dialect.OPERATORS`."""

@@ -21,7 +21,7 @@ import pyarrow.compute as compute
 
 from etcray_storage.query.engine import Parser
 from etcray_storage.query.messages import Run
-from etcray_storage.query.references import (
+from etcray_storage.query.syntax.references import (
     Node,
     Reference,
     arguments_of,

@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from etcray_storage.query.functions import FUNCTIONS, MACROS, TABLE_FUNCTIONS
-from etcray_storage.query.schema import TABLES
+from etcray_storage.query.checking.functions import FUNCTIONS, MACROS, TABLE_FUNCTIONS
+from etcray_storage.query.views.schema import TABLES
 
 QUERY_NODES: Final = frozenset({"SELECT_NODE", "SET_OPERATION_NODE", "RECURSIVE_CTE_NODE", "CTE_NODE"})
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Final
 
-from etcray_storage.query.sql_tokens import literal
+from etcray_storage.query.syntax.sql_tokens import literal
 
 
 class UnsupportedError(Exception):

@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from etcray_storage.query.engine import QueryParameters
-from etcray_storage.query.postgres_semantics import documents
-from etcray_storage.query.postgres_semantics.calls import Call
-from etcray_storage.query.postgres_semantics.patterns import UnsupportedError
-from etcray_storage.query.postgres_semantics.values import (
+from etcray_storage.query.postgres.semantics import documents
+from etcray_storage.query.postgres.semantics.calls import Call
+from etcray_storage.query.postgres.semantics.patterns import UnsupportedError
+from etcray_storage.query.postgres.semantics.values import (
     FOREIGN,
     UNKNOWN,
     Builder,
@@ -19,7 +19,7 @@ from etcray_storage.query.postgres_semantics.values import (
     kind_of,
     mixed,
 )
-from etcray_storage.query.references import Node, parameter_value
+from etcray_storage.query.syntax.references import Node, parameter_value
 
 ANY_NAME: Final = "*"
 """The name of a column that stands for the unknown columns of a foreign table."""

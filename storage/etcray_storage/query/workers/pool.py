@@ -41,7 +41,7 @@ from etcray_storage.query.messages import (
     Query,
     QueryAnswer,
 )
-from etcray_storage.query.worker_process import NotBegunError, WorkerProcess
+from etcray_storage.query.workers.worker_process import NotBegunError, WorkerProcess
 from etcray_storage.query_limits import QueryLimits
 
 _DEFAULT_LIMITS: Final = QueryLimits()

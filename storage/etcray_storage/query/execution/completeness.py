@@ -15,7 +15,7 @@ from etcray_storage.history.rows import Gap, merged
 from etcray_storage.lineage import ALL_REVISIONS, NO_TIME_MS
 from etcray_storage.query.engine import Parser
 from etcray_storage.query.messages import Run
-from etcray_storage.query.references import (
+from etcray_storage.query.syntax.references import (
     Reference,
     TimeUse,
     arguments_of,
@@ -23,7 +23,7 @@ from etcray_storage.query.references import (
     conditions_of,
     integer_of,
 )
-from etcray_storage.query.schema import OF_REVISIONS, TIME_COLUMNS, WITH_TIMES, GapTime
+from etcray_storage.query.views.schema import OF_REVISIONS, TIME_COLUMNS, WITH_TIMES, GapTime
 from etcray_storage.timeline import Late
 
 GAPS_TOLD_MAX: Final = 5

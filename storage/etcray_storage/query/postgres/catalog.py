@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Final
 
-from etcray_storage.query import schema
-from etcray_storage.query.postgres_types import BY_DUCKDB_NAME, JSON, TYPES
+from etcray_storage.query.postgres.types import BY_DUCKDB_NAME, JSON, TYPES
 from etcray_storage.query.result_types import POSTGRES_FUNCTION
-from etcray_storage.query.sql_tokens import literal
+from etcray_storage.query.syntax.sql_tokens import literal
+from etcray_storage.query.views import schema
 
 INFORMATION_SCHEMA: Final = "information_schema_"
 """The name prefix that replaces `information_schema.` in a rewritten statement."""

@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray_storage.query.postgres_semantics.patterns import UnsupportedError
-from etcray_storage.query.postgres_semantics.values import Builder, Value, constant, integer_of
-from etcray_storage.query.postgres_types import parse_array
+from etcray_storage.query.postgres.semantics.patterns import UnsupportedError
+from etcray_storage.query.postgres.semantics.values import Builder, Value, constant, integer_of
+from etcray_storage.query.postgres.types import parse_array
 
 FILTERS_MAX: Final = 4
 """So many strings of a constant are looked up in DuckDB, before Python checks containment."""

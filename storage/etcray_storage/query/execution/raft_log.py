@@ -16,7 +16,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from etcray_storage.log.columns import ENTRY_SCHEMA
-from etcray_storage.query.allow_list import RefusedError
+from etcray_storage.query.checking.allow_list import RefusedError
 from etcray_storage.query.messages import LogRange
 
 LOG_ROWS_SCHEMA: Final = ENTRY_SCHEMA.append(pa.field("member_name", pa.string()))
