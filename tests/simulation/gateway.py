@@ -132,7 +132,7 @@ class Gateway:
             self._schedule()
             return
 
-        self._hosts.on_call(host, send.kind)
+        self._hosts.on_call(host, send.kind, self.name)
 
         def work() -> Any:
             return open_member(process).call(send.kind, send.data)
@@ -179,7 +179,7 @@ class Gateway:
         for host in self._hosts.hosts.values():
             process = host.process
             if process is not None and host.id in members:
-                self._hosts.on_call(host, Kind.STATUS)
+                self._hosts.on_call(host, Kind.STATUS, self.name)
                 self._network.cast(
                     self.name,
                     host.name,

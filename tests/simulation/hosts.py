@@ -109,7 +109,7 @@ class Channel:
                 hosts.on_envelope(target.host, target, envelope_in_reply(reply))
             return reply
 
-        hosts.on_call(target.host, kind)
+        hosts.on_call(target.host, kind, None)
         hosts.world.note(target.name.encode())
         return Call(hosts.network, self.source, target.name, target, run)
 
@@ -134,7 +134,8 @@ class Hosts:
         """Somebody was started or stopped: gateways look again."""
         self.on_envelope: Callable[[Host, MemberProcess, bytes], None] = lambda host, process, envelope: None
         """Sees whatever leaves a member for another one."""
-        self.on_call: Callable[[Host, Kind], None] = lambda host, kind: None
+        self.on_call: Callable[[Host, Kind, str | None], None] = lambda host, kind, gateway: None
+        self.death_report_chance = 0.4
         """Sees each call to a member from a gateway or a peer."""
         for member in spec.members:
             self.add(member)
@@ -247,7 +248,7 @@ class Hosts:
         host.disk.settle()
         delay = self.world.rng.random() * self.restart_seconds
         self.world.after(delay, lambda: self.start(host))
-        if self.world.chance(0.4):
+        if self.world.chance(self.death_report_chance):
             self.world.after(self.world.rng.random() * 0.1, lambda: self._report_death(host))
 
     def _report_death(self, host: Host) -> None:

@@ -43,11 +43,15 @@ class Calls:
         self._simulation = simulation
         self.leader: Counter[Kind] = Counter()
         self.others: Counter[Kind] = Counter()
+        self.leader_by_gateway: Counter[str] = Counter()
         simulation.hosts.on_call = self._note
 
-    def _note(self, host: Host, kind: Kind) -> None:
+    def _note(self, host: Host, kind: Kind, gateway: str | None) -> None:
         if host.is_open and kind is not Kind.MESSAGES:
-            (self.leader if host in self._simulation.leaders()[-1:] else self.others)[kind] += 1
+            is_leader = host in self._simulation.leaders()[-1:]
+            (self.leader if is_leader else self.others)[kind] += 1
+            if is_leader and gateway is not None:
+                self.leader_by_gateway[gateway] += 1
 
     def during(self, seconds: float) -> Calls:
         world = self._simulation.world
@@ -56,9 +60,8 @@ class Calls:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "fault", ["partition", pytest.param("crash", marks=pytest.mark.long("the same with a quicker election"))]
-)
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("fault", ["partition", "crash", "reported crash"])
 def test_the_leader_serves_a_thousand_gateways_with_few_calls_also_after_an_election(fault: str) -> None:
     with substituted(ObservedRaft, ObservedMachine, {}) as replacements:
         for name, value in ROUNDS.items():
@@ -70,7 +73,8 @@ def test_the_leader_serves_a_thousand_gateways_with_few_calls_also_after_an_elec
             for gateway in simulation.gateways:  # as its first status poll would
                 gateway.router.observe_leader(leader.id, leader.id, raft_of(leader).state.term)
             steady = Calls(simulation).during(0.5)
-            if fault == "crash":
+            if fault != "partition":
+                simulation.hosts.death_report_chance = float(fault == "reported crash")
                 leader.is_away = True
                 simulation.hosts.crash(leader)
             else:
@@ -92,5 +96,9 @@ def test_the_leader_serves_a_thousand_gateways_with_few_calls_also_after_an_elec
     assert steady.leader.total() <= LEADER_CALLS_MAX
     assert election.others.total() < 2 * GATEWAYS_MAX
     assert after.others.total() < 3 * GATEWAYS_MAX
-    assert after.leader.total() <= LEADER_CALLS_MAX
+    # A gateway whose relay was elected learns that from its next call. If the election took a timeout, most
+    # had made that call before; after a reported crash, it ends before they do.
+    assert max(after.leader_by_gateway.values()) == 1
+    uninformed = len(after.leader_by_gateway) if fault == "reported crash" else 0
+    assert after.leader.total() - uninformed <= LEADER_CALLS_MAX
     assert not [name for name in simulation.record.counts if name.endswith("unknown")]
