@@ -5,9 +5,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import psutil
 import pytest
@@ -86,3 +88,26 @@ def test_a_watch_is_read_in_its_own_loop_and_ended_from_any(gateway):
             end(watch)
             with pytest.raises(WatchCancelledError):
                 reader.result()
+
+
+@pytest.mark.parametrize("ended_by", ["close", "the end of the loop"])
+def test_a_connection_that_waits_for_the_preface_is_closed_too(ended_by):
+    with socket.create_server(("127.0.0.1", 0)) as listener, ExitStack() as accepted:
+        listener.setblocking(False)
+        kv = AsyncClient(f"127.0.0.1:{listener.getsockname()[1]}", 30)
+
+        async def connect():
+            loop, call = asyncio.get_running_loop(), asyncio.create_task(kv.get("any"))
+            peer = accepted.enter_context((await loop.sock_accept(listener))[0])
+            assert await loop.sock_recv(peer, 1)
+            call.cancel()
+            if ended_by == "close":
+                await kv.close()
+            return peer
+
+        gc.disable()  # a collection would close the socket, too
+        accepted.callback(gc.enable)
+        peer = asyncio.run(connect())
+        peer.settimeout(5)
+        while peer.recv(4096):
+            pass

@@ -31,8 +31,10 @@ from etcray_storage.errors import Code
 class Connection(asyncio.Protocol):
     """One socket, shared by all tasks. The requests of one event loop iteration are sent in one write."""
 
-    def __init__(self, endpoint: str, tls: Tls) -> None:
+    def __init__(self, endpoint: str, tls: Tls, opened: set[Connection]) -> None:
+        """It is in `opened` for as long as it has a socket."""
         self._loop = asyncio.get_running_loop()
+        self._opened = opened
         self._endpoint = endpoint
         self._tls = tls
         self._http2 = Http2(authority(endpoint), time.monotonic(), scheme(endpoint))
@@ -134,6 +136,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's has the methods, not the base class
+        self._opened.add(self)
         self._flush()
 
     def data_received(self, data: bytes) -> None:
@@ -150,6 +153,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
+        self._opened.discard(self)
         self._lose(explain(exc) if exc else "the server has closed the connection")
 
     def _flush_soon(self) -> None:
@@ -216,7 +220,7 @@ def _ignore(_error: CallError) -> None:
     """A client without a user has no token to drop."""
 
 
-async def _connect(endpoint: str, tls: Tls) -> Connection | CallError:
+async def _connect(endpoint: str, tls: Tls, opened: set[Connection]) -> Connection | CallError:
     """Connect to the first address of the endpoint that responds."""
     loop = asyncio.get_running_loop()
     addresses, reason = known_addresses(endpoint), ""
@@ -227,7 +231,7 @@ async def _connect(endpoint: str, tls: Tls) -> Connection | CallError:
         except OSError as error:
             return CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOT_RECEIVED)
     for address in addresses:
-        connection = Connection(endpoint, tls)
+        connection = Connection(endpoint, tls, opened)
         try:
             async with asyncio.timeout(connect_seconds(endpoint)):
                 await connection.open(address)
@@ -247,6 +251,8 @@ class _LoopConnections:
     def __init__(self) -> None:
         self.newest: dict[str, asyncio.Task[Connection | CallError]] = {}
         """By endpoint. Concurrent callers wait for the same connection attempt."""
+        self.opened: set[Connection] = set()
+        """Also those that still wait for the preface, or finish their calls after a GOAWAY."""
         self.login_lock = asyncio.Lock()
 
     async def close(self) -> None:
@@ -255,10 +261,8 @@ class _LoopConnections:
             task.cancel()
         if made:
             await asyncio.wait(made)
-        for task in made:
-            found = None if task.cancelled() else task.result()
-            if isinstance(found, Connection):
-                found.close()
+        for connection in list(self.opened):
+            connection.close()
         await asyncio.sleep(0)  # lets the loop close the sockets
 
 
@@ -315,11 +319,11 @@ class AsyncChannels:
         await self._loops.close()
 
     async def _connection(self, endpoint: str, until: float) -> Connection:
-        by_endpoint = self._loops.current().newest
-        newest = by_endpoint.get(endpoint)
+        connections = self._loops.current()
+        newest = connections.newest.get(endpoint)
         if newest is None or (newest.done() and not _is_usable(newest.result())):
-            newest = by_endpoint[endpoint] = asyncio.create_task(
-                _connect(endpoint, self._tls), name="etcray-connect"
+            newest = connections.newest[endpoint] = asyncio.create_task(
+                _connect(endpoint, self._tls, connections.opened), name="etcray-connect"
             )
         try:
             async with asyncio.timeout(until - time.monotonic()):
