@@ -233,6 +233,17 @@ def test_workers_start_on_demand_and_end_when_idle(tmp_path: Path, monkeypatch: 
         snapshot.release()
 
 
+def test_closing_does_not_wait_for_the_next_poll_of_an_idle_worker(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("etcray_storage.query.workers.pool._POLL_SECONDS", 600)
+    with closing(open_store(tmp_path)) as store:
+        pool, snapshot = QueryPool(tmp_path, workers=8), store.snapshot()
+        assert rows_of(pool.run(Query("query", "SELECT 1"), snapshot, empty_sides())) == [(1,)]
+        snapshot.release()
+        closer = threading.Thread(target=pool.close, daemon=True)
+        closer.start()
+        wait_for(lambda: not closer.is_alive(), "the end of all slots")
+
+
 def test_an_idle_worker_that_dies_is_replaced_before_anyone_notices(served: Served) -> None:
     served.ask("SELECT 1")
     for process_id in served.pool.process_ids():

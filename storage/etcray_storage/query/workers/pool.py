@@ -58,7 +58,7 @@ IDLE_SECONDS: Final = 60.0
 _START_WAIT_SECONDS: Final = 10.0
 """A query waits this long for the first worker to start, before its timeout begins."""
 
-_LOOK_SECONDS: Final = 5.0
+_POLL_SECONDS: Final = 5.0
 """How often a slot checks that its idle worker is alive."""
 
 
@@ -198,6 +198,7 @@ class QueryPool:
             process.kill()
         for thread in self._slots:
             thread.join()
+        self._drain()  # not earlier: it would take the None that a slot still waits for
 
     def _admit(self, job: _Job) -> QueryAnswer | None:
         query = job.query
@@ -306,7 +307,6 @@ class QueryPool:
                     sys.stderr.write(f"a SQL worker failed to start: {problem}\n")
                 self._start_problem = last_line
                 self._stopped.wait(_RESTART_SECONDS)
-        self._drain()
 
     def _run_worker(self, slot: int, process: WorkerProcess) -> str:
         """Serve queries until the worker ends. Returns why it failed to start, or an empty string."""
@@ -343,7 +343,7 @@ class QueryPool:
         """Pass queries to a ready worker until it ends, grows too large or is idle, or the pool closes."""
         while not process.has_ended() and not process.is_worn() and not self._retires(slot):
             try:
-                job = self._queue.get(timeout=_LOOK_SECONDS)
+                job = self._queue.get(timeout=_POLL_SECONDS)
             except queue.Empty:
                 continue
             if job is None:
