@@ -48,7 +48,7 @@ from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
 from etcray.runtime import ray_connection, ray_runtime, run_file
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.ray_runtime import STATUS_SECONDS
-from etcray.support.job_paths import lasting_location
+from etcray.support.job_paths import persistent_location
 from etcray.support.quantities import OFF
 from etcray.support.tick_clock import TickClock
 from etcray_storage.types import MemberId
@@ -369,7 +369,7 @@ class Cluster(Membership, Programs):
         with ray_connection.calls(self._session):
             location = scheduled_location(self.name) if directory is None else directory
             ray_client.check_absolute(location)
-            return back_up(self.name, lasting_location(location), keep, take_over=take_over)
+            return back_up(self.name, persistent_location(location), keep, take_over=take_over)
 
     def status(self) -> ClusterStatus:
         """The status of all actors. Raises ClusterNotFoundError if the cluster was stopped."""

@@ -22,7 +22,7 @@ from etcray.launching.launch import checked
 from etcray.protocol.spec import NodePin, Placement
 from etcray.runtime import ray_connection, ray_runtime, run_file
 from etcray.support import release
-from etcray.support.job_paths import lasting, to_read
+from etcray.support.job_paths import persistent_path, to_read
 from etcray.support.processes import process_started
 from tests.config.test_configuration import options
 from tests.gateway.metrics.served_cluster import ServedCluster
@@ -45,8 +45,8 @@ def package(tmp_path, monkeypatch):
 
 def test_relative_paths_of_a_job_start_at_home(package, tmp_path):
     home = tmp_path / "home"
-    assert lasting("./data") == to_read("data") == lasting("~/data") == home / "data"
-    assert lasting(tmp_path / "disk") == tmp_path / "disk"
+    assert persistent_path("./data") == to_read("data") == persistent_path("~/data") == home / "data"
+    assert persistent_path(tmp_path / "disk") == tmp_path / "disk"
     chosen = options("--backup-dir=backups")
     assert in_force(checked(chosen, home)[1], chosen, home).history.backups.directory == str(home / "backups")
     (package / "uploaded").mkdir()

@@ -235,7 +235,7 @@ def test_a_cached_dictionary_shows_its_own_writes_and_no_receipts(other, server,
 
 def test_a_read_is_as_new_as_any_event_that_the_process_has_seen(client, other, monkeypatch):
     """The copy's own watch is held back until a reader asks for a confirmation."""
-    monkeypatch.setattr(cache._Follower, "advance", cache._Follower._wait)
+    monkeypatch.setattr(cache._CacheLoader, "advance", cache._CacheLoader._wait)
     view = client.cached("p/", max_staleness=HOUR)
     assert view.get("p/a") is None
     with client.watch("p/", prefix=True) as watch:
@@ -246,7 +246,7 @@ def test_a_read_is_as_new_as_any_event_that_the_process_has_seen(client, other, 
 
 
 def test_a_cached_dictionary_is_as_new_as_its_watch(other, server, monkeypatch):
-    monkeypatch.setattr(cache._Follower, "advance", cache._Follower._wait)
+    monkeypatch.setattr(cache._CacheLoader, "advance", cache._CacheLoader._wait)
     with Client(server) as kv, kv.dict("d/").watch() as changes:
         config = kv.dict("d/").cached(max_staleness=HOUR)
         assert not config

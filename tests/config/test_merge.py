@@ -17,7 +17,7 @@ from etcray.config.options import check_cluster_version, check_options, merged
 from etcray.config.settings import changed, settings_of
 from etcray.errors import OptionsError
 from etcray.protocol.spec import ClusterSpec, compose_members, decode_spec, encode_spec
-from etcray.support.quantities import settled
+from etcray.support.quantities import with_fields
 from tests.config.test_option_table import start
 
 DIRECTORY = Path("/data/a")
@@ -69,7 +69,7 @@ def applied(spec: ClusterSpec, *pairs: tuple[str, str]) -> ClusterSpec:
 
 
 PAIRS = [(row.name, value) for row in STORED for value in values_of(row.name)]
-NEW = applied(settled(BLANK_SPEC, members=compose_members("a", "", str(DIRECTORY), [None])))
+NEW = applied(with_fields(BLANK_SPEC, members=compose_members("a", "", str(DIRECTORY), [None])))
 BASES = [
     NEW,
     applied(NEW, ("auto-compaction-mode", "revision"), ("auto-compaction-retention", "1000")),

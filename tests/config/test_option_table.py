@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray import Cluster
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.cluster import up
 from etcray.cli.cluster.config_commands import parse_settings
 from etcray.cli.main import app
@@ -195,7 +195,7 @@ def test_a_restart_of_ray_does_not_undo_config_set():
 
 @pytest.mark.parametrize(("text", "seconds"), [("5s", 5), ("250ms", 0.25), ("1m30s", 90), ("2.5", 2.5)])
 def test_client_commands_take_go_durations(text, seconds):
-    assert At.out_of(parse("get", f"--command-timeout={text}", "key")).command_timeout == seconds
+    assert ClientOptions.out_of(parse("get", f"--command-timeout={text}", "key")).command_timeout == seconds
 
 
 def test_without_any_option_the_gateway_is_at_etcds_address(tmp_path, monkeypatch):

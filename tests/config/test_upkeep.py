@@ -10,7 +10,7 @@ from etcray.config.option_table import BLANK_SPEC, LaunchOptions
 from etcray.config.options import merged
 from etcray.errors import OptionsError
 from etcray.protocol.spec import DEFAULT_UPKEEP, NO_UPKEEP, Upkeep
-from etcray.support.quantities import OFF, Limit, settled
+from etcray.support.quantities import OFF, Limit, with_fields
 
 GIB = 1 << 30
 
@@ -19,7 +19,7 @@ def chosen(stored: Upkeep, quota: Limit, mode: str | None, retention: str | None
     options = LaunchOptions(
         quota_backend_bytes=quota, auto_compaction_mode=mode, auto_compaction_retention=retention
     )
-    return merged(settled(BLANK_SPEC, upkeep=stored), options, Path("/data")).upkeep
+    return merged(with_fields(BLANK_SPEC, upkeep=stored), options, Path("/data")).upkeep
 
 
 def test_a_new_cluster_has_etcds_quota_and_one_that_had_none_goes_on_without() -> None:

@@ -79,7 +79,7 @@ def test_passwords_reach_no_log(closed: tuple[ServingGateway, str]) -> None:
 def test_a_client_with_an_old_password_locks_nobody_out(closed: tuple[ServingGateway, str]) -> None:
     gateway, root = closed
     noted: list[dict[str, Any]] = []
-    gateway.server.tell(lambda event, **fields: noted.append({"event": event, **fields}))
+    gateway.server.log_to(lambda event, **fields: noted.append({"event": event, **fields}))
     change(gateway, "UserChangePassword", rpc.AuthUserChangePasswordRequest(name="ann", password="new"), root)
     for name in ("ann", "mistyped"):
         for _ in range(2 * limits.WRONG_PASSWORDS_MAX):

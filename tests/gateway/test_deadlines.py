@@ -3,7 +3,7 @@
 import asyncio
 
 from etcray.gateway.grpc.deadlines import Deadlines, Limited
-from etcray.gateway.http.request_head import ALIKE_BYTES_MAX, ALIKE_HEADS_MAX, AlikeHeads
+from etcray.gateway.http.request_head import CACHED_HEAD_BYTES_MAX, CACHED_HEADS_MAX, HeadCache
 from etcray_storage.errors import Code
 from tests.gateway.grpc_calls import KV
 from tests.gateway.raw_http2 import RawHttp2
@@ -21,38 +21,38 @@ def noted(heads, given, size=100):
 
 
 def test_heads_that_differ_in_their_timeout_alone_share_a_note():
-    heads = AlikeHeads()
+    heads = HeadCache()
     first, second = noted(heads, fields(b"1S")), noted(heads, fields(b"2S"))
     assert second.note is first.note
     assert (first.timeout, second.timeout, second.path) == (b"1S", b"2S", "/a")
 
 
 def test_nobody_gets_the_note_of_another_token():
-    heads = AlikeHeads()
+    heads = HeadCache()
     notes = {noted(heads, fields(b"1S", *token)).note for token in ([], [("token", b"a")], [("token", b"b")])}
     assert len(notes) == 3
 
 
 def test_a_head_without_a_note_has_its_own_fields():
-    heads = AlikeHeads()
+    heads = HeadCache()
     heads.read(fields(b"1S"), 100)
     assert heads.read(fields(b"2S"), 100).headers.get("grpc-timeout") == b"2S"
 
 
 def test_a_timeout_in_the_wrong_place_is_malformed_also_after_a_good_one():
-    heads = AlikeHeads()
+    heads = HeadCache()
     good = fields(b"1S")
     noted(heads, good)
     assert heads.read([good[-1], *good[:-1]], 100) is None
 
 
 def test_few_and_small_heads_are_kept():
-    heads = AlikeHeads()
-    noted(heads, fields(b"1S"), ALIKE_BYTES_MAX + 1)
+    heads = HeadCache()
+    noted(heads, fields(b"1S"), CACHED_HEAD_BYTES_MAX + 1)
     assert not heads._known
-    for number in range(3 * ALIKE_HEADS_MAX):
+    for number in range(3 * CACHED_HEADS_MAX):
         noted(heads, fields(b"1S", ("trace", b"%d" % number)))
-        assert 1 <= len(heads._known) <= ALIKE_HEADS_MAX
+        assert 1 <= len(heads._known) <= CACHED_HEADS_MAX
 
 
 def test_each_call_of_a_connection_ends_at_its_own_deadline(gateway):

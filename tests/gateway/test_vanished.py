@@ -52,7 +52,7 @@ def test_accepted_connections_are_probed(gateway: ServingGateway) -> None:
 @pytest.mark.slow
 def test_client_that_does_not_read_for_long_gets_its_whole_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(vanished, "SILENT_SECONDS", 0.2)
-    monkeypatch.setattr(vanished, "LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(vanished, "POLL_SECONDS", 0.02)
     with ServingGateway() as gateway:
         for number in range(12):
             ok(gateway.address, "kv/put", {"key": b64(b"%d" % number), "value": b64(bytes(1_000_000))})

@@ -118,7 +118,7 @@ def hear(clients: subprocess.Popen[str], said: str, wanted: str) -> None:
 def main() -> None:
     if "--hurry" in sys.argv:
         vanished.IDLE_SECONDS = vanished.PROBE_SECONDS = 1  # type: ignore[misc]
-        vanished.SILENT_SECONDS, vanished.LOOK_SECONDS = 2.0, 0.2  # type: ignore[misc]
+        vanished.SILENT_SECONDS, vanished.POLL_SECONDS = 2.0, 0.2  # type: ignore[misc]
     ip("link set lo up")
     program = ["unshare", "--net", sys.executable, "-m", "tests.gateway.vanishing", "--clients"]
     clients = subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

@@ -86,10 +86,10 @@ def test_an_earlier_gateway_is_never_healthy_and_its_warnings_are_kept():
 def test_audit_records_that_wait_or_are_dropped_are_reported(monkeypatch):
     notes = request_notes.RequestNotes("gateway0", lambda *_, **__: None)
     record = Answered("", "", "/sql", b"", b"", 0, 0, 0, Code.OK)
-    notes.hear(record)
+    notes.add(record)
     assert not notes.problem
     monkeypatch.setattr(request_notes, "LATE_SECONDS", -1)
     assert notes.problem.startswith("holds 1 audit records")
     monkeypatch.setattr(request_notes, "NOTES_WAITING_MAX", 1)
-    notes.hear(record)
+    notes.add(record)
     assert notes.problem.startswith("has dropped 1 audit records")

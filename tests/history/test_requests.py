@@ -79,7 +79,7 @@ def test_a_gateway_tells_the_history_and_root_asks_in_sql(tmp_path: Path) -> Non
     with (
         LocalCluster(tmp_path / "members", nodes=1) as cluster,
         serving_history(cluster, tmp_path / "history", audit_bytes=1 << 30) as service,
-        ServingGateway(listener=notes.hear) as gateway,
+        ServingGateway(listener=notes.add) as gateway,
     ):
         channel = ServiceChannel(service)
         channel.is_dead = True
@@ -133,7 +133,7 @@ def test_notes_are_bounded_and_losses_are_told(monkeypatch: pytest.MonkeyPatch) 
     notes = RequestNotes("gateway0", lambda _event, **fields: troubles.append(str(fields["reason"])))
     long = Answered("a" * 5_000, "::1", "/x" * 5_000, b"k" * 5_000, b"l" * 5_000, 1, 1, 1, Code.OK)
     for _ in range(107):
-        notes.hear(long)
+        notes.add(long)
     taken: list[int] = []
 
     class Channel:

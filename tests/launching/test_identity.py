@@ -15,7 +15,7 @@ from etcray.launching.selecting import select
 from etcray.protocol.spec import ClusterSpec, compose_members, derive_cluster_id
 from etcray.runtime import inventory, ray_runtime, state_file
 from etcray.runtime.identity import Create, Entry, Open, Reason, Record, Refuse, decide
-from etcray.support.quantities import settled
+from etcray.support.quantities import with_fields
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.lineage import Ancestor
@@ -70,7 +70,7 @@ def store(directory: Path, token: str, member: str, **fields: object) -> Cluster
     """A cluster with one member's directory."""
     epoch = fields.get("epoch", 0)
     (first,) = compose_members("a", token, str(directory), [None])
-    first = settled(first, name=member, data_directory=str(directory / member))
+    first = with_fields(first, name=member, data_directory=str(directory / member))
     spec = ClusterSpec(
         name="a",
         token=token,

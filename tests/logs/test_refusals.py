@@ -39,16 +39,16 @@ def test_the_first_refusal_is_logged_at_once_and_later_ones_are_summed_up() -> N
     log, put = Log(), Tally()
     refusals = Refusals({"/etcdserverpb.KV/Put": put}, Traffic(), log.note, lambda: log.now)
     put.end(Code.INVALID_ARGUMENT)
-    refusals.look()
+    refusals.poll()
     assert not log.take(), "a mistake of the client's is none of the operator's"
     told = []
     for _ in range(200):
         put.end(Code.RESOURCE_EXHAUSTED)
         log.now += REFUSALS_SECONDS / 100
-        refusals.look()
+        refusals.poll()
         told += log.take()
     log.now += REFUSALS_SECONDS
-    refusals.look()
+    refusals.poll()
     told += log.take()
     assert all((one["method"], one["reason"]) == ("KV/Put", "RESOURCE_EXHAUSTED") for one in told)
     assert told[0]["times"] == 1
@@ -72,7 +72,7 @@ def test_a_connection_over_the_limit_is_logged(monkeypatch: pytest.MonkeyPatch) 
         await server.stop(1.0)
 
     asyncio.run(scenario())
-    Refusals({}, traffic, log.note, lambda: log.now).look()
+    Refusals({}, traffic, log.note, lambda: log.now).poll()
     assert log.take() == [{"method": "connect", "reason": "too many connections", "times": 1}]
 
 
@@ -85,6 +85,6 @@ def test_tls_refusals_are_logged_with_their_reason(tmp_path: Path) -> None:
         for files in ({}, {"ca": ca}):
             with Client(gateway.address, **files) as kv, pytest.raises(UnavailableError):
                 kv.put("a", "1")
-        gateway.server.tell(log.note).look()
+        gateway.server.log_to(log.note).poll()
     told = {one["reason"] for one in log.take() if one["method"] == "connect"}
     assert told == {NOT_TLS, "TLS: PEER_DID_NOT_RETURN_A_CERTIFICATE"}

@@ -47,7 +47,7 @@ def lose(tmp_path: Path, *names: str) -> None:
 def carry_out(tmp_path: Path) -> ClusterSpec:
     recovery = Recovery(tmp_path / "test", "test")
     try:
-        return recovery.carry_out(recovery.look())
+        return recovery.carry_out(recovery.make_plan())
     finally:
         recovery.close()
 
@@ -60,19 +60,19 @@ def test_the_longest_log_is_chosen_and_the_possible_loss_is_said(tmp_path: Path)
     stopped_cluster(tmp_path)
     lose(tmp_path, "m1")
     recovery = Recovery(tmp_path / "test", "test")
-    prospect = recovery.look()
+    plan = recovery.make_plan()
     recovery.close()
-    assert [survivor.name for survivor in prospect.survivors] == ["m2", "m3"]
-    assert prospect.chosen.name == "m2"
-    assert not prospect.loss.is_possible
-    assert [voter.name for voter in prospect.loss.lost_voters] == ["m1"]
+    assert [survivor.name for survivor in plan.survivors] == ["m2", "m3"]
+    assert plan.chosen.name == "m2"
+    assert not plan.loss.is_possible
+    assert [voter.name for voter in plan.loss.lost_voters] == ["m1"]
     lose(tmp_path, "m2")
     recovery = Recovery(tmp_path / "test", "test")
-    prospect = recovery.look()
+    plan = recovery.make_plan()
     recovery.close()
-    assert prospect.chosen.name == "m3"
-    assert prospect.loss.is_possible
-    assert prospect.chosen.revision == 2
+    assert plan.chosen.name == "m3"
+    assert plan.loss.is_possible
+    assert plan.chosen.revision == 2
 
 
 def test_the_survivor_goes_on_alone_and_grows(tmp_path: Path) -> None:
@@ -137,10 +137,10 @@ def test_a_second_recovery_prefers_the_epoch_that_went_on(tmp_path: Path) -> Non
     assert spec.members[0].name == "m3"
     (tmp_path / "lost-m1").rename(tmp_path / "test" / "m1")
     recovery = Recovery(tmp_path / "test", "test")
-    prospect = recovery.look()
+    plan = recovery.make_plan()
     recovery.close()
-    assert {survivor.name: survivor.epoch for survivor in prospect.survivors} == {"m1": 0, "m3": 1}
-    assert prospect.chosen.name == "m3"
+    assert {survivor.name: survivor.epoch for survivor in plan.survivors} == {"m1": 0, "m3": 1}
+    assert plan.chosen.name == "m3"
 
 
 def test_nothing_is_recovered_while_a_member_runs(tmp_path: Path) -> None:
@@ -148,7 +148,7 @@ def test_nothing_is_recovered_while_a_member_runs(tmp_path: Path) -> None:
     with start(tmp_path, spec):
         recovery = Recovery(tmp_path / "test", "test")
         with pytest.raises(DataDirectoryInUseError):
-            recovery.look()
+            recovery.make_plan()
         recovery.close()
 
 
@@ -161,7 +161,7 @@ def test_nothing_is_recovered_from_nothing(tmp_path: Path) -> None:
     with pytest.raises(ClusterRunningError):
         Recovery(tmp_path / "test", "test")
     with pytest.raises(DataDirectoryError, match="none was found"):
-        recovery.look()
+        recovery.make_plan()
     recovery.close()
 
 
@@ -170,8 +170,8 @@ def test_a_damaged_member_is_left_out_and_said(tmp_path: Path) -> None:
     identity = tmp_path / "test" / "m1" / "identity.json"
     identity.write_text(json.dumps({"format": 1}))
     recovery = Recovery(tmp_path / "test", "test")
-    prospect = recovery.look()
+    plan = recovery.make_plan()
     recovery.close()
-    damaged = next(survivor for survivor in prospect.survivors if survivor.name == "m1")
+    damaged = next(survivor for survivor in plan.survivors if survivor.name == "m1")
     assert "damaged" in damaged.problem
-    assert prospect.chosen.name == "m2"
+    assert plan.chosen.name == "m2"

@@ -246,7 +246,7 @@ MUTANTS = (
         "G10",
         (
             Edit(
-                "Answering._forget",
+                "Http2Writer._forget",
                 "        self.give_back(stream.unconsumed_bytes)\n",
                 "",
             ),

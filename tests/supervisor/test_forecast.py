@@ -7,12 +7,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcray.protocol.goals import Add, Forecast, Goal, Lead, Promote, Remove, Replace, Resize, Update
-from etcray.supervisor.membership.forecast import foresee
+from etcray.supervisor.membership.forecast import forecast_for
 from tests.supervisor.model import Model, id_of
 
 
 def test_a_replacement_in_words() -> None:
-    assert foresee(Model.of(3).facts(), Replace(id_of("member1"), "new")) == Forecast(
+    assert forecast_for(Model.of(3).facts(), Replace(id_of("member1"), "new")) == Forecast(
         (
             "new is added as a learner, starts, and copies all data.",
             "new is promoted to a voter: 4 voters, with a quorum of 3.",
@@ -34,18 +34,18 @@ def test_a_replacement_in_words() -> None:
     ],
 )
 def test_small_changes_in_words(goal: Goal, words: str) -> None:
-    assert foresee(Model.of(3).facts(), goal) == Forecast((words,) if words else ())
+    assert forecast_for(Model.of(3).facts(), goal) == Forecast((words,) if words else ())
 
 
 def test_what_would_be_refused_is_said_before() -> None:
-    forecast = foresee(Model.of(1).facts(), Remove(id_of("member1")))
+    forecast = forecast_for(Model.of(1).facts(), Remove(id_of("member1")))
     assert forecast == Forecast((), "member1 is the only voter")
 
 
 def test_what_would_wait_says_for_what() -> None:
     model = Model.of(3)
     model.change(model.named("member3"), serves=False)
-    assert foresee(model.facts(), Resize(3)).steps == ("Then the change waits: waiting for member3.",)
+    assert forecast_for(model.facts(), Resize(3)).steps == ("Then the change waits: waiting for member3.",)
 
 
 @settings(max_examples=100, deadline=None)
@@ -56,7 +56,7 @@ def test_a_forecast_ends_as_the_change_does(data: st.DataObject) -> None:
     member = data.draw(st.sampled_from(sorted(model.members)))
     goals: list[Goal] = [Resize(1), Resize(7), Remove(member), Lead(member), Promote(member), Add("x")]
     goal = data.draw(st.sampled_from([*goals, Replace(member, "x")]))
-    forecast = foresee(model.facts(), goal)
+    forecast = forecast_for(model.facts(), goal)
     assert model.settle(goal).refusal == forecast.refusal
     silent = ("publishing",)
     assert len(forecast.steps) == len([line for line in model.log if not any(s in line for s in silent)])

@@ -11,7 +11,7 @@ import pytest
 from etcray.health.rules import of_quorum
 from etcray.protocol.goals import HandOver, Lead, Replace, Resize
 from etcray.supervisor.facts import Node
-from etcray.supervisor.membership.forecast import foresee
+from etcray.supervisor.membership.forecast import forecast_for
 from etcray.supervisor.membership.reconciler import Plan, plan
 from etcray.supervisor.placement.spread import quorum_risk
 from tests.supervisor.model import DEADLINE, Model, id_of
@@ -195,7 +195,7 @@ def test_a_move_to_a_node_where_members_do_not_start_is_given_up_and_not_repeate
 def test_a_forecast_includes_the_replacement_of_a_drained_member() -> None:
     model = placed("a b c", "d")
     drain(model, "c")
-    forecast = foresee(model.facts(), Resize(3))
+    forecast = forecast_for(model.facts(), Resize(3))
     assert [step.split(":")[0].split(",")[0] for step in forecast.steps] == [
         "member4 is added as a learner",
         "member3 is removed",

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 from typer.core import TyperCommand
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.option_classes import Commands, Options
 from etcray.errors import OptionsError
 
@@ -88,7 +88,7 @@ def add(
         ),
     ] = False,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Add a user. Prompts for the password."""
     from etcray.cli import passwords
@@ -106,7 +106,7 @@ def add(
 
 
 @user_app.command()
-def delete(user: User, *, at: At) -> None:
+def delete(user: User, *, at: ClientOptions) -> None:
     """Delete a user."""
     with at.client() as client:
         client.auth.delete_user(user)
@@ -118,7 +118,7 @@ def get(
     user: User,
     detail: Annotated[bool, typer.Option("--detail", help="Also show the permissions of each role.")] = False,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Show a user's roles."""
     with at.client() as client:
@@ -133,7 +133,7 @@ def get(
 
 
 @user_app.command(name="list")
-def list_users(*, at: At) -> None:
+def list_users(*, at: ClientOptions) -> None:
     """List all users."""
     with at.client() as client:
         names = client.auth.users()
@@ -141,7 +141,7 @@ def list_users(*, at: At) -> None:
 
 
 @user_app.command(cls=AsksForPassword)
-def passwd(user: User, interactive: Interactive = True, *, at: At) -> None:
+def passwd(user: User, interactive: Interactive = True, *, at: ClientOptions) -> None:
     """Change a user's password. Prompts for the new one."""
     from etcray.cli import passwords
 
@@ -152,7 +152,7 @@ def passwd(user: User, interactive: Interactive = True, *, at: At) -> None:
 
 
 @user_app.command(name="grant-role")
-def grant_role(user: User, role: Role, *, at: At) -> None:
+def grant_role(user: User, role: Role, *, at: ClientOptions) -> None:
     """Grant a role to a user."""
     with at.client() as client:
         client.auth.grant_role(user, role)
@@ -160,7 +160,7 @@ def grant_role(user: User, role: Role, *, at: At) -> None:
 
 
 @user_app.command(name="revoke-role")
-def revoke_role(user: User, role: Role, *, at: At) -> None:
+def revoke_role(user: User, role: Role, *, at: ClientOptions) -> None:
     """Revoke a role from a user."""
     with at.client() as client:
         client.auth.revoke_role(user, role)
@@ -171,7 +171,7 @@ def revoke_role(user: User, role: Role, *, at: At) -> None:
 
 
 @role_app.command(name="add")
-def add_role(role: Role, *, at: At) -> None:
+def add_role(role: Role, *, at: ClientOptions) -> None:
     """Add a role."""
     with at.client() as client:
         client.auth.add_role(role)
@@ -179,7 +179,7 @@ def add_role(role: Role, *, at: At) -> None:
 
 
 @role_app.command(name="delete")
-def delete_role(role: Role, *, at: At) -> None:
+def delete_role(role: Role, *, at: ClientOptions) -> None:
     """Delete a role and revoke it from all users."""
     with at.client() as client:
         client.auth.delete_role(role)
@@ -187,7 +187,7 @@ def delete_role(role: Role, *, at: At) -> None:
 
 
 @role_app.command(name="get")
-def get_role(role: Role, *, at: At) -> None:
+def get_role(role: Role, *, at: ClientOptions) -> None:
     """Show a role's permissions."""
     with at.client() as client:
         found = client.auth.role(role)
@@ -195,7 +195,7 @@ def get_role(role: Role, *, at: At) -> None:
 
 
 @role_app.command(name="list")
-def list_roles(*, at: At) -> None:
+def list_roles(*, at: ClientOptions) -> None:
     """List all roles."""
     with at.client() as client:
         names = client.auth.roles()
@@ -231,7 +231,7 @@ def grant_permission(
     endkey: EndKey = None,
     *,
     keys: Keys,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Grant a role permission to read or write a key or a range of keys."""
     start, end = keys.interval(key, endkey)
@@ -241,7 +241,7 @@ def grant_permission(
 
 
 @role_app.command(name="revoke-permission")
-def revoke_permission(role: Role, key: Key, endkey: EndKey = None, *, keys: Keys, at: At) -> None:
+def revoke_permission(role: Role, key: Key, endkey: EndKey = None, *, keys: Keys, at: ClientOptions) -> None:
     """Revoke a permission. The key range must match the grant exactly."""
     start, end = keys.interval(key, endkey)
     with at.client() as client:
@@ -286,7 +286,7 @@ def _permissions_json(role: FoundRole) -> list[dict[str, Any]]:
 
 
 @auth_app.command()
-def enable(*, at: At) -> None:
+def enable(*, at: ClientOptions) -> None:
     """Enable authentication. Requires a user named root, who has all permissions."""
     from etcray.client import PreconditionError
     from etcray_storage.errors import ROOT_ROLE_NOT_EXIST
@@ -306,7 +306,7 @@ def enable(*, at: At) -> None:
 
 
 @auth_app.command()
-def disable(*, at: At) -> None:
+def disable(*, at: ClientOptions) -> None:
     """Disable authentication: every client may then do everything."""
     with at.client() as client:
         client.auth.disable()
@@ -314,7 +314,7 @@ def disable(*, at: At) -> None:
 
 
 @auth_app.command()
-def status(*, at: At) -> None:
+def status(*, at: ClientOptions) -> None:
     """Show whether authentication is enabled."""
     with at.client() as client:
         found = client.auth.status()

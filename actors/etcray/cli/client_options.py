@@ -10,7 +10,7 @@ import typer
 
 from etcray.cli import passwords
 from etcray.cli.option_classes import Options
-from etcray.cli.options import Answering, duration_option
+from etcray.cli.options import OutputOptions, duration_option
 from etcray.errors import OptionsError
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ CommandTimeout = Annotated[
 
 
 @dataclass(frozen=True)
-class At(Answering, Login):
+class ClientOptions(OutputOptions, Login):
     """The cluster to connect to, and the output format."""
 
     endpoints: Endpoints = DEFAULT_ENDPOINTS
@@ -129,8 +129,8 @@ class At(Answering, Login):
 
 
 @dataclass(frozen=True)
-class PatientAt(At):
-    """`At` with a longer default timeout, for slow commands."""
+class SlowClientOptions(ClientOptions):
+    """`ClientOptions` with a longer default timeout, for slow commands."""
 
     command_timeout: CommandTimeout = SQL_TIMEOUT_SECONDS
 

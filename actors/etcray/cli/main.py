@@ -20,7 +20,7 @@ from etcray.cli.keys import commands as kv_commands
 from etcray.cli.keys import lease, lock, maps, queue
 from etcray.cli.operations import backup_commands, delete, member, recover
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Address, Answering, ConfigFile, Json, Requirement, Running
+from etcray.cli.options import Address, ConfigFile, Json, OutputOptions, Requirement, Running
 from etcray.cli.summaries import GROUPS
 from etcray.config.sources import WORDS, UpCommand
 from etcray.errors import ClusterError, OptionsError
@@ -76,7 +76,7 @@ app = Commands(
 )
 
 
-def _tell_version(is_asked: bool) -> None:
+def _print_version(is_asked: bool) -> None:
     if is_asked:
         from importlib.metadata import version
 
@@ -88,7 +88,7 @@ def _tell_version(is_asked: bool) -> None:
 def for_all_commands(
     version: Annotated[
         bool,
-        typer.Option("--version", callback=_tell_version, is_eager=True, help="Show the version and exit."),
+        typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version and exit."),
     ] = False,
 ) -> None:
     """Options that come before the command."""
@@ -151,7 +151,7 @@ def status(
 
 
 @app.command("list")
-def list_clusters(address: Address = None, *, at: Answering) -> None:
+def list_clusters(address: Address = None, *, at: OutputOptions) -> None:
     """List the running clusters: those of the Ray cluster at --address, or all that this machine knows."""
     from etcray.cli.cluster import clusters
 

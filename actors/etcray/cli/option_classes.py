@@ -1,7 +1,7 @@
 """Groups of shared options: a class lists them, and a command takes an instance as one parameter.
 
-    class At(Options):                             @app.command()
-        endpoints: Endpoints = "..."               def get(key: Key, *, at: At) -> None: ...
+    class ClientOptions(Options):                  @app.command()
+        endpoints: Endpoints = "..."               def get(key: Key, *, at: ClientOptions) -> None: ...
         json: Json = False
 
 `get` then has --endpoints and --json. The fields are annotated as a command's own parameters are.

@@ -107,7 +107,7 @@ RangeEnd = Annotated[
 
 
 @dataclass(frozen=True)
-class Answering(Options):
+class OutputOptions(Options):
     """The output format of a command."""
 
     json: Json = False
@@ -120,7 +120,7 @@ class Answering(Options):
 
 
 @dataclass(frozen=True)
-class Running(Answering):
+class Running(OutputOptions):
     """The options that select a running cluster by name."""
 
     given_name: RunningName = None

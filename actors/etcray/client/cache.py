@@ -79,7 +79,7 @@ class _SingleStreamWatch(Watch):
         """Like `next_batch(0)`, but the copies of this process are not told: no user has seen the events."""
         return self._take(0)
 
-    def tell(self, changed: Callable[[], None]) -> None:
+    def set_callback(self, changed: Callable[[], None]) -> None:
         with self._stream.lock:
             self._state.changed = changed
 
@@ -110,9 +110,9 @@ class _StoppableCaller(Caller):
         return super()._repeat(attempt_unless_stopped, writes=writes)
 
 
-class _Follower:
+class _CacheLoader:
     """One load of a prefix, and the watch that keeps it current, on one endpoint. Every method raises
-    EtcrayError when that has failed; the follower is of no further use then."""
+    EtcrayError when that has failed; the loader is of no further use then."""
 
     def __init__(
         self, caller: Caller, watch: _SingleStreamWatch, mirror: Mirror, wake: threading.Event
@@ -122,7 +122,7 @@ class _Follower:
         self._has_ordered_progress = False
         self._is_progress_late = False
         """Whether a request is still unanswered after `PROGRESS_SECONDS`, as behind etcd's gRPC proxy."""
-        watch.tell(wake.set)
+        watch.set_callback(wake.set)
         with suppress(AccessDeniedError):  # some releases of etcd tell only root their status
             self._has_ordered_progress = caching.has_ordered_progress(self._call(calls.status()).version)
         mirror.load(self._call)
@@ -288,14 +288,14 @@ class _Copy:
         with watch:
             mirror = Mirror(self.prefix, lambda: self._max_bytes, threading.RLock())
             began_at = self._begin()
-            follower = _Follower(caller, watch, mirror, self._wake)
+            loader = _CacheLoader(caller, watch, mirror, self._wake)
             due_at = self._confirm(mirror, began_at)
             while not self._has_ended(IDLE_SECONDS):
                 if self._requested is None and time.monotonic() < due_at:
-                    follower.advance(due_at)
+                    loader.advance(due_at)
                     continue
                 began_at = self._begin()
-                follower.catch_up()
+                loader.catch_up()
                 due_at, self._failures = self._confirm(mirror, began_at), 0
 
     def _has_ended(self, idle_seconds: float) -> bool:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from etcray.client.sql import SqlResult
-from etcray.support.job_paths import lasting
+from etcray.support.job_paths import persistent_path
 from etcray_storage.limits import HISTORY_QUERY_MILLISECONDS_MAX, HISTORY_RESULT_ROWS_MAX
 
 if TYPE_CHECKING:
@@ -36,7 +36,9 @@ class LocalCopy:
 
         is_kept = self._directory is not None
         place = (
-            nullcontext(str(lasting(self._directory or "."))) if is_kept else tempfile.TemporaryDirectory()
+            nullcontext(str(persistent_path(self._directory or ".")))
+            if is_kept
+            else tempfile.TemporaryDirectory()
         )
         with place as path, export_files.opened(Path(path)) as directory:
             export = Export(directory, lambda query, parameters: sql(query, parameters, **_LIMITS))

@@ -24,7 +24,7 @@ from etcray.gateway.tls.context import (
 from etcray.protocol.spec import Authority, ClientTls, ClusterSpec, GatewayPlan, GatewaySpec
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import authority
-from etcray.support.quantities import OFF, settled
+from etcray.support.quantities import OFF, with_fields
 from etcray.support.tls_files import TlsFileError
 
 MADE: Final = (".tls/cert.pem", ".tls/key.pem")
@@ -54,7 +54,7 @@ def chosen(stored: ClientTls | None, options: ClientTlsOptions, directory: Path)
         if flags := [flag for flag in _given(options) if flag not in HANDSHAKE_FLAGS]:
             raise OptionsError(f"{', '.join(flags)}: TLS needs --cert-file and --key-file, or --auto-tls")
         return None
-    tls = settled(
+    tls = with_fields(
         before,
         cert_file=_absolute(cert),
         key_file=_absolute(key),

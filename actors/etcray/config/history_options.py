@@ -11,8 +11,8 @@ from etcray.config.option_table import BackupOptions, LaunchOptions
 from etcray.config.option_types import PREFIXES
 from etcray.errors import OptionsError
 from etcray.protocol.spec import HISTORY_NAME, BackupPlan, ClusterSpec, stored_history
-from etcray.support.job_paths import lasting_location
-from etcray.support.quantities import OFF, settled, show_bytes
+from etcray.support.job_paths import persistent_location
+from etcray.support.quantities import OFF, show_bytes, with_fields
 
 AUDIT_BYTES_MIN: Final = 1 << 20
 EVERY_SECONDS_MIN: Final = 10
@@ -77,7 +77,7 @@ def _plan(chosen: BackupOptions, stored: BackupPlan | None) -> BackupPlan | None
         return None
     if stored is None and not chosen.directory:
         raise OptionsError("--backup-continuous, --backup-every and --backup-keep need --backup-dir")
-    return settled(
+    return with_fields(
         stored or BackupPlan(directory="", every_seconds=EVERY_SECONDS, keep=KEEP),
         directory=_absolute(chosen.directory) if chosen.directory else None,
         every_seconds=chosen.every_seconds,
@@ -87,4 +87,4 @@ def _plan(chosen: BackupOptions, stored: BackupPlan | None) -> BackupPlan | None
 
 
 def _absolute(path: str) -> str:
-    return lasting_location(path)
+    return persistent_location(path)

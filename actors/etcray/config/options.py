@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray.config import client_auth, client_tls, history_options, upkeep
+from etcray.config import client_auth, client_tls, compaction, history_options
 from etcray.config.gateways import extra_addresses, parse_client_urls, parse_listen
 from etcray.config.option_table import BLANK_SPEC, OPTIONS, value_of
 from etcray.config.option_table import LaunchOptions as LaunchOptions
@@ -31,8 +31,8 @@ from etcray.protocol.spec import (
     stored_history,
 )
 from etcray.protocol.tuning import DEFAULT_TUNING
-from etcray.support.job_paths import lasting
-from etcray.support.quantities import OFF, settled
+from etcray.support.job_paths import persistent_path
+from etcray.support.quantities import OFF, with_fields
 from etcray_storage import versions
 from etcray_storage.limits import GATEWAYS_MAX
 from etcray_storage.machine.members import REPLICAS_MAX
@@ -80,7 +80,7 @@ def check_options(options: LaunchOptions) -> None:
     parse_listen(options.listen, gateways)
     with_settings(BLANK_SPEC, options)
     if options.auto_compaction_mode is not None:  # otherwise the stored mode decides what is valid
-        upkeep.with_compaction(
+        compaction.with_compaction(
             DEFAULT_UPKEEP, options.auto_compaction_mode, options.auto_compaction_retention
         )
 
@@ -128,7 +128,7 @@ def merged(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> Cluste
         client_tls=tls,
         tuning=tuned(spec.tuning, options.durability, options.tune),
         timing=timed(options, spec.timing),
-        upkeep=upkeep.with_compaction(spec.upkeep, mode, retention),
+        upkeep=compaction.with_compaction(spec.upkeep, mode, retention),
     )
 
 
@@ -164,7 +164,7 @@ def with_settings(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
 
 def _with_field(struct: Any, path: Sequence[str], value: object) -> Any:
     inner = _with_field(getattr(struct, path[0]), path[1:], value) if path[1:] else value
-    return settled(struct, **{path[0]: inner})
+    return with_fields(struct, **{path[0]: inner})
 
 
 def notes(spec: ClusterSpec, options: LaunchOptions) -> Iterator[str]:
@@ -194,12 +194,14 @@ def timed(options: LaunchOptions, stored: Timing) -> Timing:
     OptionsError."""
     if options.heartbeat_interval is None and options.election_timeout is None:
         return stored
-    timing = settled(stored, heartbeat_ms=options.heartbeat_interval, election_ms=options.election_timeout)
+    timing = with_fields(
+        stored, heartbeat_ms=options.heartbeat_interval, election_ms=options.election_timeout
+    )
     if options.election_timeout is None and stored.election_ms == DEFAULT_TIMING.election_ms:
         # etcd's default election timeout is longer, so etcd configurations often raise only the heartbeat
         # interval.
         least = min(HEARTBEATS_PER_ELECTION_MIN * timing.heartbeat_ms, ELECTION_MS_MAX)
-        timing = settled(timing, election_ms=max(timing.election_ms, least))
+        timing = with_fields(timing, election_ms=max(timing.election_ms, least))
     heartbeat_ms, election_ms = timing.heartbeat_ms, timing.election_ms
     if heartbeat_ms < HEARTBEAT_MS_MIN:
         raise OptionsError(f"--heartbeat-interval must be at least {HEARTBEAT_MS_MIN} ms, not {heartbeat_ms}")
@@ -219,25 +221,25 @@ def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
     if options.has_past:
         kind = "backup" if options.from_backup is not None else "snapshot"
         raise OptionsError(
-            f"there is a cluster {stored.name!r} in {lasting(options.data_dir)} already, and a "
+            f"there is a cluster {stored.name!r} in {persistent_path(options.data_dir)} already, and a "
             f"{kind} would create a new one. Leave --from-{kind} out to start the stored cluster; or choose "
             "another --data-dir or --name"
         )
     if options.follow and not stored.source.endpoints:
         raise OptionsError(
-            f"the cluster {stored.name!r} in {lasting(options.data_dir)} has data of its own, which --follow "
-            "would overwrite. Choose another --data-dir or --name"
+            f"the cluster {stored.name!r} in {persistent_path(options.data_dir)} has data of its own, "
+            "which --follow would overwrite. Choose another --data-dir or --name"
         )
     if with_settings(stored, options).source.drop_values != stored.source.drop_values:
         dropped = ", ".join(stored.source.drop_values) or "no values"
         raise OptionsError(
             f"--follow-drop-values cannot be changed: the cluster {stored.name!r} in "
-            f"{lasting(options.data_dir)} drops {dropped}, and has stored all others. Choose another "
+            f"{persistent_path(options.data_dir)} drops {dropped}, and has stored all others. Choose another "
             "--data-dir or --name for a new copy"
         )
     if options.nodes is not None and options.nodes != stored.nodes:
         raise OptionsError(
-            f"the cluster {stored.name!r} in {lasting(options.data_dir)} has {stored.nodes} "
+            f"the cluster {stored.name!r} in {persistent_path(options.data_dir)} has {stored.nodes} "
             f"members, --nodes {options.nodes} asks for {options.nodes}. Leave --nodes out, and use "
             f"`etcray resize {options.nodes}` once it runs; or choose another --data-dir or --name for a new "
             "cluster"

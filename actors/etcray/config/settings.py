@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from etcray.config import client_tls, upkeep
+from etcray.config import client_tls, compaction
 from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_from, value_of
 from etcray.config.options import check_cluster_version, merged
 from etcray.errors import OptionsError
@@ -35,7 +35,7 @@ def settings_of(spec: ClusterSpec) -> dict[str, str]:
         "tune": ",".join(numbers),
         "heartbeat-interval": str(spec.timing.heartbeat_ms),
         "election-timeout": str(spec.timing.election_ms),
-        **upkeep.settings(spec.upkeep),
+        **compaction.settings(spec.upkeep),
         **client_tls.settings(spec.client_tls),
         **_backups(history.backups),
     }

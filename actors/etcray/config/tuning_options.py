@@ -7,7 +7,7 @@ from typing import Final
 
 from etcray.errors import OptionsError
 from etcray.protocol.tuning import KNOBS, Durability, Tuning
-from etcray.support.quantities import settled
+from etcray.support.quantities import with_fields
 
 GATEWAY_PLACES: Final = ("actors", "members")
 """The values that `--gateways-in` accepts. All of them behave like the first."""
@@ -24,7 +24,7 @@ def tuned(stored: Tuning, durability: str | None, numbers: Mapping[str, int]) ->
     if durability not in (None, *Durability):
         raise OptionsError(f"--durability must be {' or '.join(Durability)}, not {durability!r}")
     try:
-        return settled(stored, durability=durability and Durability(durability), **chosen)
+        return with_fields(stored, durability=durability and Durability(durability), **chosen)
     except ValueError as error:
         raise OptionsError(f"--tune {error}") from error
 

@@ -36,7 +36,7 @@ from etcray.protocol.spec import (
     supervisor_actor_name,
 )
 from etcray.runtime import gateway_records, ray_runtime
-from etcray.runtime.log_places import Everywhere
+from etcray.runtime.log_readers import ClusterLogs
 from etcray.support.event_log import EventLog, beside, note_logged_errors, own_output
 from etcray.support.processes import raise_open_files_limit
 from etcray.support.release import VERSION
@@ -146,7 +146,7 @@ class GatewayActor:
                 timing=self._cluster.timing,
                 client_tls=self._cluster.client_tls,
                 client_auth=self._cluster.client_auth,
-                listener=None if self._requests is None else self._requests.hear,
+                listener=None if self._requests is None else self._requests.add,
             )
             server.dispatcher.is_read_only = bool(self._cluster.source.endpoints)
         except (TlsFileError, OptionsError) as error:
@@ -156,7 +156,7 @@ class GatewayActor:
         server.dispatcher.set_gateways(len(self._cluster.gateways), self._spec.index)
         server.metrics.cluster_name = self._cluster.name
         server.feed.supervisor = RaySupervisorChannel(self._cluster.name)
-        server.feed.logs = Everywhere
+        server.feed.logs = ClusterLogs
         own = self._spec
         try:
             await server.open(own.host, own.port)
@@ -177,11 +177,11 @@ class GatewayActor:
         self._endpoint = own.endpoint
         # With --advertise-client-urls, clients may be unable to reach other ports.
         server.member_ports.host = "" if own.advertised else own.reached or own.host
-        self._log.start(server.tell(self._log.note).look)
+        self._log.start(server.log_to(self._log.note).poll)
         self._log.note("opened", process=os.getpid(), endpoint=own.endpoint, output=own_output())
         if own.pin is not None and (problem := gateway_records.write(self._cluster, own)):
             self._log.note("trouble", reason=f"commands cannot find this gateway without Ray: {problem}")
-        self._calm_collector()
+        self._tune_garbage_collector()
         await self.set_client_urls(client_urls(self._cluster.gateways))
         return self._endpoint
 
@@ -233,7 +233,7 @@ class GatewayActor:
         if self._server is not None:
             self._server.dispatcher.member_died(MemberId(member))
 
-    def _calm_collector(self) -> None:
+    def _tune_garbage_collector(self) -> None:
         """Exclude all existing objects from garbage collection. Together with the higher threshold, this
         saves a third of the gateway's CPU for puts of 256 clients.
         """

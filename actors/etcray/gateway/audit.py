@@ -46,7 +46,7 @@ class Answered(NamedTuple):
 Listener = Callable[[Answered], None]
 
 _CODES: Final = {int(code): code for code in Code}
-_TOLD_ELSEWHERE: Final = ("/v3", "/tree")
+_AUDITED_ELSEWHERE: Final = ("/v3", "/tree")
 """Path prefixes whose handlers audit their own requests, with key ranges."""
 _STATUSES: Final = {
     200: Code.OK,
@@ -69,10 +69,10 @@ Range = tuple[bytes, bytes]
 _NOTHING: Final[Range] = (b"", b"")
 
 
-def telling(listener: Listener) -> Audit:
+def grpc_audit(listener: Listener) -> Audit:
     """Adapt a listener to the `Audit` callback of gRPC calls."""
 
-    def tell(call: Call, request: bytes, sent_bytes: int, seconds: float, code: int) -> None:
+    def audit(call: Call, request: bytes, sent_bytes: int, seconds: float, code: int) -> None:
         user = call.by[0] if call.by is not None else ""
         key, range_end = range_of(call.path, request)
         if call.path == _LOGIN:
@@ -91,16 +91,16 @@ def telling(listener: Listener) -> Audit:
             )
         )
 
-    return tell
+    return audit
 
 
-def heard(
+def with_audit(
     handler: PlainHandler, listener: Listener, caller_of: Callable[[HttpRequest], Awaitable[By | None]]
 ) -> PlainHandler:
     """Wrap a handler so that it audits plain POST requests, with their path as the method."""
 
     async def handle(request: HttpRequest) -> HttpResponse:
-        if request.method != "POST" or request.target.startswith(_TOLD_ELSEWHERE):
+        if request.method != "POST" or request.target.startswith(_AUDITED_ELSEWHERE):
             return await handler(request)
         began_at, by, code, sent_bytes = monotonic(), None, Code.CANCELED, 0
         with suppress(EtcdError):  # the handler reports the same error

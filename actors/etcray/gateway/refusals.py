@@ -36,23 +36,23 @@ class Refusals:
         self._traffic = traffic
         self._note = note
         self._clock = clock
-        self._told: Counter[tuple[str, str]] = Counter()
+        self._logged: Counter[tuple[str, str]] = Counter()
         self._not_before = 0.0
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Log the refusals since the last line. Cheap enough to call often."""
         if self._tls is not None:
-            self._tls.look(self._note)
+            self._tls.poll(self._note)
         now = self._clock()
         if now < self._not_before:
             return
         refused = self._count()
-        for (method, reason), times in (refused - self._told).items():
+        for (method, reason), times in (refused - self._logged).items():
             peers = self._traffic.refused_peers.pop(reason, None)
             known = {"peer": ",".join(peers)} if peers else {}
             self._note("refused", method=method, reason=reason, **known, times=times)
             self._not_before = now + REFUSALS_SECONDS
-        self._told = refused
+        self._logged = refused
 
     def _count(self) -> Counter[tuple[str, str]]:
         refused = Counter(

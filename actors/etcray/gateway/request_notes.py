@@ -46,7 +46,7 @@ class RequestNotes:
         self._sending: asyncio.Task[None] | None = None
         self._find_channel: Callable[[], HistoryChannel | None] = lambda: None
 
-    def hear(self, answered: Answered) -> None:
+    def add(self, answered: Answered) -> None:
         """Buffer a record. This is an `audit.Listener`."""
         if len(self._waiting) >= NOTES_WAITING_MAX:
             self._lost += 1

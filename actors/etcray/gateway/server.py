@@ -7,12 +7,12 @@ import random
 from collections.abc import Mapping
 from contextlib import suppress
 
-from etcray.gateway.api.health_checks import HealthChecks, add_health, tell_version
+from etcray.gateway.api.health_checks import HealthChecks, add_health, serve_version
 from etcray.gateway.api.kubernetes import KubernetesApi
 from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.api.tree import TreeApi
 from etcray.gateway.api.watchers import WatchersApi
-from etcray.gateway.audit import Listener, heard, telling
+from etcray.gateway.audit import Listener, grpc_audit, with_audit
 from etcray.gateway.auth.callers import Callers
 from etcray.gateway.auth.json_web_tokens import web_tokens
 from etcray.gateway.auth.passwords import Passwords
@@ -78,8 +78,8 @@ class GatewayServer:
         self._routes = routes = HttpRoutes()
         plain: PlainHandler = routes.handle
         if listener is not None:
-            plain = heard(plain, listener, self.context.caller_of)
-        audit = None if listener is None else telling(listener)
+            plain = with_audit(plain, listener, self.context.caller_of)
+        audit = None if listener is None else grpc_audit(listener)
         self._router = Router(plain, self.context.admit, audit=audit)
         self._router.origins = Origins(client_auth.cors)
         json_gateway = JsonGateway(self._router)
@@ -112,7 +112,7 @@ class GatewayServer:
         self.feed.conditions = self.metrics.conditions = self._status.conditions
         cluster = ClusterPages(self.feed, self.context)
         self._add_monitoring(routes)
-        routes.add("GET, HEAD", "/version", tell_version)
+        routes.add("GET, HEAD", "/version", serve_version)
         routes.add("POST", "/sql", self.sql.handle)
         routes.add("POST", "/tree", TreeApi(self.context, listener).handle)
         routes.add("POST", "/kubernetes/decode", KubernetesApi(self.context).handle)
@@ -168,7 +168,7 @@ class GatewayServer:
     def tls_warnings(self) -> tuple[str, ...]:
         return () if self._tls is None else self._tls.warnings
 
-    def tell(self, note: Note) -> Refusals:
+    def log_to(self, note: Note) -> Refusals:
         """Send events to this log. The caller has to poll the result regularly."""
         self.dispatcher.note = self._passwords.note = note
         return Refusals(self._router.tallies, self._traffic, note, tls=self._tls)

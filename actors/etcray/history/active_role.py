@@ -62,11 +62,11 @@ class ActiveRole:
 
     def choose(self, *, is_chosen: bool, has_peers: bool) -> None:
         """Take the supervisor's choice."""
-        self.hear_supervisor()
+        self.note_supervisor_call()
         self._needs_lease |= has_peers
         self._is_chosen = is_chosen
 
-    def hear_supervisor(self) -> None:
+    def note_supervisor_call(self) -> None:
         self._supervised_at = time.monotonic()
 
     @property

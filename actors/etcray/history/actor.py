@@ -174,7 +174,7 @@ class HistoryActor:
 
     def status(self) -> bytes:
         """An encoded `api.HistoryStatus`. The supervisor polls this."""
-        self._service.hear_supervisor()
+        self._service.note_supervisor_call()
         self._large_replies.expire()
         return self._listener.calls.status()
 

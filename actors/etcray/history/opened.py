@@ -99,8 +99,8 @@ class Opened:
         self.copying.note = self.syncing.note = self.log.note
         named = Origin(cluster.name, f"{cluster.cluster_id:x}")
         self.backups = Backups(named, self.store, self.fetcher, reads, role, receipts, threads, control)
-        self._backup_told = self.backups.status
-        self._attempts_told = 0
+        self._backup_logged = self.backups.status
+        self._attempts_logged = 0
         self._well_at = time.monotonic()
         self.is_in_trouble = False
         self._damage_count = 0
@@ -151,13 +151,13 @@ class Opened:
             self._damage_count += 1
             self.log.note("trouble", reason=damage)
         attempts, backup = self.backups.attempts, self.backups.status
-        if backup != self._backup_told and backup.problem:
+        if backup != self._backup_logged and backup.problem:
             self.log.note("trouble", reason=f"no backup: {backup.problem}")
-        elif attempts != self._attempts_told and backup.revision and not backup.problem:
+        elif attempts != self._attempts_logged and backup.revision and not backup.problem:
             self.log.note("backed_up", revision=backup.revision)
             if backup.warning:
                 self.log.note("trouble", reason=backup.warning)
-        self._backup_told, self._attempts_told = backup, attempts
+        self._backup_logged, self._attempts_logged = backup, attempts
         problem, now = self.problem, time.monotonic()
         if not problem:
             self._well_at = now

@@ -172,9 +172,9 @@ class HistoryService:
         if (opened := self._opened) is not None:
             opened.threads.wake("syncing")
 
-    def hear_supervisor(self) -> None:
+    def note_supervisor_call(self) -> None:
         """The supervisor still runs, so its choice of the active copy stands."""
-        self._role.hear_supervisor()
+        self._role.note_supervisor_call()
 
     def _apply_role(self) -> None:
         """Start or stop the work of the active copy: scheduled backups, and following a source."""

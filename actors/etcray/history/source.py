@@ -1,6 +1,6 @@
-"""Runs the follower of `etcray up --follow` in the active copy of the history.
+"""Runs the syncer of `etcray up --follow` in the active copy of the history.
 
-The follower writes to the members, and the history then reads its changes from them like any others.
+The syncer writes to the members, and the history then reads its changes from them like any others.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from etcray.history.active_role import NO_LEASE, ActiveRole
 from etcray.history.cluster_reads import ClusterReads
 from etcray.history.links import NoAnswerError
 from etcray.history.threads import Threads
-from etcray.mirror.follower import CopyUnavailableError, Follower
 from etcray.mirror.store import ALL, next_page_limit
+from etcray.mirror.syncer import CopyUnavailableError, Syncer
 from etcray.protocol.history import SourceStatus
 from etcray.protocol.spec import ClusterSpec, SourceSpec
 from etcray.support.event_log import Note
@@ -37,7 +37,7 @@ CALL_SECONDS: Final = 10.0
 
 
 class MemberCopy:
-    """A `mirror.follower.Copy` in this cluster's members."""
+    """A `mirror.syncer.Copy` in this cluster's members."""
 
     def __init__(self, reads: ClusterReads, role: ActiveRole, is_cancelled: Callable[[], bool]) -> None:
         self._role = role
@@ -106,16 +106,16 @@ class SourceThread:
         self._asks_for_certificates = bool(cluster.client_tls and cluster.client_tls.asks_for_certificates)
         self._threads = Threads(on_failure)
         copy = MemberCopy(reads, role, self._threads.is_stopping)
-        self._follower = Follower(cluster.source, partial(connect, cluster.source), copy, self._report)
-        self._threads.start("source", self._follower.run)
+        self._syncer = Syncer(cluster.source, partial(connect, cluster.source), copy, self._report)
+        self._threads.start("source", self._syncer.run)
 
     def status(self) -> SourceStatus:
-        status = self._follower.status()
+        status = self._syncer.status()
         return msgspec.structs.replace(status, readable_secrets="") if self._asks_for_certificates else status
 
     def stop(self) -> None:
         """Does not wait for a call to the source: the thread uses none of the history's files."""
-        self._threads.stop(self._follower.stop, 0.0)
+        self._threads.stop(self._syncer.stop, 0.0)
 
     def _report(self, status: SourceStatus) -> None:
         details = {"reason": status.problem, "catch_up": status.catch_up if status.state == "copying" else ""}

@@ -25,7 +25,7 @@ from etcray.launching import restoring
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
 from etcray.runtime import ray_runtime, spec_secrets, state_file
 from etcray.supervisor.placement.matching import pin_of
-from etcray.support.job_paths import lasting_location
+from etcray.support.job_paths import persistent_location
 from etcray.support.quantities import show_time
 from etcray.support.tick_clock import wall_ms
 from etcray_storage import urls
@@ -38,10 +38,10 @@ if TYPE_CHECKING:
     from etcray_storage.backup.choosing import Found
     from etcray_storage.backup.generations import Generations
 
-TELL_SECONDS: Final = 10.0
+REPORT_SECONDS: Final = 10.0
 """The interval of progress messages during a restore on another node."""
 
-Tell = Callable[[str], None]
+Reporter = Callable[[str], None]
 
 
 def location_of(spec: ClusterSpec) -> str:
@@ -67,7 +67,7 @@ def listed(location: str) -> Iterator[Generations]:
 def should_restore(options: LaunchOptions) -> bool:
     """Whether a start that found no data has a backup to restore. Raises like `has_backups`, and OptionsError
     if there is none and `--must-exist` is set."""
-    location = lasting_location(options.backups.directory or "")
+    location = persistent_location(options.backups.directory or "")
     if has_backups(location, options.name):
         return True
     if options.must_exist:
@@ -109,36 +109,36 @@ def has_backups(location: str, name: str) -> bool:
     return current.has_manifests
 
 
-def check_restored(spec: ClusterSpec, tell: Tell) -> None:
+def check_restored(spec: ClusterSpec, report: Reporter) -> None:
     """Warns, after `--from-backup` or `--from-snapshot`, if scheduled backups will not work."""
     location = location_of(spec)
     if not is_visible(location):
         return
     try:
         with listed(location) as generations:
-            warn_of_other_owner(generations, spec, tell)
+            warn_of_other_owner(generations, spec, report)
     except DataDirectoryError as error:
-        tell(f"warning: scheduled backups may fail: {error}")
+        report(f"warning: scheduled backups may fail: {error}")
 
 
-def warn_of_other_owner(generations: Generations, spec: ClusterSpec, tell: Tell) -> None:
+def warn_of_other_owner(generations: Generations, spec: ClusterSpec, report: Reporter) -> None:
     current = generations.current
     if not current.backups or (newest := current.backups[-1]).cluster_id == f"{spec.cluster_id:x}":
         return
     owner = f"cluster {newest.cluster} ({newest.cluster_id})"
     if newest.precedes(spec.name, spec.ancestors):
-        tell(
+        report(
             f"this cluster takes over the backups in {generations.root}, unless {owner} adds one first. If "
             "that cluster still runs, it then refuses writes"
         )
     else:
-        tell(
+        report(
             f"warning: scheduled backups will fail: {generations.root} has those of {owner}. Use another "
             "--backup-dir, or run `etcray backup --take-over` if this cluster replaces that one"
         )
 
 
-def create(spec: ClusterSpec, tell: Tell) -> ClusterSpec:
+def create(spec: ClusterSpec, report: Reporter) -> ClusterSpec:
     """Write the first, empty backup of a new cluster, and return its spec. Raises OperatingError."""
     with listed(location_of(spec)) as generations, tempfile.TemporaryDirectory() as empty:
         if generations.current.has_manifests:
@@ -146,31 +146,35 @@ def create(spec: ClusterSpec, tell: Tell) -> ClusterSpec:
                 f"another cluster has just made a backup in {generations.root}: try again"
             )
         spec = _take_over(generations, spec, Path(empty), None)
-        tell(f"auto-restore: created a new cluster: no node has data, and {generations.root} has no backup")
+        report(f"auto-restore: created a new cluster: no node has data, and {generations.root} has no backup")
     return spec
 
 
 def restore(
-    spec: ClusterSpec, directory: Path, nodes: Sequence[dict[str, Any]], options: RestoreOptions, tell: Tell
+    spec: ClusterSpec,
+    directory: Path,
+    nodes: Sequence[dict[str, Any]],
+    options: RestoreOptions,
+    report: Reporter,
 ) -> ClusterSpec:
     """Create the cluster by restoring the newest backup into the first member's directory, which may be on
     another machine, and return its spec. `nodes` are the nodes of a joined Ray, this one first. Raises
     ClusterError or OperatingError."""
     home = spec.members[0].pin
     if not nodes or home == pin_of(nodes[0]):
-        return _restore_here(spec, directory, options, tell)
+        return _restore_here(spec, directory, options, report)
     node = next(one["NodeID"] for one in nodes if pin_of(one) == home)
     with spec_secrets.offering(spec):
-        return _restore_on(node, spec, directory, options, tell)
+        return _restore_on(node, spec, directory, options, report)
 
 
 def _restore_on(
-    node: str, spec: ClusterSpec, directory: Path, options: RestoreOptions, tell: Tell
+    node: str, spec: ClusterSpec, directory: Path, options: RestoreOptions, report: Reporter
 ) -> ClusterSpec:
     task = ray_runtime.run_on(node, _restore_in_task, spec, directory, options, is_last=True)
     try:
-        while not (done := ray_runtime.outcomes({"": task}, TELL_SECONDS)):
-            tell(f"restoring the newest backup on the node of {spec.members[0].name}")
+        while not (done := ray_runtime.outcomes({"": task}, REPORT_SECONDS)):
+            report(f"restoring the newest backup on the node of {spec.members[0].name}")
     except BaseException:
         ray_runtime.cancel(task)
         raise
@@ -180,7 +184,7 @@ def _restore_on(
         ) from answer
     lines, outcome = answer
     for line in lines:
-        tell(line)
+        report(line)
     if isinstance(outcome, Exception):
         raise outcome
     restored: ClusterSpec = outcome
@@ -197,7 +201,9 @@ def _restore_in_task(spec: ClusterSpec, directory: Path, options: RestoreOptions
         return lines, error
 
 
-def _restore_here(spec: ClusterSpec, directory: Path, options: RestoreOptions, tell: Tell) -> ClusterSpec:
+def _restore_here(
+    spec: ClusterSpec, directory: Path, options: RestoreOptions, report: Reporter
+) -> ClusterSpec:
     from etcray_storage.backup.choosing import find
     from etcray_storage.backup.directories import open_directory
     from etcray_storage.backup.generations import Generations
@@ -207,11 +213,11 @@ def _restore_here(spec: ClusterSpec, directory: Path, options: RestoreOptions, t
     restoring.clear(directory)
     try:
         generations = Generations(open_directory(location, staging / restoring.DOWNLOADS))
-        tell(f"verifying the newest backup in {generations.root}")
+        report(f"verifying the newest backup in {generations.root}")
         found = find(generations.root, Point(), show_time, accept_data_loss=options.accept_data_loss)
         bump = 0 if spec.source.endpoints else generations.next_revision() - found.revision
         options = options._replace(bump_revision=bump, mark_compacted=bump > 0)
-        spec = restoring.restore(BackupMoment(location), spec, directory, tell, options, found)
+        spec = restoring.restore(BackupMoment(location), spec, directory, report, options, found)
         spec = _take_over(generations, spec, staging / HISTORY_NAME, found)
         later = [
             one for one in read_backups(generations.current.directory)[0] if one.number > found.newest.number
@@ -221,11 +227,11 @@ def _restore_here(spec: ClusterSpec, directory: Path, options: RestoreOptions, t
         restoring.clear(directory)
     old = found.newest.cluster_id
     if later:
-        tell(
+        report(
             f"warning: cluster {old} still runs: stop it. Its writes after revision {found.revision:,} "
             "are not restored"
         )
-    tell(f"auto-restore: restored the newest backup in {generations.root}; this cluster supersedes {old}")
+    report(f"auto-restore: restored the newest backup in {generations.root}; this cluster supersedes {old}")
     return spec
 
 

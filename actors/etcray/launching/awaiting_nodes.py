@@ -19,13 +19,13 @@ OTHER_NODES_SECONDS: Final = 10.0
 """How long to wait for the remaining members' nodes once enough nodes are up. Waiting is cheaper than moving
 a member later."""
 POLL_SECONDS: Final = 0.5
-TELL_SECONDS: Final = 5.0
+REPORT_SECONDS: Final = 5.0
 """The interval of progress lines. `etcray up` reacts to Ctrl-C only when it prints one."""
 
 
 @contextmanager
 def awaited_nodes(
-    cluster: str, least: int | None, members: int, words: Sequence[str], tell: Callable[[str], None]
+    cluster: str, least: int | None, members: int, words: Sequence[str], report: Callable[[str], None]
 ) -> Iterator[bool]:
     """Enter when `least` nodes match the selectors of `--members-on`. Without `least`, wait only if none
     matches and an autoscaler can start some, and then for a majority of `members`. Raises NotReadyError.
@@ -39,31 +39,31 @@ def awaited_nodes(
         return
     selector, is_requested = autoscaler.requestable(words, nodes), False
     with ExitStack() as undo:
-        if selector is not None and _has_autoscaler(autoscaler.head_of(nodes), tell):
+        if selector is not None and _has_autoscaler(autoscaler.head_of(nodes), report):
             least = least or members // 2 + 1
             others = present - len(suited(suited(nodes, words), [selector] if selector else []))
             count = max(least, members) - others
-            tell(f"requesting nodes for members from Ray's autoscaler: {count} {_matching(words)}".rstrip())
+            report(f"requesting nodes for members from Ray's autoscaler: {count} {_matching(words)}".rstrip())
             try:
                 undo.callback(autoscaler.NodeRequest(cluster, count, selector).cancel)
                 is_requested = True
             except MissingNameError as error:
-                tell(f"warning: {error}")
+                report(f"warning: {error}")
         if least is not None:
-            _wait(least, members, words, tell)
+            _wait(least, members, words, report)
         yield is_requested
 
 
-def _has_autoscaler(head: str, tell: Callable[[str], None]) -> bool:
+def _has_autoscaler(head: str, report: Callable[[str], None]) -> bool:
     try:
         return bool(head) and autoscaler.has_autoscaler(head)
     except Exception as error:
-        tell(f"warning: cannot tell whether Ray has an autoscaler: {ray_runtime.problem_of(error)}")
+        report(f"warning: cannot tell whether Ray has an autoscaler: {ray_runtime.problem_of(error)}")
         return False
 
 
-def _wait(least: int, members: int, words: Sequence[str], tell: Callable[[str], None]) -> None:
-    began, told_at, enough_at = time.monotonic(), -inf, inf
+def _wait(least: int, members: int, words: Sequence[str], report: Callable[[str], None]) -> None:
+    began, reported_at, enough_at = time.monotonic(), -inf, inf
     while True:
         present, now = len(suited(ray_runtime.living_nodes(), words)), time.monotonic()
         enough_at = min(enough_at, now) if present >= least else inf
@@ -73,9 +73,9 @@ def _wait(least: int, members: int, words: Sequence[str], tell: Callable[[str], 
             state = f"{present} of {least} Ray nodes {_matching(words)}".rstrip()
             if now >= began + WAIT_SECONDS:
                 raise NotReadyError(f"only {state} are alive after {WAIT_SECONDS:.0f} s: see `ray status`")
-            if now >= told_at + TELL_SECONDS:
-                told_at = now
-                tell(f"waiting for nodes: {state} are alive")
+            if now >= reported_at + REPORT_SECONDS:
+                reported_at = now
+                report(f"waiting for nodes: {state} are alive")
         time.sleep(POLL_SECONDS)
 
 

@@ -62,7 +62,7 @@ ACTOR_MODULES: Final = tuple(
 PROBE_SECONDS: Final = 30.0
 SETUP_SECONDS: Final = 660.0
 """How long a node may take to set up an environment; Ray gives up after 600 s."""
-TELL_SECONDS: Final = 10.0
+REPORT_SECONDS: Final = 10.0
 NODES_NAMED_MAX: Final = 5
 """The most nodes that a message names for each cause."""
 
@@ -103,7 +103,7 @@ def refuse_in_own_ray(options: LaunchOptions) -> None:
         )
 
 
-def prepare(options: LaunchOptions, stored: Placement, tell: Callable[[str], None]) -> Environment:
+def prepare(options: LaunchOptions, stored: Placement, report: Callable[[str], None]) -> Environment:
     """The environment in which the connected Ray's nodes can run the cluster; empty if they need none.
 
     Raises NodeError if this node, or a node that may get a member, cannot run etcray. Other nodes only cause
@@ -112,17 +112,17 @@ def prepare(options: LaunchOptions, stored: Placement, tell: Callable[[str], Non
     placement, nodes = placement_of(stored, options), ray_runtime.nodes_from_here()
     needed = [nodes[0], *suited(nodes[1:], placement.members_on)]
     others = [node for node in suited(nodes, placement.gateways_on) if node not in needed]
-    survey = _Survey([*needed, *others], tell)
+    survey = _Survey([*needed, *others], report)
     if mode == "pip":
         added = {"pip": _pins()}
-        tell("installing etcray's dependencies on the Ray nodes with pip")
+        report("installing etcray's dependencies on the Ray nodes with pip")
     if mode in ("auto", "off"):
         survey.run(added)
     if mode in ("ship", "pip") or (mode == "auto" and survey.lacking):
         where = (
             f"is not installed on {_names(survey.lacking)}: shipping it" if survey.lacking else "is shipped"
         )
-        tell(f"etcray {where} in a runtime environment")
+        report(f"etcray {where} in a runtime environment")
         added = _ship(options.name, added, survey)
     if problems := survey.describe(needed):
         can_install = "" if mode == "pip" else ", or let Ray install it with --runtime-env pip"
@@ -131,9 +131,9 @@ def prepare(options: LaunchOptions, stored: Placement, tell: Callable[[str], Non
             "--gateways-on choose other nodes"
         )
     if problems := survey.describe(others):
-        tell(f"warning: {problems}. No gateway runs there")
+        report(f"warning: {problems}. No gateway runs there")
     if survey.different:
-        tell(
+        report(
             f"warning: another version of etcray is installed on {_names(survey.different)}; "
             "--runtime-env ship runs this one everywhere"
         )
@@ -277,9 +277,9 @@ def prober() -> Callable[..., dict[str, str]]:
 class _Survey:
     """Probes a set of nodes with `prober`, and keeps their latest reports."""
 
-    def __init__(self, nodes: list[Node], tell: Callable[[str], None]) -> None:
+    def __init__(self, nodes: list[Node], report: Callable[[str], None]) -> None:
         self._nodes = nodes
-        self._tell = tell
+        self._report = report
         self._reports: dict[str, dict[str, str]] = {}
 
     def run(self, added: Environment, imports: Sequence[str] = ()) -> None:
@@ -297,14 +297,14 @@ class _Survey:
         self._reports = {}
         deadline = time.monotonic() + (SETUP_SECONDS if added else PROBE_SECONDS)
         while tasks and time.monotonic() < deadline:
-            for node, outcome in ray_runtime.outcomes(tasks, TELL_SECONDS).items():
+            for node, outcome in ray_runtime.outcomes(tasks, REPORT_SECONDS).items():
                 del tasks[node]
                 if not isinstance(outcome, Exception):
                     self._reports[node] = outcome
                 elif problem := ray_runtime.start_problem(outcome):
                     self._reports[node] = {"problem": problem}
             if late := [node for node in self._nodes if node["NodeID"] in tasks]:
-                self._tell(f"waiting for Ray to start a worker on {_names(late)}")
+                self._report(f"waiting for Ray to start a worker on {_names(late)}")
         if added:
             problem = f"its runtime environment is not ready after {SETUP_SECONDS:.0f} s"
             self._reports |= {node: {"problem": problem} for node in tasks}

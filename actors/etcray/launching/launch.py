@@ -81,7 +81,7 @@ from etcray.runtime import (
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.run_file import RunRecord
 from etcray.supervisor.placement.matching import pin_of, place_members, suited
-from etcray.support.job_paths import lasting
+from etcray.support.job_paths import persistent_path
 from etcray.support.periodic import Periodic
 from etcray.support.processes import boot_id, process_started, wait_until_gone
 from etcray_storage import versions
@@ -161,32 +161,32 @@ FACTORIES: Final[Factories] = (member_class, gateway_class, history_class)
 
 def launch(
     options: LaunchOptions,
-    tell: Callable[[str], None] = lambda step: None,
+    report: Callable[[str], None] = lambda step: None,
     factories: Factories = FACTORIES,
 ) -> Launched:
     """Start the cluster's supervisor, without waiting for the cluster to be ready.
 
-    `tell` is called with each slow step. Raises ClusterError or DataDirectoryError."""
+    `report` is called with each slow step. Raises ClusterError or DataDirectoryError."""
     check_platform()
     check_options(options)
     environments.parse(options.runtime_env)
-    directory = lasting(options.data_dir) / options.name
+    directory = persistent_path(options.data_dir) / options.name
     state_file.make_directory(directory)
     with _launching, ExitStack() as undo:
         lock = state_file.LaunchLock(directory)
         undo.callback(lock.release)
         restoring.clear(directory)
-        before = check_run_record(options.name, directory, tell)
+        before = check_run_record(options.name, directory, report)
         is_alone = not options.address and not ray_connection.is_connected()
         if is_alone:  # refuses before Ray starts
-            selecting.select(options, directory, inventory.machines([]), tell)
+            selecting.select(options, directory, inventory.machines([]), report)
         stored, new = checked(options, directory)
         if is_alone:
             _with_gateways(in_force(stored or new, options, directory), [])  # fails before Ray starts
             environments.refuse_in_own_ray(options)
         if options.has_past:
             undo.callback(restoring.clear, directory)
-            new = restoring.restore(restore_source(options), new, directory, tell, restore_options(options))
+            new = restoring.restore(restore_source(options), new, directory, report, restore_options(options))
         record = new_record(options, directory)
         run_file.write(record)
         if before is None:
@@ -194,17 +194,17 @@ def launch(
         else:
             undo.callback(run_file.write, before)
         with survivors.named_in_errors(stored, () if before is None else before.endpoints):
-            session = _open_session(options, tell)
+            session = _open_session(options, report)
         undo.callback(ray_connection.leave, session)
         refuse_older_release(options.name)
         if stored is not None and (supervisor := _abandoned(stored, before, record, session)) is not None:
-            tell(f"warning: taking over {stored.name!r}, which still runs; it keeps its options")
+            report(f"warning: taking over {stored.name!r}, which still runs; it keeps its options")
             record = msgspec.structs.replace(record, ray_address=session.address)
             run_file.write(record)
             launched = Launched(stored, directory, lock, session, supervisor, record)
         else:
-            with _prepared_nodes(options, stored, new, session, before, tell) as are_requested:
-                launched = _start(options, stored, new, directory, lock, session, record, tell, factories)
+            with _prepared_nodes(options, stored, new, session, before, report) as are_requested:
+                launched = _start(options, stored, new, directory, lock, session, record, report, factories)
                 if are_requested:  # the nodes are idle until the supervisor has started the members
                     undo.callback(ray_runtime.end_actor, launched.supervisor)
                     ray_runtime.wait_for([launched.supervisor.spec.remote()], ray_runtime.STATUS_SECONDS)
@@ -245,12 +245,12 @@ def checked(options: LaunchOptions, directory: Path) -> tuple[ClusterSpec | None
     return stored, new
 
 
-def _open_session(options: LaunchOptions, tell: Callable[[str], None]) -> RaySession:
+def _open_session(options: LaunchOptions, report: Callable[[str], None]) -> RaySession:
     if options.address is not None or ray_connection.is_connected():
-        tell(f"joining Ray at {options.address or 'the address of this program'}")
+        report(f"joining Ray at {options.address or 'the address of this program'}")
         return ray_connection.join(options.address or "auto", for_new_cluster=True)
     for line in (*ray_directory.warnings(), "starting Ray on this machine"):
-        tell(line)
+        report(line)
     return ray_connection.start_own(dashboard=options.dashboard)
 
 
@@ -272,24 +272,24 @@ def _prepared_nodes(
     new: ClusterSpec,
     session: RaySession,
     before: RunRecord | None,
-    tell: Callable[[str], None],
+    report: Callable[[str], None],
 ) -> Iterator[bool]:
     """Wait for the nodes of a joined Ray, and use the runtime environment in which they can run etcray.
     Yields whether the block keeps nodes that were requested from an autoscaler."""
     if session.is_own:
         environments.refuse_in_own_ray(options)
         if options.wait_for_nodes is not None:
-            tell("warning: --wait-for-nodes has no effect without --address")
+            report("warning: --wait-for-nodes has no effect without --address")
         yield False
         return
     _refuse_running(options.name)
     if stored is not None:
-        survivors.check(stored, () if before is None else before.endpoints, tell)
+        survivors.check(stored, () if before is None else before.endpoints, report)
     spec = stored or new
     words = placement_of(spec.placement, options).members_on
     with (
-        awaited_nodes(options.name, options.wait_for_nodes, spec.nodes, words, tell) as are_requested,
-        ray_runtime.using(environments.prepare(options, spec.placement, tell)),
+        awaited_nodes(options.name, options.wait_for_nodes, spec.nodes, words, report) as are_requested,
+        ray_runtime.using(environments.prepare(options, spec.placement, report)),
     ):
         yield are_requested
 
@@ -310,22 +310,22 @@ def _start(
     lock: state_file.LaunchLock,
     session: RaySession,
     record: RunRecord,
-    tell: Callable[[str], None],
+    report: Callable[[str], None],
     factories: Factories,
 ) -> Launched:
     nodes = [] if session.is_own else ray_runtime.nodes_from_here()
     _refuse_running(options.name)
-    stored = selecting.select(options, directory, inventory.machines(nodes), tell)
+    stored = selecting.select(options, directory, inventory.machines(nodes), report)
     if stored is not None:
         check_against_stored(options, stored)
     is_restored = stored is None and options.auto_restore and auto_restore.should_restore(options)
     if is_restored:
         new = restoring.founded_by_first(new)
     elif stored is None and not options.has_past:
-        _check_empty_start(options, directory, nodes, tell)
+        _check_empty_start(options, directory, nodes, report)
     placement = placement_of((stored or new).placement, options)
     spec = stored or place_members(new, nodes, placement, first_is_here=options.has_past)
-    spec = transports.kept_private(in_force(spec, options, directory), options.transport, session, tell)
+    spec = transports.kept_private(in_force(spec, options, directory), options.transport, session, report)
     # Gateways that have outlived their supervisor hold their ports, and are taken over.
     are_running = bool(nodes and ray_runtime.actor_names(gateway_actor_name(spec.name, "")))
     spec = msgspec.structs.replace(
@@ -337,18 +337,18 @@ def _start(
         launch_options=encode_changes(options, spec),
     )
     if kept := state_file.keep_damaged(directory):
-        tell(f"warning: {state_file.FILE_NAME} is damaged: using a member's copy, and keeping {kept}")
+        report(f"warning: {state_file.FILE_NAME} is damaged: using a member's copy, and keeping {kept}")
     if options.has_past:
-        auto_restore.check_restored(spec, tell)
+        auto_restore.check_restored(spec, report)
         restoring.move_in(spec, directory)
     elif is_restored:
-        spec = auto_restore.restore(spec, directory, nodes, restore_options(options), tell)
+        spec = auto_restore.restore(spec, directory, nodes, restore_options(options), report)
     elif options.auto_restore and stored is None:
-        spec = auto_restore.create(spec, tell)
+        spec = auto_restore.create(spec, report)
     elif stored is not None:
-        outdated_data.check(spec, directory, nodes, tell)
+        outdated_data.check(spec, directory, nodes, report)
         if options.auto_restore:
-            tell(f"auto-restore: using the data in {directory}")
+            report(f"auto-restore: using the data in {directory}")
     state_file.save(directory, spec)
     record = msgspec.structs.replace(
         record,
@@ -361,9 +361,9 @@ def _start(
     members = f"{len(spec.members)} member{'s' * (len(spec.members) != 1)}"
     gateways = f"{len(spec.gateways)} gateway{'s' * (len(spec.gateways) != 1)}"
     if spec.tuning.durability is Durability.WRITTEN:
-        tell(WRITTEN_WARNING)
+        report(WRITTEN_WARNING)
     for line in changes(stored, spec) if stored is not None else ():
-        tell(line)
+        report(line)
     for line in (
         *notes(spec, options),
         *gateway_notes(spec),
@@ -371,8 +371,8 @@ def _start(
         *client_auth.notes(spec),
         *ray_protection.notes(session, has_client_tls=spec.client_tls is not None),
     ):
-        tell(line)
-    tell(f"starting {members}, {gateways}{history_too}")
+        report(line)
+    report(f"starting {members}, {gateways}{history_too}")
     supervisor = create_supervisor(spec, factories)
     return Launched(spec, directory, lock, session, supervisor, record)
 
@@ -438,7 +438,7 @@ def _other_machines(nodes: list[dict[str, Any]]) -> list[str]:
 
 
 def _check_empty_start(
-    options: LaunchOptions, directory: Path, nodes: list[dict[str, Any]], tell: Callable[[str], None]
+    options: LaunchOptions, directory: Path, nodes: list[dict[str, Any]], report: Callable[[str], None]
 ) -> None:
     """Runs `existing_data.check_new` on the data of all machines. Raises OptionsError."""
     data = directory.parent
@@ -448,7 +448,7 @@ def _check_empty_start(
     running = {one.name for one in found if one.is_running or find_supervisor(one.name) is not None}
     existing_data.check_new(options, data, [one._replace(is_running=one.name in running) for one in found])
     beside = ", ".join(sorted({one.name for one in found}))
-    tell(f"new empty cluster in {directory}" + (f", beside the data of {beside}" if beside else ""))
+    report(f"new empty cluster in {directory}" + (f", beside the data of {beside}" if beside else ""))
 
 
 def _new_spec(options: LaunchOptions, directory: Path) -> ClusterSpec:
@@ -467,7 +467,7 @@ def _new_spec(options: LaunchOptions, directory: Path) -> ClusterSpec:
     return restoring.founded_by_first(new) if options.has_past else new
 
 
-def check_run_record(name: str, directory: Path | None, tell: Callable[[str], None]) -> RunRecord | None:
+def check_run_record(name: str, directory: Path | None, report: Callable[[str], None]) -> RunRecord | None:
     """Refuse a name that this user is already running, and clean up after a launcher that was killed.
     Returns the earlier record, which is put back if this launch fails: its cluster may still run in a joined
     Ray, or the record may be needed to find the data after a crash."""
@@ -482,7 +482,7 @@ def check_run_record(name: str, directory: Path | None, tell: Callable[[str], No
         )
     before = Path(record.data_directory)
     if directory not in (before, None) and os.path.exists(before / state_file.FILE_NAME):
-        tell(f"warning: {name!r} last ran with its data in {before}; to serve that, use {record.options}")
+        report(f"warning: {name!r} last ran with its data in {before}; to serve that, use {record.options}")
     if is_in_own_ray:  # its workers briefly outlive the launcher, and hold ports and directories
         wait_until_gone(ray_directory.processes_of(record.ray_directory), ORPHAN_SECONDS_MAX)
     ray_directory.remove(record.ray_directory)

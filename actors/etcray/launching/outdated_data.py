@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from etcray.errors import OptionsError
-from etcray.launching.auto_restore import Tell, is_visible, listed, location_of, warn_of_other_owner
+from etcray.launching.auto_restore import Reporter, is_visible, listed, location_of, warn_of_other_owner
 from etcray.protocol.spec import ClusterSpec, MemberSpec
 from etcray.runtime import inventory, ray_runtime
 from etcray.support.quantities import show_time
@@ -31,7 +31,7 @@ READ_SECONDS: Final = 600.0
 """How long the other machines may take to read their members' directories."""
 
 
-def check(spec: ClusterSpec, directory: Path, nodes: Sequence[dict[str, Any]], tell: Tell) -> None:
+def check(spec: ClusterSpec, directory: Path, nodes: Sequence[dict[str, Any]], report: Reporter) -> None:
     """`nodes` are the nodes of a joined Ray, this one first. Raises OptionsError."""
     from etcray_storage.backup.generations import SupersededError
 
@@ -41,19 +41,19 @@ def check(spec: ClusterSpec, directory: Path, nodes: Sequence[dict[str, Any]], t
     try:
         with listed(location) as generations:
             generations.check_not_superseded(f"{spec.cluster_id:x}")
-            warn_of_other_owner(generations, spec, tell)
+            warn_of_other_owner(generations, spec, report)
             own = [one for one in generations.current.backups if one.cluster_id == f"{spec.cluster_id:x}"]
     except SupersededError as error:
         raise _outdated(spec, directory, str(error), "") from error
     except DataDirectoryError as error:
-        tell(f"warning: cannot check that the backups are not ahead of this data: {error}")
+        report(f"warning: cannot check that the backups are not ahead of this data: {error}")
         return
     if own:
-        _check_revision(spec, directory, nodes, own[-1], tell)
+        _check_revision(spec, directory, nodes, own[-1], report)
 
 
 def _check_revision(
-    spec: ClusterSpec, directory: Path, nodes: Sequence[dict[str, Any]], newest: Backup, tell: Tell
+    spec: ClusterSpec, directory: Path, nodes: Sequence[dict[str, Any]], newest: Backup, report: Reporter
 ) -> None:
     reached = _revisions(spec, nodes, newest.revision)
     revision = max(reached.values(), default=0)
@@ -61,7 +61,7 @@ def _check_revision(
         return
     voters = {member.id for member in spec.members if not member.is_replica}
     if 2 * len(voters & reached.keys()) <= len(voters):  # only a majority has every committed entry
-        tell("warning: cannot check that the backups are not ahead of this data: too few members were read")
+        report("warning: cannot check that the backups are not ahead of this data: too few members were read")
         return
     why = (
         f"it ends at revision {revision:,}, but the backups in {urls.shown(location_of(spec))} reach "

@@ -26,7 +26,7 @@ from etcray.runtime import ray_connection, ray_runtime, run_file, state_file
 from etcray_storage import urls
 from etcray_storage.errors import OperatingError
 
-TELL_SECONDS: Final = 10.0
+REPORT_SECONDS: Final = 10.0
 
 
 def is_used(address: str | None) -> bool:
@@ -50,7 +50,7 @@ def check_absolute(directory: str | os.PathLike[str]) -> None:
 
 
 def launch_on_head(
-    options: LaunchOptions, tell: Callable[[str], None], factories: launch.Factories
+    options: LaunchOptions, report: Callable[[str], None], factories: launch.Factories
 ) -> launch.Launched:
     """Like `launch.launch`, but runs on the Ray head."""
     check_options(options)
@@ -58,18 +58,18 @@ def launch_on_head(
     with ExitStack() as undo:
         lock = state_file.LaunchLock(local_directory(options.name))
         undo.callback(lock.release)
-        before = launch.check_run_record(options.name, None, tell)
-        tell(f"joining Ray at {options.address or 'the address of this program'}")
+        before = launch.check_run_record(options.name, None, report)
+        report(f"joining Ray at {options.address or 'the address of this program'}")
         session = ray_connection.join(options.address or "auto")
         undo.callback(ray_connection.leave, session)
         there = dataclasses.replace(options, address="auto", runtime_env="off")
-        with ray_runtime.using(environments.prepare(options, Placement(), tell)):
-            lines, outcome = _wait_for_head(pickle.dumps((_launch_here, there, factories)), tell)
+        with ray_runtime.using(environments.prepare(options, Placement(), report)):
+            lines, outcome = _wait_for_head(pickle.dumps((_launch_here, there, factories)), report)
         supervisor = None if isinstance(outcome, Exception) else launch.find_supervisor(options.name)
         if supervisor is not None:
             undo.callback(ray_runtime.stop_cluster, supervisor, lambda: ray_connection.is_lost(session))
         for line in lines:
-            tell(line)
+            report(line)
         if supervisor is None:
             raise outcome if isinstance(outcome, Exception) else RayError("the supervisor ended at its start")
         spec, directory = outcome
@@ -82,7 +82,7 @@ def launch_on_head(
         return launch.Launched(spec, directory, lock, session, supervisor, record)
 
 
-def _wait_for_head(call: bytes, tell: Callable[[str], None]) -> tuple[list[str], Any]:
+def _wait_for_head(call: bytes, report: Callable[[str], None]) -> tuple[list[str], Any]:
     """Runs the pickled call on the head. There is no timeout here, because the launch has its own."""
 
     def launch_etcray(call: bytes) -> bytes:
@@ -93,8 +93,8 @@ def _wait_for_head(call: bytes, tell: Callable[[str], None]) -> tuple[list[str],
 
     task = ray_runtime.run_on(ray_runtime.own_node(), launch_etcray, call, is_last=True)
     try:
-        while not (done := ray_runtime.outcomes({"": task}, TELL_SECONDS)):
-            tell("the launch is under way on the Ray head")
+        while not (done := ray_runtime.outcomes({"": task}, REPORT_SECONDS)):
+            report("the launch is under way on the Ray head")
     except BaseException:
         ray_runtime.cancel(task)
         raise

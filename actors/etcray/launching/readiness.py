@@ -63,7 +63,7 @@ class Waiting:
                 has_members = has_waited or not any(map(_is_about_to_serve, status.members))
                 awaits_source = self._awaits_source(status, now)
                 return is_late or (has_members and not awaits_source)
-            if problem := hopeless(status):
+            if problem := no_quorum_error(status):
                 raise NotReadyError(problem)
             self._missing = describe_missing(status)
             if self._has_moved(status):
@@ -129,7 +129,7 @@ def _marks(status: ClusterStatus) -> dict[str, Mark]:
     return marks
 
 
-def hopeless(status: ClusterStatus) -> str:
+def no_quorum_error(status: ClusterStatus) -> str:
     """An error message if too many members refuse to open for a quorum; otherwise empty. Members are not
     replaced without a leader, so for damaged disks the message suggests `etcray recover`."""
     refused = [member for member in status.members if member.phase == Phase.REFUSED]

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from etcray_storage.backup.choosing import Found
     from etcray_storage.backup.restoring import RestoredLeases
 
-TELL_SECONDS: Final = 5.0
+REPORT_SECONDS: Final = 5.0
 """The interval of progress messages."""
 
 DOWNLOADS: Final = "object-store-files"
@@ -96,7 +96,7 @@ def restore(
     source: str | BackupMoment | None,
     new: ClusterSpec,
     directory: Path,
-    tell: Callable[[str], None],
+    report: Callable[[str], None],
     options: RestoreOptions = _DEFAULTS,
     found: Found | None = None,
 ) -> ClusterSpec:
@@ -107,27 +107,29 @@ def restore(
     Raises OptionsError for a source that cannot be used, DataDirectoryError if there is no space or no such
     point in time."""
     assert source is not None, "nothing to restore"
-    first, told_at = new.members[0], time.monotonic()
+    first, reported_at = new.members[0], time.monotonic()
     location = os.fspath(source.directory if isinstance(source, BackupMoment) else source)
     if not is_object_url(location):
         _check_kind(to_read(location), is_backup=isinstance(source, BackupMoment))
     file = urls.shown(location)
-    tell(f"reading {file}")
+    report(f"reading {file}")
 
-    def tell_progress(revisions: int) -> None:
-        nonlocal told_at
-        if time.monotonic() >= told_at + TELL_SECONDS:
-            told_at = time.monotonic()
-            tell(f"reading {file}: {revisions:,} revisions so far" if revisions else f"decompressing {file}")
+    def report_progress(revisions: int) -> None:
+        nonlocal reported_at
+        if time.monotonic() >= reported_at + REPORT_SECONDS:
+            reported_at = time.monotonic()
+            report(
+                f"reading {file}: {revisions:,} revisions so far" if revisions else f"decompressing {file}"
+            )
 
     work = directory / state_file.RESTORING / first.name
     try:
         DataDirectory.open(work, new.cluster_id, first.id, new.name, first.name).close()
         (work / "tables").mkdir()
         if isinstance(source, BackupMoment):
-            new, notes = _fill_from_backup(source, new, work, options, tell_progress, found)
+            new, notes = _fill_from_backup(source, new, work, options, report_progress, found)
         else:
-            new, notes = _fill_from_snapshot(source, new, work, options, tell_progress)
+            new, notes = _fill_from_snapshot(source, new, work, options, report_progress)
     except ForeignFileError as error:
         raise OptionsError(f"cannot start from {file}: {error}") from error
     except OSError as error:
@@ -135,7 +137,7 @@ def restore(
     except StorageFullError as error:
         raise DataDirectoryError(f"{file} cannot be restored in {directory}: {error}") from error
     for note in notes:
-        tell(note)
+        report(note)
     return new
 
 
@@ -150,7 +152,7 @@ def _check_kind(path: Path, *, is_backup: bool) -> None:
 
 
 def _fill_from_snapshot(
-    file: str, new: ClusterSpec, member: Path, options: RestoreOptions, tell: Callable[[int], None]
+    file: str, new: ClusterSpec, member: Path, options: RestoreOptions, report: Callable[[int], None]
 ) -> tuple[ClusterSpec, list[str]]:
     from etcray_storage.bbolt import restore as storage  # imports DuckDB and Arrow
 
@@ -160,7 +162,7 @@ def _fill_from_snapshot(
         member / "tables",
         _listed(new),
         now,
-        tell,
+        report,
         bump_revision=options.bump_revision,
         accept_data_loss=options.accept_data_loss,
     )
@@ -192,7 +194,7 @@ def _fill_from_backup(
     new: ClusterSpec,
     member: Path,
     options: RestoreOptions,
-    tell: Callable[[int], None],
+    report: Callable[[int], None],
     found: Found | None,
 ) -> tuple[ClusterSpec, list[str]]:
     from etcray_storage.backup import choosing, restoring
@@ -203,10 +205,10 @@ def _fill_from_backup(
         directory = open_directory(location_to_read(moment.directory), member.with_name(DOWNLOADS))
         found = choosing.find(directory, moment.check(), show_time, accept_data_loss=options.accept_data_loss)
     tables, history = member / "tables", member.with_name(HISTORY_NAME)
-    leases = restoring.restore_backup(found, tables, _listed(new), now, tell, bump_revision=bump)
+    leases = restoring.restore_backup(found, tables, _listed(new), now, report, bump_revision=bump)
     if options.history:
         cluster_id = f"{new.cluster_id:x}"
-        restoring.restore_history(found, history, cluster_id, now, tell, bump_revision=bump)
+        restoring.restore_history(found, history, cluster_id, now, report, bump_revision=bump)
     ancestors = found.backup.lineage.restored(found.revision, found.time_ms, now, bump)
     in_force = tuple(one.key.decode() for one in found.erasures if one.is_in_force)
     kept = msgspec.structs.replace(stored_history(new), redact=PREFIXES.merge(in_force, options.redact))

@@ -16,7 +16,7 @@ from etcray_storage.errors import DataDirectoryError
 
 
 def select(
-    options: LaunchOptions, directory: Path, nodes: Nodes, tell: Callable[[str], None]
+    options: LaunchOptions, directory: Path, nodes: Nodes, report: Callable[[str], None]
 ) -> ClusterSpec | None:
     """The newest spec of the cluster to open, after setting aside the data of other clusters of its name.
     None if one may be created. Raises OptionsError or DataDirectoryError."""
@@ -34,7 +34,7 @@ def select(
         raise _refusal(decision, options, directory, nodes, unread)
     for node, problem in unanswered.items():
         if node != HERE:
-            tell(f"warning: a newer state of this cluster on {nodes[node]} would not be used: {problem}")
+            report(f"warning: a newer state of this cluster on {nodes[node]} would not be used: {problem}")
     if decision.others and options.has_past:
         raise _refusal(Refuse(Reason.SEVERAL, identity.clusters_in(entries)), options, directory, nodes, [])
     chosen = decision.cluster
@@ -42,7 +42,7 @@ def select(
         decision.others, inventory.describe(directory, decision.others, nodes), strict=True
     ):
         inventory.set_aside(directory, other, nodes)
-        tell(
+        report(
             f"warning: using cluster {chosen.cluster_id}, and setting aside another cluster of this name: "
             f"{line}. --cluster-id {other.cluster_id} selects that one instead"
         )

@@ -73,14 +73,14 @@ ADVICE: Final = f"Restart {_RESTART}"
 ADVICE_IF_LOST: Final = f"If the head has lost its state, restart {_RESTART}"
 
 
-def check(spec: ClusterSpec, endpoints: Iterable[str], tell: Callable[[str], None]) -> None:
+def check(spec: ClusterSpec, endpoints: Iterable[str], report: Callable[[str], None]) -> None:
     """Runs before a stored cluster starts in the connected Ray. Raises ClusterRunningError if the cluster
     still serves outside that Ray. The new supervisor takes over members inside it."""
     if ray_runtime.actor_names(member_actor_name(spec.name, "")) or (left := find(spec, endpoints)) is None:
         return
     if left.has_quorum:
         raise ClusterRunningError(f"{left.summary}. {ADVICE}")
-    tell(f"warning: {left.summary}. Restart Ray on those machines, so that their members can rejoin")
+    report(f"warning: {left.summary}. Restart Ray on those machines, so that their members can rejoin")
 
 
 @contextmanager

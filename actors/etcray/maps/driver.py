@@ -186,7 +186,7 @@ class _Run:
         if all(isinstance(outcome, Outcome) and not outcome.failures for _, outcome in ended):
             self._submit()  # workers need not wait for the reads below
         for (batch, _), outcome in ended:
-            yield from self._settle(batch, outcome)
+            yield from self._end_batch(batch, outcome)
         lost = yield from self._output.advance(is_last=not self._has_work)
         self._waiting += lost
         if time.monotonic() - self._reported_at > REPORT_SECONDS:
@@ -253,8 +253,8 @@ class _Run:
 
     # --- outcomes of tasks ------------------------------------------------------------------------
 
-    def _settle(self, batch: list[Entry], outcome: Outcome | Lost | None) -> Iterator[Finished]:
-        missing = yield from self._output.settle(batch)
+    def _end_batch(self, batch: list[Entry], outcome: Outcome | Lost | None) -> Iterator[Finished]:
+        missing = yield from self._output.end_batch(batch)
         if isinstance(outcome, Outcome) and outcome.store_error:
             outcome = Lost(outcome.store_error)
         given_up: list[tuple[Entry, Failed]] = []

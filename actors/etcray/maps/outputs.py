@@ -144,7 +144,7 @@ class StoreOutput:
                 yield entry.index, entry.item, self._decoder.decode(entry.id, found.pop(entry.id))
         return missing
 
-    def settle(self, batch: Sequence[Entry]) -> Missing:
+    def end_batch(self, batch: Sequence[Entry]) -> Missing:
         return self.look_up(batch, are_new=True)
 
     def advance(self, *, is_last: bool) -> Missing:
@@ -242,7 +242,7 @@ class FileOutput:
         held.timing.add(outcome.timing)
         self._classes.update(outcome.classes)
 
-    def settle(self, batch: Sequence[Entry]) -> Missing:
+    def end_batch(self, batch: Sequence[Entry]) -> Missing:
         yield from ()
         return [entry for entry in batch if entry.id not in self._computed.entries]
 

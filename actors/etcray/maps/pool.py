@@ -240,10 +240,14 @@ class Pool:
 
     def _result(self, ray: Any, reference: Any) -> Any:
         errors = ray.exceptions
-        lasting = (errors.RuntimeEnvSetupError, errors.TaskUnschedulableError, errors.ActorUnschedulableError)
+        permanent = (
+            errors.RuntimeEnvSetupError,
+            errors.TaskUnschedulableError,
+            errors.ActorUnschedulableError,
+        )
         try:
             result = ray.get(reference)
-        except (errors.RayTaskError, *lasting) as error:
+        except (errors.RayTaskError, *permanent) as error:
             raise MapError(f"a task of {self._label} failed: {error}") from error
         except errors.RayError as error:
             return Lost(f"{type(error).__name__}: {error}")

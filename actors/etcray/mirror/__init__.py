@@ -1,6 +1,6 @@
 """Copying another etcd, the *source*: `etcray up --follow`, and the parts that `etcray migrate` shares.
 
-Guarantees of a follower
+Guarantees of a syncer
 ------------------------
 - It only reads the source, in time linear in the source's data, unless the user chooses `CatchUp.WATCH`.
 - The copy has the source's revisions and versions. Each state of the copy is one that the source had at that
@@ -8,13 +8,13 @@ Guarantees of a follower
 - Dropped values are replaced where `store` and `snapshot` decode them. Before that they are only in memory,
   or in a `spool.PrivateFile`.
 - It keeps no state of its own, and each command names the revision that it continues. So it may be killed at
-  any time, and two followers of one copy do no harm.
+  any time, and two syncers of one copy do no harm.
 - A source whose past differs from the copy's is never followed. That finding is replicated, because a later
   compaction of the source could hide the difference.
 
 Design
 ------
-`follower` runs in sessions, one for each connection to the source. A session checks the source's cluster ID,
+`syncer` runs in sessions, one for each connection to the source. A session checks the source's cluster ID,
 replays the last revisions to compare them with the copy, and then turns the watch's events into commands
 (`etcray_storage.machine.source`). If the source has compacted revisions that the copy lacks, the session
 first compares all keys and writes the differences, each at its own revision.
@@ -28,9 +28,9 @@ source's snapshot, or skipped.
     store      an etcd behind a client: retries, paged reads, one watch connection
     snapshot   the keys and events in a snapshot of the source
     spool      temporary files
-    follower   the sessions, and the lag
+    syncer     the sessions, and the lag
 
-The active history actor runs the follower (`etcray.history.source`).
+The active history actor runs the syncer (`etcray.history.source`).
 """
 
 from typing import Final

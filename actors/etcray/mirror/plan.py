@@ -24,7 +24,7 @@ TXN_BYTES_MAX: Final = REQUEST_BYTES_MAX - KIB
 DELETIONS_PER_REVISION: Final = 1_024
 """A migration cannot know when a key was deleted, so it spreads deletions over the first revisions."""
 LOST_DELETION_BYTES_MAX: Final = 8 * MIB
-"""A follower records the deletions that it missed at the revision after the gap, as the history does. A
+"""A syncer records the deletions that it missed at the revision after the gap, as the history does. A
 revision is one log entry, so those beyond this size go to the revisions just before it."""
 _FRAMING_BYTES: Final = 48
 
@@ -47,7 +47,7 @@ class Change(NamedTuple):
     range_end: bytes = b""
     create_revision: int = 0
     version: int = 0
-    """Only a follower can set `create_revision` and `version`."""
+    """Only a syncer can set `create_revision` and `version`."""
 
     @property
     def size(self) -> int:

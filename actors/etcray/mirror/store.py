@@ -193,7 +193,7 @@ class Store:
         client: Client,
         name: str,
         option: str,
-        tell: Callable[[str], None] = lambda _: None,
+        report: Callable[[str], None] = lambda _: None,
         outage_seconds: float | None = None,
         *,
         dropped: tuple[bytes, ...] = (),
@@ -207,7 +207,7 @@ class Store:
         self.client = client
         self._name = name
         self._option = option
-        self._tell = tell
+        self._report = report
         self._was_reached = False
 
     def call(self, attempt: Callable[[], Result], *expected: type[EtcrayError]) -> Result:
@@ -225,11 +225,11 @@ class Store:
                     raise CommandFailedError(f"{self._option}: {error}") from error
                 if deadline is None:
                     deadline = time.monotonic() + self._outage_seconds
-                    self._tell(f"the {self._name} is unavailable, retrying: {error}")
+                    self._report(f"the {self._name} is unavailable, retrying: {error}")
                 time.sleep(RETRY_SECONDS)
             else:
                 if deadline is not None:
-                    self._tell(f"the {self._name} is available again")
+                    self._report(f"the {self._name} is available again")
                 self._was_reached = True
                 return result
 

@@ -35,7 +35,7 @@ from etcray_storage.types import ClusterId
 
 
 @dataclass(frozen=True, slots=True)
-class Prospect:
+class RecoveryPlan:
     """A recovery plan: the member to keep, and the data that may be lost."""
 
     cluster: ClusterSpec
@@ -71,7 +71,7 @@ class Recovery:
         """Idempotent."""
         self._lock.release()
 
-    def look(self) -> Prospect:
+    def make_plan(self) -> RecoveryPlan:
         """Choose the most up-to-date member. Raises DataDirectoryError if no member's directory is usable."""
         spec = self._spec
         paths = sorted(path.parent for path in self._directory.glob("*/identity.json"))
@@ -90,17 +90,17 @@ class Recovery:
                 f"no member directory in {self._directory} can be used ({reasons}). Copy one here from "
                 "another machine, or restore a backup"
             )
-        return Prospect(spec, survivors, chosen, recover.loss_of(chosen, list(survivors)))
+        return RecoveryPlan(spec, survivors, chosen, recover.loss_of(chosen, list(survivors)))
 
-    def carry_out(self, prospect: Prospect) -> ClusterSpec:
+    def carry_out(self, plan: RecoveryPlan) -> ClusterSpec:
         """Make the chosen survivor the only member, and set the other members' directories aside. Returns the
         spec to launch."""
-        chosen = prospect.chosen
-        spec = self._in_new_epoch(prospect)
+        chosen = plan.chosen
+        spec = self._in_new_epoch(plan)
         state_file.save(self._directory, spec)
         founders = founders_of(self._spec)
         old = self._cluster_ids()[chosen.epoch]
-        self._carry_over_history(prospect, f"{old:x}", f"{spec.cluster_id:x}")
+        self._carry_over_history(plan, f"{old:x}", f"{spec.cluster_id:x}")
         if spec.history is not None and spec.history.backups is not None:
             self.notes.append(
                 f"The backups in {urls.shown(spec.history.backups.directory)} are of the old cluster ID. "
@@ -108,12 +108,12 @@ class Recovery:
             )
         recover.make_sole_member(chosen.path, old, spec.cluster_id, spec.name, founders)
         state_file.save(chosen.path, spec)
-        for survivor in prospect.survivors:
+        for survivor in plan.survivors:
             if survivor.path != chosen.path:
                 state_file.set_aside(survivor.path)
         return spec
 
-    def _carry_over_history(self, prospect: Prospect, old_id: str, new_id: str) -> None:
+    def _carry_over_history(self, plan: RecoveryPlan, old_id: str, new_id: str) -> None:
         """Give the history the new cluster ID. If it may have writes that the survivor lacks, it is set
         aside, and only the revisions that both certainly share are copied back. An unusable history does not
         block the recovery."""
@@ -121,8 +121,8 @@ class Recovery:
         self._keep_one_copy(history, old_id, new_id)
         if not (history / NAME).exists():
             return
-        chosen = prospect.chosen
-        shared = _shared_revision(prospect)
+        chosen = plan.chosen
+        shared = _shared_revision(plan)
         try:
             if msgspec.json.decode(read_checked(history / NAME), type=Manifest).cluster_id == new_id:
                 return  # an interrupted recovery got this far
@@ -178,8 +178,8 @@ class Recovery:
         best.rename(history)
         state_file.sync(self._directory)
 
-    def _in_new_epoch(self, prospect: Prospect) -> ClusterSpec:
-        old, chosen = self._spec, prospect.chosen
+    def _in_new_epoch(self, plan: RecoveryPlan) -> ClusterSpec:
+        old, chosen = self._spec, plan.chosen
         epoch = old.epoch + 1
         if old.epoch > chosen.epoch and [member.id for member in old.members] == [chosen.member_id]:
             return old  # resumes an interrupted recovery
@@ -194,7 +194,7 @@ class Recovery:
         lineage = Lineage(survived, tuple(takewhile(lambda one: one.cluster_id != survived, old.ancestors)))
         return msgspec.structs.replace(
             old,
-            ancestors=lineage.restored(_shared_revision(prospect), now, now),
+            ancestors=lineage.restored(_shared_revision(plan), now, now),
             cluster_id=derive_cluster_id(old.name, old.token, epoch),
             epoch=epoch,
             version=old.version + 1,
@@ -223,10 +223,10 @@ def _known_revisions(copy: Path, old_id: str, new_id: str) -> float:
         return -1
 
 
-def _shared_revision(prospect: Prospect) -> int:
+def _shared_revision(plan: RecoveryPlan) -> int:
     """The highest revision up to which the survivor certainly agrees with the other members."""
-    chosen = prospect.chosen
-    return chosen.committed_revision if prospect.loss.is_possible else chosen.revision
+    chosen = plan.chosen
+    return chosen.committed_revision if plan.loss.is_possible else chosen.revision
 
 
 def _set_aside(directory: Path) -> Path:

@@ -24,7 +24,7 @@ from etcray.runtime import ray_runtime
 from etcray.support.event_log import PLANNED_STOP, add_to_failure_log
 from etcray_storage import versions
 
-LOOK_SECONDS: Final = 0.2
+POLL_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 15.0
 """How long an actor may take to stop cleanly."""
 LAG_MAX: Final = 100
@@ -45,7 +45,7 @@ class Cluster(Protocol):
     def configure(self, *, hold_cluster_version: bool) -> object: ...
 
 
-def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None], *, holds: bool = False) -> None:
+def restart(cluster: Cluster, seconds: float, report: Callable[[str], None], *, holds: bool = False) -> None:
     """Needs a connection to Ray. Raises NotReadyError if a process does not serve again within `seconds`; the
     remaining processes are then not restarted. If it `holds` the cluster version, the supervisor does not
     raise it."""
@@ -53,9 +53,9 @@ def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None], *, ho
     _check(status)
     raises = not holds and not status.is_version_held and status.cluster_version < versions.NEWEST
     if raises:
-        tell(raise_warning(status.cluster_version))
+        report(raise_warning(status.cluster_version))
     _announce(status.supervisor.process_id)
-    _end(cluster, "the supervisor", supervisor_actor_name(cluster.name), tell, is_kept_by_ray=True)
+    _end(cluster, "the supervisor", supervisor_actor_name(cluster.name), report, is_kept_by_ray=True)
     before = status.supervisor.process_id
     _wait(cluster, "the supervisor", seconds, lambda now: now.supervisor.process_id not in (0, before))
     if holds:  # the previous supervisor may not know this setting
@@ -68,17 +68,17 @@ def restart(cluster: Cluster, seconds: float, tell: Callable[[str], None], *, ho
         if member.id == now.leader and len(members) > 1:
             others = [one for one in now.members if one.id != member.id and not one.learner]
             if others:
-                tell(f"{member.name} transfers leadership to {others[0].name}")
+                report(f"{member.name} transfers leadership to {others[0].name}")
                 cluster.move_leader(others[0].id)
-        _replace(cluster, member, member_actor_name(cluster.name, member.name), seconds, tell)
+        _replace(cluster, member, member_actor_name(cluster.name, member.name), seconds, report)
     for gateway in status.gateways:
         key = gateway.name.removeprefix("gateway").removeprefix("-")
         if _is_listed(cluster.status(), gateway):
-            _replace(cluster, gateway, gateway_actor_name(cluster.name, key), seconds, tell)
+            _replace(cluster, gateway, gateway_actor_name(cluster.name, key), seconds, report)
     for name in [copy.name for copy in reversed(status.histories)]:  # the standbys first
         copy = next((now for now in cluster.status().histories if now.name == name), None)
         if copy is not None and copy.phase in ("opening", "serving"):
-            _replace(cluster, copy, history_actor_name(cluster.name, copy.name), seconds, tell)
+            _replace(cluster, copy, history_actor_name(cluster.name, copy.name), seconds, report)
     if raises:
         _wait(
             cluster,
@@ -98,12 +98,12 @@ def _check(status: ClusterStatus) -> None:
 
 
 def _replace(
-    cluster: Cluster, old: ActorReport, actor: str, seconds: float, tell: Callable[[str], None]
+    cluster: Cluster, old: ActorReport, actor: str, seconds: float, report: Callable[[str], None]
 ) -> None:
     # It may have crashed and been restarted since the rolling restart began.
     earlier = {old.process_id, *(now.process_id for now in cluster.status().actors if now.name == old.name)}
     _announce(old.process_id)
-    _end(cluster, old.name, actor, tell)
+    _end(cluster, old.name, actor, report)
 
     def is_back(status: ClusterStatus) -> bool:
         if isinstance(old, HistoryReport) and old.is_usable and old.role == "standby":
@@ -133,12 +133,12 @@ def _announce(process_id: int) -> None:
 
 
 def _end(
-    cluster: Cluster, who: str, actor: str, tell: Callable[[str], None], *, is_kept_by_ray: bool = False
+    cluster: Cluster, who: str, actor: str, report: Callable[[str], None], *, is_kept_by_ray: bool = False
 ) -> None:
     handle = ray_runtime.find_actor(actor)
     if handle is None:
         raise NotReadyError(f"{who} is not running: see `etcray status --name {cluster.name}`")
-    tell(f"restarting {who}")
+    report(f"restarting {who}")
     if not is_kept_by_ray:  # a clean stop: a gateway finishes its requests and sends its clients elsewhere
         ray_runtime.wait_for([handle.stop.remote()], STOP_SECONDS)
     ray_runtime.end_actor(handle, is_kept=is_kept_by_ray)
@@ -155,7 +155,7 @@ def _wait(
             status = None
         if status is not None and is_there(status):
             return status
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_SECONDS)
     raise NotReadyError(
         f"{who} is not serving again after {seconds:.0f} s: see `etcray status` and `etcray logs`"
     )

@@ -14,7 +14,7 @@ inventory       lists, sets aside and deletes a cluster's data on all nodes
 identity        decides which of the stored clusters a launch opens
 run_file        the record by which a user's commands find a running cluster
 gateway_records the records by which they find this machine's gateways without Ray
-log_places      collects event logs from all Ray nodes
+log_readers     collects event logs from all Ray nodes
 spec_secrets    finds the token and the CA that a spec leaves out when it passes through Ray
 authority       the cluster's own certificate authority
 """

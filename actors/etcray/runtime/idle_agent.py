@@ -16,7 +16,7 @@ import socket
 import sys
 
 NEVER = "never"
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 """How often to check that the raylet is alive."""
 
 
@@ -25,7 +25,7 @@ def main() -> None:
     node = int(os.environ["RAY_RAYLET_PID"])
     listeners = [] if port_file == NEVER else [_listen(port_file, agent)]
     while os.getppid() == node:
-        for called in select.select(listeners, [], [], LOOK_SECONDS)[0]:
+        for called in select.select(listeners, [], [], POLL_SECONDS)[0]:
             port = f"--runtime-env-agent-port={called.getsockname()[1]}"
             os.execv(sys.executable, [sys.executable, "-u", *agent, port])
 

@@ -327,14 +327,14 @@ def _start_in(directory: Path, dashboard: bool) -> RaySession:
         if threading.current_thread() is threading.main_thread():
             start()
         else:
-            _in_lasting_thread(start)
+            _in_permanent_thread(start)
     except Exception as error:
         raise RayError(f"Ray could not be started on this machine: {error}") from error
     vital = ray_directory.processes_named(str(directory), VITAL_PROCESSES)
     return RaySession(*ray_runtime.connection(), True, str(directory), token_path, vital)
 
 
-def _in_lasting_thread(start: Callable[[], None]) -> None:
+def _in_permanent_thread(start: Callable[[], None]) -> None:
     """Start Ray in a thread that lives as long as Ray does. The kernel kills Ray's processes when the thread
     that started them exits, and the caller's thread may exit early."""
     outcome: Future[None] = Future()

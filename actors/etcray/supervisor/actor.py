@@ -14,7 +14,7 @@ from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import encode_status
 from etcray.supervisor.control_loop import ControlLoop
 from etcray.supervisor.membership.controller import PendingGoal
-from etcray.supervisor.membership.forecast import foresee
+from etcray.supervisor.membership.forecast import forecast_for
 from etcray.supervisor.placement.autoscaling import Autoscaling
 from etcray.supervisor.ray_metrics import RayMetrics
 from etcray.supervisor.records import ActorFactory, GatewayRecord, HistoryRecord, MemberRecord
@@ -57,7 +57,7 @@ class Supervisor:
         if is_restarted:
             self._log.note("died", who="supervisor", reason="Ray has restarted it", process=0)
         self._log.note("opened", process=os.getpid())
-        self._log.start(self._look)
+        self._log.start(self._log_membership_step)
         if first.gateway_plan is not None or any(member.pin for member in first.members):
             self._loop.machines.start()  # otherwise there is this machine only
             self._autoscaling.start()
@@ -98,7 +98,7 @@ class Supervisor:
         facts = self._membership.facts
         if facts is None:
             return encode_forecast(Forecast(refusal="the supervisor has not loaded the member list yet"))
-        return encode_forecast(foresee(facts, decode_goal(goal)))
+        return encode_forecast(forecast_for(facts, decode_goal(goal)))
 
     def spec(self) -> bytes:
         """The current `ClusterSpec`, encoded."""
@@ -153,7 +153,7 @@ class Supervisor:
             self._log.write()
             os._exit(EXIT_DEFECT)
 
-    def _look(self) -> None:
+    def _log_membership_step(self) -> None:
         """Log each new step of a membership change, but not its progress. Runs on the log's thread."""
         doing = self._membership.described
         if doing.partition(" (")[0] != self._logged_step.partition(" (")[0]:

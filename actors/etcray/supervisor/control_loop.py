@@ -40,7 +40,7 @@ class ControlLoop:
         self.lifecycle: Lifecycle = Lifecycle(
             runtime, records_of(store.spec), lambda: store.spec, lambda: self.membership.on_opened(), note
         )
-        self.lifecycle.set_doubted(store.doubted(is_restarted=is_restarted))
+        self.lifecycle.set_possible_voters(store.possible_voters(is_restarted=is_restarted))
         self.membership: MembershipController = MembershipController(self.lifecycle, store, self.machines)
         self.settings = SettingsController(self.lifecycle, store, first_spec, note)
         self._gateways = GatewayController(self.lifecycle, store, self.machines, note)

@@ -175,10 +175,10 @@ class Lifecycle:
             if member.placed_on in live_nodes:
                 member.is_drained = member.placed_on in draining
 
-    def set_doubted(self, names: Collection[str]) -> None:
+    def set_possible_voters(self, names: Collection[str]) -> None:
         """These members do not start empty, whatever the spec says."""
         for member in members_of(self.records):
-            member.is_in_doubt = member.name in names
+            member.may_have_voted = member.name in names
 
     def repeat_search(self, record: ActorRecord, repeats: bool) -> None:
         """Choose whether nodes are asked more than once for the actor's missing directory."""

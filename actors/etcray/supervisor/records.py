@@ -174,8 +174,8 @@ class MemberRecord(ActorRecord):
         """See `minimum_state`."""
         self.leadership = (Term(0), inf)
         """The last term in which the member reported that it leads, and when it first did."""
-        self.is_in_doubt = False
-        """The spec lets the member start empty, but it may have opened since; see `SpecStore.doubted`."""
+        self.may_have_voted = False
+        """The spec lets the member start empty, but it may have opened; see `SpecStore.possible_voters`."""
         self.index_for_copy = 0
         """Raises `minimum` for a start on another machine. Not stored: its statuses may be outdated."""
 
@@ -190,14 +190,14 @@ class MemberRecord(ActorRecord):
     @property
     def has_had_directory(self) -> bool:
         """The spec may not say so yet, if an earlier supervisor was lost just after the member opened."""
-        return self.has_opened or not self.spec.joining or self.minimum.index > 0 or self.is_in_doubt
+        return self.has_opened or not self.spec.joining or self.minimum.index > 0 or self.may_have_voted
 
     def needs_directory(self, cluster: ClusterSpec) -> bool:
         """Whether the member has had a directory, and so must not start with an empty one."""
         return self._is_formed(cluster) and self.has_had_directory
 
     def _is_formed(self, cluster: ClusterSpec) -> bool:
-        return cluster.formed or self.has_opened or self.is_in_doubt
+        return cluster.formed or self.has_opened or self.may_have_voted
 
     def options(self, cluster: ClusterSpec) -> dict[str, Any]:
         polls = waiting_polls_max(cluster) if cluster.transport is Transport.RAY else 0
@@ -226,7 +226,7 @@ class MemberRecord(ActorRecord):
 
     def opened(self, answer: Any) -> None:
         self.status = decode_status(answer)
-        self.is_quarantined = self.is_in_doubt = False
+        self.is_quarantined = self.may_have_voted = False
 
     def answered(self, status: bytes) -> None:
         """Replies can arrive out of order, so an older status never replaces a newer one."""

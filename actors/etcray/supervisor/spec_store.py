@@ -62,7 +62,7 @@ class SpecStore:
             if copy is not None:
                 self._take(copy)
 
-    def doubted(self, *, is_restarted: bool) -> set[str]:
+    def possible_voters(self, *, is_restarted: bool) -> set[str]:
         """The members that may start empty according to the spec, but may have opened, and voted, under an
         earlier supervisor. That one's last changes can be missing:
 

@@ -163,9 +163,9 @@ class EventLog:
         `fields`."""
         self._notes.append((time.time(), event, fields))
 
-    def start(self, look: Callable[[], None] = lambda: None) -> None:
-        """Start the background writer. It calls `look` before each write, to record state changes."""
-        self._runner = threading.Thread(target=self._run, args=(look,), name="event-log", daemon=True)
+    def start(self, poll: Callable[[], None] = lambda: None) -> None:
+        """Start the background writer. It calls `poll` before each write, to record state changes."""
+        self._runner = threading.Thread(target=self._run, args=(poll,), name="event-log", daemon=True)
         self._runner.start()
 
     def write(self, *, is_last: bool = False) -> None:
@@ -189,9 +189,9 @@ class EventLog:
             self._runner.join(STUCK_SECONDS)
         self.write(is_last=True)
 
-    def _run(self, look: Callable[[], None]) -> None:
+    def _run(self, poll: Callable[[], None]) -> None:
         while not self._closing.wait(WRITE_SECONDS):
-            look()
+            poll()
             self.write()
 
     def _take(self, at: float, event: str, fields: dict[str, Value]) -> None:

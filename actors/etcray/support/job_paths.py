@@ -54,9 +54,9 @@ def local(path: str | os.PathLike[str]) -> Path:
     return Path(unquote(rest))
 
 
-def lasting_location(location: str | os.PathLike[str]) -> str:
-    """As `lasting`, but the URL of an object store stays as it is."""
-    return os.fspath(location if is_object_url(location) else lasting(location))
+def persistent_location(location: str | os.PathLike[str]) -> str:
+    """As `persistent_path`, but the URL of an object store stays as it is."""
+    return os.fspath(location if is_object_url(location) else persistent_path(location))
 
 
 def location_to_read(location: str | os.PathLike[str]) -> str:
@@ -64,7 +64,7 @@ def location_to_read(location: str | os.PathLike[str]) -> str:
     return os.fspath(location if is_object_url(location) else to_read(location))
 
 
-def lasting(path: str | os.PathLike[str]) -> Path:
+def persistent_path(path: str | os.PathLike[str]) -> Path:
     """The absolute path of a directory for data. Raises OptionsError if it could only be in the cache."""
     given = local(path).expanduser()
     here = given.absolute()
@@ -85,9 +85,9 @@ def lasting(path: str | os.PathLike[str]) -> Path:
 
 def to_read(path: str | os.PathLike[str]) -> Path:
     """Resolve a path for reading: one shipped with the job, else one that an earlier job got from
-    `lasting`."""
+    `persistent_path`."""
     given = local(path).expanduser()
-    return given if given.exists() or not is_cached(given) else lasting(given)
+    return given if given.exists() or not is_cached(given) else persistent_path(given)
 
 
 @lru_cache(32)

@@ -19,7 +19,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-LOOK_SECONDS: Final = 0.05
+POLL_SECONDS: Final = 0.05
 """The polling interval for a process without a pidfd. One poll costs about 20 us."""
 
 OPEN_FILES_MAX: Final = 65_536
@@ -182,8 +182,8 @@ class ProcessWatch:
         deadline = time.monotonic() + seconds
         while True:
             left = max(0.0, deadline - time.monotonic())
-            has_to_look = any(process.file is None for process in self._watched.values())
-            pause = min(left, LOOK_SECONDS) if has_to_look else left
+            has_to_poll = any(process.file is None for process in self._watched.values())
+            pause = min(left, POLL_SECONDS) if has_to_poll else left
             ready = {file for file, _ in self._poll.poll(pause * 1000)}
             if self._wake_reader in ready:
                 os.read(self._wake_reader, 4096)

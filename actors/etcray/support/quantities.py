@@ -31,10 +31,10 @@ _DURATION_LENGTH_MAX: Final = 40
 _BYTES: Final = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
-def settled(stored: S, **said: Any) -> S:
+def with_fields(stored: S, **given: Any) -> S:
     """`stored` with these fields changed. None keeps a field, and OFF resets it to its default."""
     defaults = {field.name: field.default for field in msgspec.structs.fields(stored)}
-    new = {name: defaults[name] if one == OFF else one for name, one in said.items() if one is not None}
+    new = {name: defaults[name] if one == OFF else one for name, one in given.items() if one is not None}
     return msgspec.structs.replace(stored, **new)
 
 

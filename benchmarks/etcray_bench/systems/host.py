@@ -33,7 +33,7 @@ from etcray.launching.launch import FACTORIES, Factories
 from etcray.protocol.spec import GatewaySpec
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_connection, ray_runtime
-from etcray.runtime.log_places import Everywhere
+from etcray.runtime.log_readers import ClusterLogs
 from etcray.supervisor.placement.matching import ANY, pin_of, suited
 from etcray_bench.systems import agents
 from etcray_bench.systems.hosted import answer_lines, own_stdout, packed, send_error, send_response
@@ -63,7 +63,7 @@ class Host:
         """The generators of the current load."""
         self._paused: set[Process] = set()
         self._control: Control | None = None
-        self._events: Everywhere | None = None
+        self._events: ClusterLogs | None = None
 
     def answer(self, command: Mapping[str, Any]) -> dict[str, Any]:
         arguments = {name: value for name, value in command.items() if name != "do"}
@@ -77,7 +77,7 @@ class Host:
     def do_events(self) -> dict[str, Any]:
         """The new lines of the event log, from all nodes."""
         if self._events is None:
-            self._events = Everywhere(self._cluster.status(), self._cluster.look)
+            self._events = ClusterLogs(self._cluster.status(), self._cluster.look)
         return {"lines": self._events()}
 
     def do_usage(self, roles: Mapping[str, Sequence[tuple[int, str]]]) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from etcray.gateway.operations.feed import SupervisorUnreachableError
 from etcray.health.supervised import Observations, assess, conclude
 from etcray.protocol.goals import Goal, decode_goal, encode_forecast
 from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport, encode_status
-from etcray.supervisor.membership.forecast import foresee
+from etcray.supervisor.membership.forecast import forecast_for
 from etcray.supervisor.membership.reconciler import Facts, ObservedMember
 from etcray_storage.types import NOBODY
 from tests.gateway.metrics.served_cluster import ServedCluster
@@ -105,11 +105,11 @@ class PlanningSupervisor:
         )
 
     async def foresee(self, goal: bytes) -> bytes:
-        return encode_forecast(foresee(self._facts(), decode_goal(goal)))
+        return encode_forecast(forecast_for(self._facts(), decode_goal(goal)))
 
     async def reach(self, goal: bytes, seconds: float) -> str:
         self.goals.append(decode_goal(goal))
-        forecast = foresee(self._facts(), self.goals[-1])
+        forecast = forecast_for(self._facts(), self.goals[-1])
         for self.doing in forecast.steps:
             await asyncio.sleep(0.4)
         self.doing = ""

@@ -13,7 +13,7 @@ import pytest
 from etcray.client import Client
 from etcray.gateway.operations.pages import CHANGES_MAX
 from etcray.protocol.goals import Replace
-from etcray.runtime.log_places import Here
+from etcray.runtime.log_readers import LocalLogs
 from etcray.support.event_log import EventLog
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor
@@ -53,7 +53,7 @@ def test_who_follows_sees_what_happens_in_a_second_and_in_the_logs(
     log.note("opened", process=1)
     log.write()
     feed = cluster.server.feed
-    feed.logs = lambda *_: Here(tmp_path)
+    feed.logs = lambda *_: LocalLogs(tmp_path)
     connection = http.client.HTTPConnection(cluster.address, timeout=20)
     with Client(cluster.address) as client:
         connection.request("GET", "/cluster?follow=true")

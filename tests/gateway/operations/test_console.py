@@ -9,7 +9,7 @@ import pytest
 
 from etcray import Client
 from etcray.protocol.goals import Add, Replace
-from etcray.runtime.log_places import Here
+from etcray.runtime.log_readers import LocalLogs
 from etcray.support.event_log import EventLog
 from tests.gateway.console.browser import Browser, Page
 from tests.gateway.metrics.served_cluster import ServedCluster
@@ -20,7 +20,7 @@ from tests.gateway.operations.planning_supervisor import PlanningSupervisor
 def page(
     browser: Browser, cluster: ServedCluster, supervisor: PlanningSupervisor, tmp_path: Path
 ) -> Iterator[Page]:
-    cluster.server.feed.logs = lambda *_: Here(tmp_path)
+    cluster.server.feed.logs = lambda *_: LocalLogs(tmp_path)
     page = browser.open(f"http://{cluster.address}/#/cluster")
     yield page
     page.close()

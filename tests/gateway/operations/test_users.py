@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from etcray.client import Client
-from etcray.runtime.log_places import Here
+from etcray.runtime.log_readers import LocalLogs
 from tests.gateway.console.browser import Browser
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor
@@ -25,7 +25,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedCluster]
         cluster.leader()
         logs = tmp_path_factory.mktemp("logs")
         cluster.server.feed.supervisor = PlanningSupervisor(cluster)
-        cluster.server.feed.logs = lambda *_: Here(logs)
+        cluster.server.feed.logs = lambda *_: LocalLogs(logs)
         (logs / "member1.log").write_text("2026-12-20T10:15:01.123Z member1 slow_request key=secret\n")
         with Client(cluster.address, user="root", password=PASSWORD) as root:
             root.auth.add_role("root")

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 import typer.main
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.cluster.up_options import launch_options
 from etcray.cli.main import app
 from etcray.config import client_tls
@@ -59,7 +59,7 @@ def test_commands_take_etcdctls_flags_and_environment(monkeypatch: pytest.Monkey
     monkeypatch.setenv("ETCDCTL_KEY", "theirs.key")
     monkeypatch.setenv("ETCRAY_KEY", "ours.key")
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", "https://a:1")
-    at = At.out_of(parse("get", "--cert=a.pem", "key"))
+    at = ClientOptions.out_of(parse("get", "--cert=a.pem", "key"))
     assert at.endpoints == "https://a:1"
     expected = {"ca": "theirs.pem", "cert": "a.pem", "key": "ours.key", "insecure_skip_tls_verify": False}
     assert at.for_client == expected

@@ -56,13 +56,13 @@ class Site:
 
     def logged(self, event: str, field: str) -> list[str]:
         log = Log()
-        self.gateway.server.tell(log.note).look()
+        self.gateway.server.log_to(log.note).poll()
         return log.take(event, field)
 
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    monkeypatch.setattr(reload, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(reload, "POLL_SECONDS", 0.0)
     site = Site(tmp_path)
     with site.gateway:
         yield site
@@ -158,7 +158,7 @@ def test_expiry_is_logged_before_and_after_and_repeated(tmp_path: Path) -> None:
     def warnings(days: float) -> list[str]:
         nonlocal passed
         passed = days * DAY
-        files.look(log.note)
+        files.poll(log.note)
         return [
             text.replace(f" {tmp_path}/", " ").rsplit(" ", 3)[0] for text in log.take("tls_warning", "reason")
         ]

@@ -19,7 +19,7 @@ from etcray.config.option_table import BLANK_SPEC, options_from
 from etcray.config.options import check_against_stored, check_options, merged
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.history.source import MemberCopy
-from etcray.mirror import follower, plan, snapshot, spool, store
+from etcray.mirror import plan, snapshot, spool, store, syncer
 from etcray.operations.migration.migrator import Migration
 from etcray.protocol.spec import CatchUp
 from etcray_bench.etcd import EtcdCluster
@@ -29,7 +29,7 @@ from tests.operations.migration.test_follow import (
     catch_up,
     etcd,
     following,
-    short_follower_pauses,
+    short_syncer_pauses,
     source,
     state_of,
     until,
@@ -38,7 +38,7 @@ from tests.operations.migration.test_follow import (
 from tests.storage.bbolt.etcd_files import each_tool
 from tests.waiting import wait_for
 
-__all__ = ["etcd", "short_follower_pauses", "source"]
+__all__ = ["etcd", "short_syncer_pauses", "source"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*(history lacks|may lack|not known)")]
 
@@ -51,8 +51,8 @@ def backlogs(monkeypatch):
     """How far behind the source each watch has started."""
     monkeypatch.setattr(store, "BACKLOG_REVISIONS_MAX", BACKLOG)
     monkeypatch.setattr(store, "WATCH_BYTES", 1_000)
-    monkeypatch.setattr(follower, "OVERLAP", 4)
-    monkeypatch.setattr(follower, "SNAPSHOT_PAUSE_SECONDS", 0.0)
+    monkeypatch.setattr(syncer, "OVERLAP", 4)
+    monkeypatch.setattr(syncer, "SNAPSHOT_PAUSE_SECONDS", 0.0)
     found, events = [], store.Store.events
 
     def noting(self, start):
@@ -166,7 +166,7 @@ def test_a_copy_that_cannot_write_costs_the_source_nothing(tmp_path, etcd, sourc
 
     def refusing(self, command):
         if command.changes and not may_write.is_set():
-            raise follower.CopyUnavailableError("its disk is full")
+            raise syncer.CopyUnavailableError("its disk is full")
         return apply(self, command)
 
     monkeypatch.setattr(MemberCopy, "apply", refusing)
@@ -347,7 +347,7 @@ def test_a_copy_knows_whether_it_has_readable_secrets(tmp_path, etcd, source, va
         catch_up(served, source)
         assert follow_status(served).readable_secrets == SECRETS * is_readable
         proxy.is_cut = True
-        for is_active in (False, True):  # a new follower, which has only the copy to look at
+        for is_active in (False, True):  # a new syncer, which has only the copy to look at
             served.service.set_peers({}, is_active=is_active, is_one_starting=False)
         assert until(served, "retrying").readable_secrets == SECRETS * is_readable
 

@@ -15,7 +15,7 @@ from etcray.config.option_table import BLANK_SPEC, LaunchOptions
 from etcray.config.options import check_against_stored, merged
 from etcray.errors import OptionsError
 from etcray.history.source import MemberCopy
-from etcray.mirror import follower, plan
+from etcray.mirror import plan, syncer
 from etcray.protocol.spec import SourceSpec
 from etcray_bench.etcd import EtcdCluster
 from tests.history.served import serving
@@ -29,9 +29,9 @@ STATE = "SELECT key, value, create_revision, mod_revision, version, lease FROM k
 
 
 @pytest.fixture(autouse=True)
-def short_follower_pauses(monkeypatch):
+def short_syncer_pauses(monkeypatch):
     for name in ("POLL_SECONDS", "RETRY_SECONDS", "COMPACTION_SECONDS"):
-        monkeypatch.setattr(follower, name, 0.05)
+        monkeypatch.setattr(syncer, name, 0.05)
     monkeypatch.setattr("etcray.history.source.CALL_SECONDS", 3.0)
 
 
@@ -101,7 +101,7 @@ def test_each_state_is_the_sources_or_a_gap(tmp_path, etcd, source, monkeypatch)
     def losing_answers(self, command):
         state = apply(self, command)
         if command.changes and losses.random() < 0.15:
-            raise follower.CopyUnavailableError("the answer was lost")
+            raise syncer.CopyUnavailableError("the answer was lost")
         return state
 
     losses = random.Random(4)
@@ -266,7 +266,7 @@ def test_only_a_copy_may_get_other_endpoints():
 
 
 def test_the_lag_is_the_age_of_the_last_revision_that_was_reached():
-    lag = follower.Lag(0.0)
+    lag = syncer.Lag(0.0)
     assert lag.is_late(0.0)
     lag.sample(1.0, 10)
     lag.sample(2.0, 20)

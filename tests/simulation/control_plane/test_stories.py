@@ -116,7 +116,7 @@ def test_a_late_founder_does_not_start_empty_if_only_the_lost_supervisor_saw_it_
 
 
 def test_a_supervisor_that_believes_its_outdated_spec_is_found(monkeypatch) -> None:
-    monkeypatch.setattr(SpecStore, "doubted", lambda *_, **__: set())
+    monkeypatch.setattr(SpecStore, "possible_voters", lambda *_, **__: set())
     with pytest.raises(AssertionError, match=r"starts empty|bare mount point"):
         test_a_late_founder_does_not_start_empty_if_only_the_lost_supervisor_saw_it_open()
 

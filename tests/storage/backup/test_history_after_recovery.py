@@ -51,7 +51,7 @@ def test_the_history_follows_the_survivor(stopped, tmp_path, lost, is_damaged, k
     if is_damaged:
         (directory / "history" / "manifest.json").write_text("half")
     with closing(Recovery(directory, "test")) as recovery:
-        spec = recovery.carry_out(recovery.look())
+        spec = recovery.carry_out(recovery.make_plan())
     assert [note in one and "history.removed-1" in one for one in recovery.notes] == [True] * bool(note)
     assert (directory / "history.removed-1").exists() == bool(note)
     with (
@@ -72,7 +72,7 @@ def test_the_most_complete_copy_on_this_machine_becomes_the_history(stopped, tmp
     copies = tuple(HistoryCopy(name=name, pin=pin) for name in ("history", "history-2", "history-3"))
     state_file.save(directory, msgspec.structs.replace(old, history_copies=copies, version=old.version + 1))
     with closing(Recovery(directory, "test")) as recovery:
-        spec = recovery.carry_out(recovery.look())
+        spec = recovery.carry_out(recovery.make_plan())
     assert "no longer used: history-3 on 10.0.0.9" in recovery.notes[0]
     assert sorted(path.name for path in directory.glob("history*")) == ["history", "history.removed-1"]
     with closing(HistoryStore.open(directory / "history", f"{spec.cluster_id:x}", Retention(), int)) as store:

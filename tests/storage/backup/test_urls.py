@@ -9,7 +9,7 @@ import pytest
 
 from etcray.errors import OptionsError
 from etcray.sql.export_files import DATABASE, STATE
-from etcray.support.job_paths import lasting, lasting_location, to_read
+from etcray.support.job_paths import persistent_location, persistent_path, to_read
 from etcray_storage import object_store
 from tests.history.test_export import History, history, pool  # noqa: F401
 from tests.storage.backup.locations import RemoteLocation, on_object_stores
@@ -17,7 +17,7 @@ from tests.storage.backup.locations import RemoteLocation, on_object_stores
 
 def test_a_url_is_never_a_relative_path(tmp_path: Path) -> None:
     for location in ("s3://bucket/x", Path("s3://bucket/x"), "gs://b", "https://host/x", "file://host/x"):
-        for resolve in (lasting, to_read):
+        for resolve in (persistent_path, to_read):
             with pytest.raises(OptionsError, match="is a URL, but a local path is needed"):
                 resolve(location)
     for location, why in (
@@ -26,10 +26,10 @@ def test_a_url_is_never_a_relative_path(tmp_path: Path) -> None:
         ("ftp://h", "not supp"),
     ):
         with pytest.raises(OptionsError, match=why):
-            lasting_location(location)
-    assert lasting_location("abfs://container/x?a=b") == "abfs://container/x?a=b"
-    assert lasting_location((tmp_path / "a b").as_uri()) == str(tmp_path / "a b")
-    assert lasting(tmp_path / "12:00") == tmp_path / "12:00"
+            persistent_location(location)
+    assert persistent_location("abfs://container/x?a=b") == "abfs://container/x?a=b"
+    assert persistent_location((tmp_path / "a b").as_uri()) == str(tmp_path / "a b")
+    assert persistent_path(tmp_path / "12:00") == tmp_path / "12:00"
 
 
 @on_object_stores

@@ -13,7 +13,7 @@ import msgspec
 import typer
 
 from etcray.cli.cluster.screen import ENDPOINTS_SHOWN
-from etcray.cli.options import Answering, Running
+from etcray.cli.options import OutputOptions, Running
 from etcray.cli.output import columns
 from etcray.errors import ClusterNotFoundError, CommandFailedError, NotReadyError, RayError
 from etcray.launching import survivors
@@ -24,7 +24,7 @@ from etcray.runtime.run_file import RunRecord
 DOWN_SECONDS: Final = 90.0
 
 
-def list_clusters(address: str | None, at: Answering) -> None:
+def list_clusters(address: str | None, at: OutputOptions) -> None:
     """Raises RayError."""
     with redirect_stdout(sys.stderr):
         found = listing.clusters(address, lambda warning: typer.echo(warning, err=True))

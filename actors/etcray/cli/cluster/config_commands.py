@@ -15,7 +15,7 @@ from etcray.cli.options import ConfigFile, DataDirectory, Json, Name, Running
 from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_from
 from etcray.config.sources import AROUND, Setting
 from etcray.errors import OptionsError
-from etcray.support.job_paths import lasting
+from etcray.support.job_paths import persistent_path
 from etcray_storage import urls
 
 app = Commands()
@@ -72,7 +72,7 @@ def _running_elsewhere(name: str, data_dir: str) -> str:
     record = run_file.read(name)
     found = [record.data_directory] if record is not None and may_run(record) else []
     found += [gateway.data_directory for gateway in gateway_records.living() if gateway.name == name]
-    if not found or Path(found[0]).resolve() == (lasting(data_dir) / name).resolve():
+    if not found or Path(found[0]).resolve() == (persistent_path(data_dir) / name).resolve():
         return ""
     return str(Path(found[0]).parent)
 
@@ -150,7 +150,7 @@ def effective_settings(up: typer.Context) -> tuple[dict[str, Setting], OptionsEr
     from etcray.runtime import state_file
 
     name, data_dir = up.params["name"] or UNSET.name, up.params["data_dir"] or UNSET.data_dir
-    directory = lasting(data_dir) / name
+    directory = persistent_path(data_dir) / name
     found = {row.name: Setting(row.default or "-", "default") for row in OPTIONS.values() if not row.hidden}
     if (stored := state_file.load(directory, name)) is not None:
         source = str(directory / state_file.FILE_NAME)

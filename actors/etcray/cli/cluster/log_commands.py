@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from etcray.cli.client_options import PatientAt
+from etcray.cli.client_options import SlowClientOptions
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import Address, Json, Running, RunningName, duration_option
 
@@ -48,7 +48,7 @@ def logs(
     from etcray.cli.cluster import logs as program
 
     at = Running(given_name=name, address=address).or_stored_in(data_dir or "./etcray-data")
-    program.logs(program.Place(at.name, data_dir, address), program.Shown(actor, tail, follow, json))
+    program.logs(program.Place(at.name, data_dir, address), program.LogOptions(actor, tail, follow, json))
 
 
 @app.command()
@@ -60,7 +60,7 @@ def top(
     limit: Annotated[int, typer.Option("--limit", "-n", help="Maximum number of prefixes.")] = 30,
     once: Annotated[bool, typer.Option("--once", help="Print one sample and exit.")] = False,
     *,
-    at: PatientAt,
+    at: SlowClientOptions,
 ) -> None:
     """Show the busiest key prefixes by writes, bytes and watchers. Requires the history."""
     from etcray.cli.cluster import top as program

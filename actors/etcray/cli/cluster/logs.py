@@ -14,7 +14,7 @@ import msgspec
 from etcray.cli.interrupts import until_interrupted
 from etcray.errors import ClusterError, OptionsError
 from etcray.runtime import run_file
-from etcray.runtime.log_places import Here
+from etcray.runtime.log_readers import LocalLogs
 from etcray.support.job_paths import to_read
 from etcray.support.log_files import Event, in_order
 from etcray.support.terminal import harmless, harmless_json, say
@@ -34,7 +34,7 @@ class Place(NamedTuple):
     address: str | None
 
 
-class Shown(NamedTuple):
+class LogOptions(NamedTuple):
     """The options that select and format events."""
 
     actor: str | None
@@ -43,41 +43,41 @@ class Shown(NamedTuple):
     as_json: bool
 
 
-def logs(place: Place, shown: Shown) -> None:
+def logs(place: Place, options: LogOptions) -> None:
     """Raises ClusterError if the cluster does not exist, or the actor has no log."""
     with ExitStack() as until_done, until_interrupted():
         lines = _lines_of(place, until_done)
         found = lines()
-        events = in_order(found, shown.actor)
-        if shown.actor is not None and not events:
+        events = in_order(found, options.actor)
+        if options.actor is not None and not events:
             known = ", ".join(sorted({event.actor for event in in_order(found)}))
-            raise OptionsError(f"there is no log of {shown.actor!r}. Available logs: {known or 'none'}")
-        _print(events if shown.tail is None else events[max(0, len(events) - shown.tail) :], shown)
-        if shown.follow:
-            _follow(lines, shown)
+            raise OptionsError(f"there is no log of {options.actor!r}. Available logs: {known or 'none'}")
+        _print(events if options.tail is None else events[max(0, len(events) - options.tail) :], options)
+        if options.follow:
+            _follow(lines, options)
 
 
-def _follow(lines: Lines, shown: Shown) -> None:
+def _follow(lines: Lines, options: LogOptions) -> None:
     """Delays each event by one poll to keep the order: an earlier event may be written later, or arrive from
     another machine."""
     waiting: list[Event] = []
     while True:
         time.sleep(ROUND_SECONDS)
         until = waiting[-1].time if waiting else ""
-        events = sorted([*waiting, *in_order(lines(), shown.actor)], key=lambda event: event.time)
-        _print([event for event in events if event.time <= until], shown)
+        events = sorted([*waiting, *in_order(lines(), options.actor)], key=lambda event: event.time)
+        _print([event for event in events if event.time <= until], options)
         waiting = [event for event in events if event.time > until]
 
 
-def _print(events: list[Event], shown: Shown) -> None:
+def _print(events: list[Event], options: LogOptions) -> None:
     """Print one line per event."""
-    if shown.as_json:
+    if options.as_json:
         lines = [msgspec.json.encode(event.as_json).decode() for event in events]
     else:
         lines = [event.line for event in events]
     text = "".join(f"{line}\n" for line in lines)
     if sys.stdout.isatty():
-        text = harmless_json(text) if shown.as_json else harmless(text)
+        text = harmless_json(text) if options.as_json else harmless(text)
     sys.stdout.write(text)
     sys.stdout.flush()
 
@@ -97,14 +97,14 @@ def _lines_of(place: Place, until_done: ExitStack) -> Lines:
     if place.address is None and (place.data_dir is not None or (is_here and not is_spread)):
         if not is_here:
             raise OptionsError(f"there is no cluster {place.name!r} in {directory.parent}")
-        return Here(directory)
+        return LocalLogs(directory)
     try:
         return _everywhere(place, until_done)
     except ClusterError as error:
         if not is_here or place.address is not None:
             raise
         say(f"Showing logs of this machine only, because the cluster does not respond: {error}", sys.stderr)
-        return Here(directory)
+        return LocalLogs(directory)
 
 
 def _everywhere(place: Place, until_done: ExitStack) -> Lines:
@@ -112,9 +112,9 @@ def _everywhere(place: Place, until_done: ExitStack) -> Lines:
     from etcray.cluster import Cluster
     from etcray.launching.environments import code_of
     from etcray.runtime import ray_runtime
-    from etcray.runtime.log_places import Everywhere
+    from etcray.runtime.log_readers import ClusterLogs
 
     cluster = Cluster.connect(place.name, place.address)
     until_done.callback(cluster.close)
     until_done.enter_context(ray_runtime.using(code_of(cluster._actors_environment())))
-    return Everywhere(cluster.status(), cluster.look)
+    return ClusterLogs(cluster.status(), cluster.look)

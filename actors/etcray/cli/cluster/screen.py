@@ -67,7 +67,7 @@ class LineScreen:
         self._was: ClusterStatus | None = None
         self._told_all = False
         self._missing = ""
-        self._missing_told_at = time.monotonic()
+        self._missing_reported_at = time.monotonic()
 
     def step(self, text: str) -> None:
         self._print(text)
@@ -81,13 +81,13 @@ class LineScreen:
             for line in changes(self._was, status):
                 self._print(line)
         else:
-            self._tell_missing(describe_missing(status), time.monotonic())
+            self._report_missing(describe_missing(status), time.monotonic())
         self._was = status
 
-    def _tell_missing(self, missing: str, now: float) -> None:
+    def _report_missing(self, missing: str, now: float) -> None:
         """Print what a slow start is waiting for, at most once per `MISSING_SECONDS`."""
-        if missing != self._missing and now >= self._missing_told_at + MISSING_SECONDS:
-            self._missing, self._missing_told_at = missing, now
+        if missing != self._missing and now >= self._missing_reported_at + MISSING_SECONDS:
+            self._missing, self._missing_reported_at = missing, now
             self._print(f"waiting: {missing}")
 
     def close(self) -> None:

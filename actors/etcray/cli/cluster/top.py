@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import typer
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.cluster.screen import STYLES, condition_changes, condition_line
 from etcray.cli.cluster.status import conditions_at
 from etcray.cli.interrupts import until_interrupted
@@ -62,20 +62,20 @@ class Row(NamedTuple):
     """The number of writes that the history retains."""
 
 
-def top(at: At, *, depth: int, interval: float, limit: int, once: bool) -> None:
+def top(at: ClientOptions, *, depth: int, interval: float, limit: int, once: bool) -> None:
     """Show a live table on a terminal until Ctrl-C. Otherwise print one sample after another."""
     if not 1 <= depth <= DEPTH_MAX:
         raise OptionsError(f"--depth must be from 1 to {DEPTH_MAX}, not {depth}")
     if interval < INTERVAL_SECONDS_MIN or limit < 1:
         raise OptionsError(f"--interval must be at least {INTERVAL_SECONDS_MIN}, and --limit at least 1")
     with until_interrupted(), at.client() as client:
-        looks = (rows[:limit] for rows in _looks(client, depth, interval))
+        samples = (rows[:limit] for rows in _samples(client, depth, interval))
         health = _Health(client)
         if not (at.json or once) and sys.stdout.isatty():
-            _show(looks, client.endpoints[0], health)
+            _show(samples, client.endpoints[0], health)
             return
         health.print_changes()  # first, because a condition may be the reason why the first query fails
-        for rows in looks:
+        for rows in samples:
             if at.json:
                 print_json([row._asdict() for row in rows])
             else:
@@ -105,21 +105,21 @@ class _Health:
             typer.echo(harmless(line), err=True)
 
 
-def _looks(client: Client, depth: int, interval: float) -> Iterator[list[Row]]:
+def _samples(client: Client, depth: int, interval: float) -> Iterator[list[Row]]:
     """Yield one sample per interval, with the busiest prefixes first."""
     totals: dict[str | None, tuple[int, int, int]] = {}
     totals_due = 0.0
-    revision, looked_at = client.sql("SELECT 1").revision, time.monotonic()
+    revision, sampled_at = client.sql("SELECT 1").revision, time.monotonic()
     while True:
         if time.monotonic() >= totals_due:
             started = time.monotonic()
             found = client.sql("SELECT * FROM prefixes(?)", [depth], stale=True, rows_max=PREFIXES_MAX)
             totals = {prefix: (keys, size, writes) for prefix, keys, size, writes in found}
             totals_due = started + TOTALS_SHARE * (time.monotonic() - started)
-        time.sleep(max(0.0, looked_at + interval - time.monotonic()))
+        time.sleep(max(0.0, sampled_at + interval - time.monotonic()))
         new = client.sql(_SINCE.format(depth=depth), [revision], stale=True, rows_max=PREFIXES_MAX)
         now = time.monotonic()
-        seconds, revision, looked_at = now - looked_at, new.revision, now
+        seconds, revision, sampled_at = now - sampled_at, new.revision, now
         rates = {prefix: (writes / seconds, size / seconds) for prefix, writes, size in new}
         watchers: dict[str | None, int] = {}
         with suppress(EtcrayError):  # this needs permission to read all keys
@@ -163,7 +163,7 @@ def cells_of(row: Row) -> tuple[str, ...]:
     )
 
 
-def _show(looks: Iterator[list[Row]], endpoint: str, health: _Health) -> None:
+def _show(samples: Iterator[list[Row]], endpoint: str, health: _Health) -> None:
     from rich.console import Group
     from rich.live import Live
     from rich.text import Text
@@ -173,7 +173,7 @@ def _show(looks: Iterator[list[Row]], endpoint: str, health: _Health) -> None:
         return Group(*lines, _table(rows, endpoint))
 
     with Live(screen([]), auto_refresh=False, screen=True) as live:
-        for rows in looks:
+        for rows in samples:
             live.update(screen(rows), refresh=True)
 
 

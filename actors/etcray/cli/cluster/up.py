@@ -37,7 +37,7 @@ from etcray.launching.systemd import Notifier
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import run_file, state_file
 from etcray.runtime.ray_connection import RayDiedError
-from etcray.support.job_paths import lasting
+from etcray.support.job_paths import persistent_path
 from etcray_storage.compiled import is_compiled
 
 LOG_NAME: Final = "up.log"
@@ -96,7 +96,7 @@ def cluster_directory(options: LaunchOptions) -> Path:
     """The local directory that holds `LOG_NAME`."""
     if ray_client.is_used(options.address):
         return ray_client.local_directory(options.name)
-    return lasting(options.data_dir) / options.name
+    return persistent_path(options.data_dir) / options.name
 
 
 def _shown_directory(options: LaunchOptions) -> str:

@@ -7,10 +7,10 @@ import sys
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.history import moments
 from etcray.cli.history.key_log import ROWS_MAX, field_lines, texts_json
-from etcray.cli.history.sql import Asked, ask, warn_of_gaps
+from etcray.cli.history.sql import QueryOptions, ask, warn_of_gaps
 from etcray.cli.output import print_json
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
@@ -32,7 +32,7 @@ class Filters(NamedTuple):
 
 def log(
     key: str | None,
-    at: At,
+    at: ClientOptions,
     span: tuple[moments.Moment | None, moments.Moment | None],
     filters: Filters,
     *,
@@ -49,7 +49,7 @@ def log(
     arguments = {name: value for name, value in given.items() if value is not None}
     query = "FROM change_log(" + ", ".join(f'"{name}" := ${name}' for name in arguments) + ")"
     with at.client() as client:
-        result = ask(client, query, arguments, Asked(stale, ROWS_MAX, client.timeout))
+        result = ask(client, query, arguments, QueryOptions(stale, ROWS_MAX, client.timeout))
     rows = result.arrow().to_pylist()
     hidden = [row for row in rows if row["entry"] == "hidden"]
     entries = [row for row in rows if row["entry"] != "hidden"]

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from etcray.cli.client_options import PatientAt
+from etcray.cli.client_options import SlowClientOptions
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import DataDirectory, Key, Prefix, Running
 from etcray.errors import OptionsError
@@ -69,7 +69,7 @@ def sql(
     stale: Stale = False,
     rows_max: RowsMax = 100_000,
     *,
-    at: PatientAt,
+    at: SlowClientOptions,
 ) -> None:
     """Query the history in DuckDB's SQL. SHOW TABLES and DESCRIBE show the tables.
 
@@ -82,13 +82,13 @@ def sql(
     from etcray.cli.history import sql as program
     from etcray.cli.history import sql_prompt, tables
 
-    asked = program.Asked(stale=stale, rows_max=rows_max, timeout_seconds=at.command_timeout)
+    query_options = program.QueryOptions(stale=stale, rows_max=rows_max, timeout_seconds=at.command_timeout)
     if query is None and sys.stdin.isatty() and output is None:
-        sql_prompt.run(at, asked)
+        sql_prompt.run(at, query_options)
         return
     text = sys.stdin.read() if query in (None, "-") else str(query)
     chosen = "json" if at.json else output_format or tables.format_of(output)
-    program.run(text, parameter or [], chosen, output, at, asked)
+    program.run(text, parameter or [], chosen, output, at, query_options)
 
 
 Since = Annotated[
@@ -114,7 +114,7 @@ Managers = Annotated[
         "--manager", metavar="NAME", help="Only changes by this field manager, or for other keys this user."
     ),
 ]
-Shown = Annotated[
+ShowOption = Annotated[
     list[str] | None,
     typer.Option(
         "--show", metavar="WHAT", help="Also show hidden changes: events, leases, status, initial or all."
@@ -147,9 +147,9 @@ def log(
     namespace: Namespaces = None,
     kind: Kinds = None,
     manager: Managers = None,
-    show: Shown = None,
+    show: ShowOption = None,
     *,
-    at: PatientAt,
+    at: SlowClientOptions,
 ) -> None:
     """Show what changed, when, and who changed it.
 
@@ -194,7 +194,7 @@ def diff(
     ] = False,
     stale: Stale = False,
     *,
-    at: PatientAt,
+    at: SlowClientOptions,
 ) -> None:
     """Show the differences between two revisions or times: by path for JSON, and by line for text."""
     from etcray.cli.history import key_log, moments
@@ -283,7 +283,7 @@ def export(
         int, typer.Option("--rows-per-file", help="Approximate number of rows per file.")
     ] = 500_000,
     *,
-    at: PatientAt,
+    at: SlowClientOptions,
 ) -> None:
     """Export the history as Parquet files, with a database that the DuckDB shell opens.
 
@@ -303,7 +303,7 @@ def restore(
         bool, typer.Option("--delete", help="If the key did not exist then, delete it.")
     ] = False,
     *,
-    at: PatientAt,
+    at: SlowClientOptions,
 ) -> None:
     """Write a key's value from a past revision again. Fails if the key is modified concurrently."""
     from etcray.cli.history import restore as history_restore

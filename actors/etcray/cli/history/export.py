@@ -7,14 +7,14 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from etcray.cli.client_options import At
-from etcray.cli.history.sql import Asked, ask
+from etcray.cli.client_options import ClientOptions
+from etcray.cli.history.sql import QueryOptions, ask
 from etcray.cli.interrupts import until_interrupted
 from etcray.errors import OptionsError
 from etcray.sql import export_files
 from etcray.sql.export import Export, within
 from etcray.sql.export_files import DATABASE, ExportDirectory
-from etcray.support.job_paths import is_cached, is_object_url, lasting, local
+from etcray.support.job_paths import is_cached, is_object_url, local, persistent_path
 from etcray.support.terminal import say
 from etcray_storage import urls
 from etcray_storage.limits import HISTORY_RESULT_ROWS_MAX
@@ -22,7 +22,9 @@ from etcray_storage.limits import HISTORY_RESULT_ROWS_MAX
 ROWS_PER_FILE_MAX: Final = 1_000_000
 
 
-def export(directory: str, first: int | None, last: int | None, rows_per_file: int, at: At) -> None:
+def export(
+    directory: str, first: int | None, last: int | None, rows_per_file: int, at: ClientOptions
+) -> None:
     """Write revisions `first` (None: all that the directory lacks) to `last` (None: now), both included."""
     begin = 1 if first is None else first
     if begin < 1 or (last is not None and last < begin):
@@ -32,12 +34,16 @@ def export(directory: str, first: int | None, last: int | None, rows_per_file: i
     if is_object_url(directory):
         target, opening = urls.without_options(directory), export_files.opened_url(directory)
     else:
-        place = lasting(directory) if is_cached(local(directory)) else local(directory)
+        place = persistent_path(directory) if is_cached(local(directory)) else local(directory)
         target, opening = str(place), export_files.opened(place)
     database = _below(target, DATABASE)
     with until_interrupted(), at.client() as client, opening as opened:
-        asked = Asked(stale=False, rows_max=HISTORY_RESULT_ROWS_MAX, timeout_seconds=client.timeout)
-        run = Export(opened, lambda sql, parameters: ask(client, sql, parameters, asked), rows_per_file)
+        query_options = QueryOptions(
+            stale=False, rows_max=HISTORY_RESULT_ROWS_MAX, timeout_seconds=client.timeout
+        )
+        run = Export(
+            opened, lambda sql, parameters: ask(client, sql, parameters, query_options), rows_per_file
+        )
         if first is None:
             begin = next((hole.first for hole in opened.holes(run.end)), run.end + 1)
         files, total = [], 0

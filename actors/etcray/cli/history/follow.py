@@ -7,7 +7,7 @@ import sys
 from datetime import datetime
 from typing import Any
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.history.key_log import changed_fields, key_condition, log_json, log_line, shown_value
 from etcray.cli.history.moments import Moment
 from etcray.cli.history.sql import warn_of_gaps
@@ -18,7 +18,9 @@ from etcray.errors import CommandFailedError, OptionsError
 from etcray.support.terminal import say
 
 
-def follow(prefix: str, at: At, *, since: Moment | None, limit: int, full: bool, stale: bool) -> None:
+def follow(
+    prefix: str, at: ClientOptions, *, since: Moment | None, limit: int, full: bool, stale: bool
+) -> None:
     """Print changes until interrupted. Raises OptionsError, CommandFailedError or EtcrayError."""
     if stale:
         raise OptionsError("--stale cannot be used with --follow")
@@ -53,7 +55,7 @@ def _start(client: Client, prefix: bytes, limit: int) -> int:
     return int(max(since, after_gaps))
 
 
-def _print(change: Change, at: At, full: bool) -> None:
+def _print(change: Change, at: ClientOptions, full: bool) -> None:
     row: dict[str, Any] = {
         "mod_revision": change.revision,
         "sub_revision": change.sub_revision,

@@ -9,9 +9,9 @@ import os
 import sys
 from typing import Any, Final
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.history.moments import Moment
-from etcray.cli.history.sql import Asked, ask, warn_of_gaps
+from etcray.cli.history.sql import QueryOptions, ask, warn_of_gaps
 from etcray.cli.output import print_json
 from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray.errors import OptionsError
@@ -39,7 +39,7 @@ _DIFF: Final = """SELECT key, change, old_value, new_value, old_mod_revision, ne
     FROM changes({first}, {last}) WHERE {condition} ORDER BY key"""
 
 
-def log(key: str, at: At, *, prefix: bool, limit: int, full: bool, stale: bool) -> None:
+def log(key: str, at: ClientOptions, *, prefix: bool, limit: int, full: bool, stale: bool) -> None:
     """Every change of a key, or of all keys with a prefix, the newest first."""
     condition, parameters = key_condition(os.fsencode(key), prefix=prefix)
     query = _LOG.format(condition=condition) + (f" LIMIT {limit}" if limit else "")
@@ -54,7 +54,9 @@ def log(key: str, at: At, *, prefix: bool, limit: int, full: bool, stale: bool) 
         say(f"no changes to {text_of(os.fsencode(key))} up to revision {revision}", sys.stderr)
 
 
-def diff(since: Moment, until: Moment | None, at: At, *, prefix: str, stat: bool, stale: bool) -> None:
+def diff(
+    since: Moment, until: Moment | None, at: ClientOptions, *, prefix: str, stat: bool, stale: bool
+) -> None:
     """The keys that differ between two revisions or times."""
     condition, parameters = key_condition(os.fsencode(prefix), prefix=True)
     first, last = (_revision(one, at, stale) for one in (since, until))
@@ -88,9 +90,11 @@ def key_condition(key: bytes, *, prefix: bool) -> tuple[str, list[Any]]:
     return ("key >= ?", [key]) if end == FROM_KEY_END else ("key >= ? AND key < ?", [key, end])
 
 
-def _rows(query: str, parameters: list[Any], at: At, stale: bool) -> tuple[list[dict[str, Any]], int]:
+def _rows(
+    query: str, parameters: list[Any], at: ClientOptions, stale: bool
+) -> tuple[list[dict[str, Any]], int]:
     with at.client() as client:
-        result = ask(client, query, parameters, Asked(stale, ROWS_MAX, client.timeout))
+        result = ask(client, query, parameters, QueryOptions(stale, ROWS_MAX, client.timeout))
     warn_of_gaps(result)
     table = result.arrow()
     rows = table.to_pylist()
@@ -100,7 +104,7 @@ def _rows(query: str, parameters: list[Any], at: At, stale: bool) -> tuple[list[
     return rows, result.revision
 
 
-def _revision(moment: Moment | None, at: At, stale: bool) -> int:
+def _revision(moment: Moment | None, at: ClientOptions, stale: bool) -> int:
     if moment is None:
         return _rows("SELECT 1", [], at, stale)[1]
     if isinstance(moment, int):
@@ -108,13 +112,13 @@ def _revision(moment: Moment | None, at: At, stale: bool) -> int:
     return int(_rows("SELECT revision_at(?) AS revision", [moment], at, stale)[0][0]["revision"])
 
 
-def _kubernetes_notes(rows: list[dict[str, Any]], at: At, stale: bool) -> dict[int, str]:
+def _kubernetes_notes(rows: list[dict[str, Any]], at: ClientOptions, stale: bool) -> dict[int, str]:
     """The field manager and changed fields of each revision of a Kubernetes object."""
     if not any(_kubernetes_object(row["value"], 0) for row in rows):
         return {}
     with at.client() as client:  # the first query has given the warnings
-        asked = Asked(stale, ROWS_MAX, client.timeout)
-        found = ask(client, _MANAGERS, [rows[-1]["key"], rows[-1]["mod_revision"]], asked)
+        query_options = QueryOptions(stale, ROWS_MAX, client.timeout)
+        found = ask(client, _MANAGERS, [rows[-1]["key"], rows[-1]["mod_revision"]], query_options)
     notes = {}
     for revision, manager, old, new in found:
         notes[revision] = f"  by {manager}" if manager else ""

@@ -9,14 +9,14 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from etcray.cli.client_options import At
-from etcray.cli.history.sql import Asked, ask
+from etcray.cli.client_options import ClientOptions
+from etcray.cli.history.sql import QueryOptions, ask
 from etcray.client import Client, Delete, ModRevision, Put
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.values import text_of
 
 
-def restore(key_at_revision: str, at: At, *, dry_run: bool, delete: bool) -> None:
+def restore(key_at_revision: str, at: ClientOptions, *, dry_run: bool, delete: bool) -> None:
     """Raises OptionsError, CommandFailedError if the key changed meanwhile, or EtcrayError."""
     key, revision = parse(key_at_revision)
     with at.client() as client:
@@ -28,7 +28,7 @@ def restore(key_at_revision: str, at: At, *, dry_run: bool, delete: bool) -> Non
         now = client.get(key)
         done = {"key": text_of(key), "from_revision": revision, "deleted": value is None}
         if dry_run:
-            _tell({**done, "dry_run": True}, value, at, "would be")
+            _print_result({**done, "dry_run": True}, value, at, "would be")
             return
         seen = now.mod_revision if now is not None else 0
         operation: Put | Delete = Delete(key) if value is None else Put(key, value)
@@ -38,7 +38,7 @@ def restore(key_at_revision: str, at: At, *, dry_run: bool, delete: bool) -> Non
                 f"{text_of(key)} was modified concurrently after revision {seen}: nothing was written. "
                 "Check it with `etcray log`, then retry"
             )
-        _tell({**done, "revision": result.revision}, value, at, "is")
+        _print_result({**done, "revision": result.revision}, value, at, "is")
 
 
 def parse(text: str) -> tuple[bytes, int]:
@@ -50,8 +50,8 @@ def parse(text: str) -> tuple[bytes, int]:
 
 
 def _value_at(client: Client, key: bytes, revision: int) -> bytes | None:
-    asked = Asked(stale=False, rows_max=1, timeout_seconds=client.timeout)
-    rows = ask(client, f"SELECT value FROM kv_at({revision}) WHERE key = ?", [key], asked).fetchall()
+    query_options = QueryOptions(stale=False, rows_max=1, timeout_seconds=client.timeout)
+    rows = ask(client, f"SELECT value FROM kv_at({revision}) WHERE key = ?", [key], query_options).fetchall()
     if rows and rows[0][0] is None:
         raise CommandFailedError(
             f"the value of {text_of(key)} at revision {revision} was erased or redacted: nothing was written"
@@ -59,7 +59,7 @@ def _value_at(client: Client, key: bytes, revision: int) -> bytes | None:
     return bytes(rows[0][0]) if rows else None
 
 
-def _tell(done: dict[str, Any], value: bytes | None, at: At, verb: str) -> None:
+def _print_result(done: dict[str, Any], value: bytes | None, at: ClientOptions, verb: str) -> None:
     what = (
         "deleted"
         if value is None

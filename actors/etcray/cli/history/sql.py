@@ -6,7 +6,7 @@ import re
 import sys
 from typing import Any, NamedTuple
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.history import tables
 from etcray.cli.interrupts import until_interrupted
 from etcray.client import Client
@@ -20,7 +20,7 @@ _NUMBER = re.compile(r"[-+]?(\d+|\d*\.\d+([eE][-+]?\d+)?)")
 Parameters = list[Any] | dict[str, Any]
 
 
-class Asked(NamedTuple):
+class QueryOptions(NamedTuple):
     """The options of a query."""
 
     stale: bool
@@ -29,13 +29,18 @@ class Asked(NamedTuple):
 
 
 def run(
-    text: str, parameters: list[str], output_format: str, output: str | None, at: At, asked: Asked
+    text: str,
+    parameters: list[str],
+    output_format: str,
+    output: str | None,
+    at: ClientOptions,
+    query_options: QueryOptions,
 ) -> None:
     """Run one query and print its result. Timing goes to standard error."""
     if not text.strip():
         raise OptionsError("no query was given")
     with until_interrupted(), at.client() as client:
-        result = ask(client, text, parse_parameters(parameters), asked)
+        result = ask(client, text, parse_parameters(parameters), query_options)
         tables.write(result.arrow(), output_format, output)
         if output_format == "table" or output is not None:
             say(summary(result), sys.stderr)
@@ -44,10 +49,14 @@ def run(
         warn_of_gaps(result)
 
 
-def ask(client: Client, text: str, parameters: Parameters, asked: Asked) -> SqlResult:
+def ask(client: Client, text: str, parameters: Parameters, query_options: QueryOptions) -> SqlResult:
     """Raises EtcrayError."""
     return client.sql(
-        text, parameters, stale=asked.stale, timeout=asked.timeout_seconds, rows_max=asked.rows_max
+        text,
+        parameters,
+        stale=query_options.stale,
+        timeout=query_options.timeout_seconds,
+        rows_max=query_options.rows_max,
     )
 
 

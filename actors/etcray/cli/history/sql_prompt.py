@@ -16,9 +16,9 @@ from prompt_toolkit.completion import WordCompleter
 from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.history import tables
-from etcray.cli.history.sql import Asked, ask, summary, warn_of_gaps
+from etcray.cli.history.sql import QueryOptions, ask, summary, warn_of_gaps
 from etcray.client import Client, EtcrayError
 from etcray.errors import OptionsError
 from etcray.support.terminal import say
@@ -43,19 +43,19 @@ compactions gaps requests raft_log("""
 class _Settings:
     """The settings that dot commands change."""
 
-    def __init__(self, asked: Asked) -> None:
-        self.asked = asked
+    def __init__(self, query_options: QueryOptions) -> None:
+        self.query_options = query_options
         self.format = "table"
 
 
-def run(at: At, asked: Asked) -> None:
+def run(at: ClientOptions, query_options: QueryOptions) -> None:
     """Run the prompt until Ctrl-D."""
-    settings = _Settings(asked)
+    settings = _Settings(query_options)
     with at.client() as client:
         session: PromptSession[str] = PromptSession(
             history=_history(),
             completer=WordCompleter(
-                [*KEYWORDS.split(), *TABLES.split(), *_columns(client, asked)], ignore_case=True
+                [*KEYWORDS.split(), *TABLES.split(), *_columns(client, query_options)], ignore_case=True
             ),
             complete_while_typing=False,
             multiline=True,
@@ -73,10 +73,10 @@ def run(at: At, asked: Asked) -> None:
             if text in (".quit", ".exit"):
                 return
             if text:
-                _obey(client, text, settings)
+                _execute(client, text, settings)
 
 
-def _obey(client: Client, text: str, settings: _Settings) -> None:
+def _execute(client: Client, text: str, settings: _Settings) -> None:
     """Run one line or query. Errors are printed, and the prompt continues."""
     try:
         if text.startswith("."):
@@ -87,7 +87,7 @@ def _obey(client: Client, text: str, settings: _Settings) -> None:
             query = text
         before = signal.signal(signal.SIGINT, signal.default_int_handler)
         try:
-            result = ask(client, query, [], settings.asked)
+            result = ask(client, query, [], settings.query_options)
             tables.write(result.arrow(), settings.format, None)
             print(summary(result))
             warn_of_gaps(result)
@@ -113,7 +113,7 @@ def _command(text: str, settings: _Settings) -> str | None:
             settings.format = chosen
             return None
         case [".stale", ("on" | "off") as chosen]:
-            settings.asked = settings.asked._replace(stale=chosen == "on")
+            settings.query_options = settings.query_options._replace(stale=chosen == "on")
             return None
     raise OptionsError(f"no such command: {text}. Type .help for a list")
 
@@ -137,10 +137,10 @@ def _keys() -> KeyBindings:
     return bindings
 
 
-def _columns(client: Client, asked: Asked) -> list[str]:
+def _columns(client: Client, query_options: QueryOptions) -> list[str]:
     """Names for completion. The prompt also starts while the history is unavailable."""
     try:
-        described = ask(client, "DESCRIBE history", [], asked._replace(stale=True)).arrow()
+        described = ask(client, "DESCRIBE history", [], query_options._replace(stale=True)).arrow()
     except EtcrayError as error:
         say(f"Error: {error}")
         return []

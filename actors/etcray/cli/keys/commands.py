@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import (
     Consistency,
@@ -52,14 +52,14 @@ def get(
         typer.Option("--consistency", help="l: linearizable. s: serializable (faster, may be stale)."),
     ] = Consistency.LINEARIZABLE,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Get a key or a range of keys."""
     from etcray.cli.keys import kv
 
     kv.get(
         kv.range_from(context.params),
-        kv.Shown(keys_only, count_only, print_value_only),
+        kv.PrintedParts(keys_only, count_only, print_value_only),
         at,
     )
 
@@ -80,7 +80,7 @@ def put(
         bool, typer.Option("--ignore-lease", help="Keep the key's current lease.")
     ] = False,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Write a key."""
     from etcray.cli.keys import kv
@@ -97,7 +97,7 @@ def delete(
     from_key: FromKey = False,
     prev_kv: PrevKv = False,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Delete a key or a range of keys."""
     from etcray.cli.keys import kv
@@ -111,7 +111,7 @@ def txn(
         bool, typer.Option("--interactive", "-i", help="Show prompts (the default on a terminal).")
     ] = False,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Run a transaction that is read from standard input.
 
@@ -160,7 +160,7 @@ def watch(
         typer.Option("--interactive", "-i", help="Read watch and progress commands from standard input."),
     ] = False,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Watch a key or a range of keys, until Ctrl-C."""
     from etcray.cli.keys import watch as program

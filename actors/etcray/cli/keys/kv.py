@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.keys.lease import lease_id_from
 from etcray.cli.keys.txn_grammar import parse_condition, split_operation
 from etcray.cli.output import pair_lines, result_json, result_lines
@@ -33,7 +33,7 @@ _SORT_TARGETS: Final[dict[str, SortTarget]] = {
 }
 
 
-class Shown(NamedTuple):
+class PrintedParts(NamedTuple):
     """Which parts of the pairs `get` prints."""
 
     keys_only: bool
@@ -62,31 +62,31 @@ class DeleteArguments(NamedTuple):
 # --- commands ---------------------------------------------------------------------------------
 
 
-def get(arguments: RangeArguments, shown: Shown, at: At) -> None:
+def get(arguments: RangeArguments, parts: PrintedParts, at: ClientOptions) -> None:
     with at.client() as client:
         result = client.range(arguments.key, arguments.range_end, **arguments.options)
-    if shown.count_only:
+    if parts.count_only:
         lines = [b"%d" % result.count]
-    elif shown.values_only:
+    elif parts.values_only:
         lines = [pair.value for pair in result.kvs]
     else:
         lines = [line for pair in result.kvs for line in pair_lines(pair)]
     at.answer(result_json(result) if at.json else None, lines)
 
 
-def put(arguments: PutArguments, at: At) -> None:
+def put(arguments: PutArguments, at: ClientOptions) -> None:
     with at.client() as client:
         result = client.put(arguments.key, arguments.value, **arguments.options)
     at.answer(result_json(result), result_lines(result))
 
 
-def delete(arguments: DeleteArguments, at: At) -> None:
+def delete(arguments: DeleteArguments, at: ClientOptions) -> None:
     with at.client() as client:
         result = client.delete(arguments.key, arguments.range_end, **arguments.options)
     at.answer(result_json(result), result_lines(result))
 
 
-def txn(interactive: bool, at: At, read_line: ReadLine) -> None:
+def txn(interactive: bool, at: ClientOptions, read_line: ReadLine) -> None:
     lines = (line.rstrip("\r\n") for line in sys.stdin)
     prompts = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
     sections: list[list[str]] = []

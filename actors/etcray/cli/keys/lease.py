@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.interrupts import until_interrupted
 from etcray.cli.option_classes import Commands
 from etcray.errors import OptionsError
@@ -40,7 +40,7 @@ def grant(
         str, typer.Option("--id", help="Lease ID (hexadecimal); 0 lets the server choose.")
     ] = "0",
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Create a lease."""
     with at.client() as client:
@@ -50,7 +50,7 @@ def grant(
 
 
 @lease_app.command()
-def revoke(lease_id: LeaseId, *, at: At) -> None:
+def revoke(lease_id: LeaseId, *, at: ClientOptions) -> None:
     """Revoke a lease and delete its keys."""
     number = lease_id_from(lease_id)
     with at.client() as client:
@@ -63,7 +63,7 @@ def keep_alive(
     lease_id: LeaseId,
     once: Annotated[bool, typer.Option("--once", help="Renew the lease once and exit.")] = False,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Renew a lease until Ctrl-C."""
     from etcray.client import LeaseLostError, NotFoundError
@@ -89,7 +89,7 @@ def timetolive(
     lease_id: LeaseId,
     keys: Annotated[bool, typer.Option("--keys", help="Also list the attached keys.")] = False,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Show the remaining TTL of a lease."""
     from etcray.cli.output import bytes_json
@@ -116,7 +116,7 @@ def timetolive(
 
 
 @lease_app.command(name="list")
-def list_leases(*, at: At) -> None:
+def list_leases(*, at: ClientOptions) -> None:
     """List the IDs of all leases."""
     with at.client() as client:
         found = client.leases()

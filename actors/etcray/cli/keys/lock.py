@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.interrupts import until_interrupted
 from etcray.cli.option_classes import Commands
 from etcray.errors import OptionsError
@@ -43,7 +43,7 @@ def lock(
         ),
     ] = 10,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Hold a lock while a command runs, or until Ctrl-C.
 
@@ -106,7 +106,7 @@ def elect(
         bool, typer.Option("--listen", "-l", help="Observe the election without campaigning.")
     ] = False,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Campaign in an election and lead until Ctrl-C, or observe an election."""
     if listen and proposal is not None:
@@ -126,7 +126,7 @@ def elect(
                 election.lost.wait()
 
 
-def _show(leader: KeyValue, at: At) -> None:
+def _show(leader: KeyValue, at: ClientOptions) -> None:
     from etcray.cli.output import pair_json, pair_lines
 
     at.answer(pair_json(leader), pair_lines(leader))

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.keys.queue import client_of
 from etcray.cli.option_classes import Commands
 from etcray.errors import CommandFailedError, OptionsError
@@ -20,7 +20,7 @@ app.add_typer(map_app, name="map")
 
 
 @map_app.command(name="ls")
-def list_maps(*, at: At) -> None:
+def list_maps(*, at: ClientOptions) -> None:
     """List all jobs, with their progress, durations and errors."""
     from etcray.cli.output import columns
     from etcray.client.core import steps
@@ -50,7 +50,7 @@ def list_maps(*, at: At) -> None:
 def remove_map(
     name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the job.", show_default=False)],
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Delete a job with its results and files. A run that is under way fails. If half of the quota is used,
     the store is compacted."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.option_classes import Commands
 from etcray.errors import CommandFailedError, OptionsError
 
@@ -27,7 +27,7 @@ def _queue(client: Client, name: str) -> Queue[object]:
     return client.queue(name)
 
 
-def client_of(at: At) -> Client:
+def client_of(at: ClientOptions) -> Client:
     """A client whose retries end within --command-timeout."""
     client = at.client()
     client._objects.retry_seconds = client.timeout / 2
@@ -54,7 +54,7 @@ def _table(queues: list[QueueStats]) -> list[str]:
 
 
 @queue_app.command(name="ls")
-def list_queues(*, at: At) -> None:
+def list_queues(*, at: ClientOptions) -> None:
     """List all queues, with their numbers of ready, delayed, active and dead items."""
     with client_of(at) as client:
         queues = [client.queue(name).stats() for name in client.queues()]
@@ -66,7 +66,7 @@ def stats(
     name: QueueName,
     limit: Annotated[int, typer.Option("--limit", min=1, help="Show at most this many dead letters.")] = 20,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Show one queue, and its oldest dead letters with their errors."""
     from etcray.cli.output import columns
@@ -90,7 +90,7 @@ def retry(
         typer.Argument(metavar="[ID]...", help="Dead letters to retry. Default: all.", show_default=False),
     ] = None,
     *,
-    at: At,
+    at: ClientOptions,
 ) -> None:
     """Return dead letters to the queue, with a new set of attempts."""
     with client_of(at) as client:

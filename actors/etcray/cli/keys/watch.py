@@ -8,7 +8,7 @@ import sys
 import threading
 from typing import Any, Final, NamedTuple
 
-from etcray.cli.client_options import At
+from etcray.cli.client_options import ClientOptions
 from etcray.cli.interrupts import until_interrupted
 from etcray.cli.keys.kv import Parameters, ReadLine, key_of, range_end_of
 from etcray.cli.keys.txn_grammar import split_operation
@@ -55,13 +55,13 @@ def arguments_from(parameters: Parameters) -> WatchArguments:
     return WatchArguments(key_of(parameters), range_end_of(parameters), options, list(command or ()))
 
 
-def watch(arguments: WatchArguments, at: At) -> None:
+def watch(arguments: WatchArguments, at: ClientOptions) -> None:
     """Watch until interrupted. Raises the error that ended the watch."""
     with until_interrupted(), at.client() as client, _open(client, arguments) as opened:
         _follow(opened, arguments, at)
 
 
-def interactive(at: At, read_line: ReadLine) -> None:
+def interactive(at: ClientOptions, read_line: ReadLine) -> None:
     """Run the `watch` and `progress` lines of standard input. An invalid line or a failed watch is reported
     on standard error, and the other watches continue."""
     with until_interrupted(), at.client() as client:
@@ -72,7 +72,7 @@ def interactive(at: At, read_line: ReadLine) -> None:
                 say(f"Error: {error}", sys.stderr)
 
 
-def _run_line(client: Client, line: str, read_line: ReadLine, at: At) -> None:
+def _run_line(client: Client, line: str, read_line: ReadLine, at: ClientOptions) -> None:
     if not line:
         return
     try:
@@ -90,15 +90,15 @@ def _run_line(client: Client, line: str, read_line: ReadLine, at: At) -> None:
         raise OptionsError(f"{line!r}: {error}") from error
     arguments = arguments_from(parameters)
     opened = _open(client, arguments)
-    follower = threading.Thread(target=_follow_in_thread, args=(opened, arguments, at), daemon=True)
-    follower.start()
+    reader = threading.Thread(target=_follow_in_thread, args=(opened, arguments, at), daemon=True)
+    reader.start()
 
 
 def _open(client: Client, arguments: WatchArguments) -> Watch:
     return client.watch(arguments.key, arguments.range_end, **arguments.options)
 
 
-def _follow_in_thread(opened: Watch, arguments: WatchArguments, at: At) -> None:
+def _follow_in_thread(opened: Watch, arguments: WatchArguments, at: ClientOptions) -> None:
     try:
         _follow(opened, arguments, at)
     except WatchCancelledError:
@@ -107,7 +107,7 @@ def _follow_in_thread(opened: Watch, arguments: WatchArguments, at: At) -> None:
         say(f"Error: {error}", sys.stderr)
 
 
-def _follow(opened: Watch, arguments: WatchArguments, at: At) -> None:
+def _follow(opened: Watch, arguments: WatchArguments, at: ClientOptions) -> None:
     while True:
         batch = opened.next_batch()
         assert batch is not None, "a wait without a limit came back empty"

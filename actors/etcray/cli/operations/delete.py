@@ -8,11 +8,11 @@ from typing import Annotated
 import typer
 
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Answering, DataDirectory, Name
+from etcray.cli.options import DataDirectory, Name, OutputOptions
 from etcray.config.option_table import OPTIONS, UNSET
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.protocol.spec import NAME
-from etcray.support.job_paths import lasting
+from etcray.support.job_paths import persistent_path
 
 app = Commands()
 
@@ -41,7 +41,7 @@ def delete(
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     *,
-    at: Answering,
+    at: OutputOptions,
 ) -> None:
     """Delete a stopped cluster's data on all nodes.
 
@@ -64,7 +64,7 @@ def delete(
     chosen = None if cluster_id is None else OPTIONS["cluster-id"].read(cluster_id)
     with redirect_stdout(sys.stderr):  # Ray prints there
         kept = deleting.delete(
-            lasting(data_dir) / name, address, confirm, cluster_id=chosen, only_replaced=replaced
+            persistent_path(data_dir) / name, address, confirm, cluster_id=chosen, only_replaced=replaced
         )
     lines = ["nothing to delete" if kept is None else "deleted"]
     lines += [f"kept, because etcray did not write it: {path}" for path in kept or ()]

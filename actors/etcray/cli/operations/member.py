@@ -30,7 +30,7 @@ app.add_typer(member_app, name="member")
 
 
 @dataclass(frozen=True)
-class Changing(Running):
+class MemberChangeOptions(Running):
     """The options of commands that change a running cluster's members."""
 
     timeout: Annotated[float, duration_option("--timeout", help="Timeout: 2m, 90s, or seconds.")] = 120.0
@@ -47,14 +47,14 @@ def resize(
         int, typer.Argument(metavar="N", help="Number of voting members: 1, 3, 5 or 7.", show_default=False)
     ],
     *,
-    at: Changing,
+    at: MemberChangeOptions,
 ) -> None:
     """Resize a running cluster to N voting members. New members join as learners and are then promoted."""
     _show(at, lambda cluster: cluster.resize(nodes, timeout=at.timeout, tell=at.tell))
 
 
 @app.command()
-def move_leader(to: Member, *, at: Changing) -> None:
+def move_leader(to: Member, *, at: MemberChangeOptions) -> None:
     """Transfer leadership to another member."""
     _show(at, lambda cluster: cluster.move_leader(to, timeout=at.timeout, tell=at.tell))
 
@@ -77,7 +77,7 @@ def add(
         bool, typer.Option("--learner", help="Keep it as a learner (non-voting member).")
     ] = False,
     *,
-    at: Changing,
+    at: MemberChangeOptions,
 ) -> None:
     """Add a member as a learner, start it, and promote it once it has caught up."""
     _show(
@@ -86,7 +86,7 @@ def add(
 
 
 @member_app.command()
-def remove(which: Member, *, at: Changing) -> None:
+def remove(which: Member, *, at: MemberChangeOptions) -> None:
     """Remove a member and set its directory aside. A leader transfers leadership first."""
     _show(at, lambda cluster: cluster.remove_member(which, timeout=at.timeout, tell=at.tell))
 
@@ -101,14 +101,14 @@ def replace(
         ),
     ] = None,
     *,
-    at: Changing,
+    at: MemberChangeOptions,
 ) -> None:
     """Replace a member: add a new one, and remove the old one once the new one is a voter."""
     _show(at, lambda cluster: cluster.replace_member(which, member_name, timeout=at.timeout, tell=at.tell))
 
 
 @member_app.command()
-def promote(which: Member, *, at: Changing) -> None:
+def promote(which: Member, *, at: MemberChangeOptions) -> None:
     """Promote a learner to a voter once it has caught up."""
     _show(at, lambda cluster: cluster.promote_member(which, timeout=at.timeout, tell=at.tell))
 
@@ -120,7 +120,7 @@ def update(
         str, typer.Option("--peer-urls", help="Comma-separated peer URLs.", show_default=False)
     ],
     *,
-    at: Changing,
+    at: MemberChangeOptions,
 ) -> None:
     """Update the peer URLs in the member list. etcray does not use them to connect members."""
     _show(at, lambda cluster: cluster.update_member(which, peer_urls.split(","), timeout=at.timeout))
@@ -136,7 +136,7 @@ def restart(
         ),
     ] = False,
     *,
-    at: Changing,
+    at: MemberChangeOptions,
 ) -> None:
     """Do a rolling restart of all processes, for example to upgrade, while the cluster serves clients.
 

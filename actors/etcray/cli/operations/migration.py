@@ -34,12 +34,12 @@ class Display:
     def can_move(self, revision: int) -> bool:
         return self._movable_at == revision != 0
 
-    def tell(self, message: str) -> None:
+    def report(self, message: str) -> None:
         self._movable_at = 0
         say(message, sys.stderr if self._as_json else None)
         sys.stdout.flush()
 
-    def report(self, status: Status) -> bool:
+    def on_status(self, status: Status) -> bool:
         """Returns whether the command is done."""
         if status != self._last or status.can_move != self.can_move(status.revision):
             if self._as_json:
@@ -111,16 +111,16 @@ def run(
     migration = Migration(
         source,
         target,
-        display.tell,
+        display.report,
         keep_revisions=not allow_lower_revision,
         revision_gap_max=max_revision_gap,
         replays_all=replays_all,
     )
     with until_interrupted(), source, target, migration:
         if migration.source_has_users():
-            display.tell("users and roles are not copied: create them with `etcray user` and `etcray role`")
+            display.report("users and roles are not copied: create them with `etcray user` and `etcray role`")
         migration.copy(overwrite=overwrite)
-        migration.follow(display.report)
+        migration.follow(display.on_status)
     if not display.can_move(migration.revision):
         say(
             "warning: the target is not verified against the source's latest state. Before you move clients, "

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from etcray.cli.client_options import PatientAt, client_of, login_of
+from etcray.cli.client_options import SlowClientOptions, client_of, login_of
 from etcray.mirror import BACKLOG_REVISIONS_MAX
 from etcray.operations.migration import REVISION_GAP_MAX
 
@@ -57,7 +57,7 @@ def migrate(
         ),
     ] = "skip",
     *,
-    at: PatientAt,
+    at: SlowClientOptions,
 ) -> None:
     """Copy a running etcd into this cluster, follow it, verify the copy, and say when clients can be moved.
 

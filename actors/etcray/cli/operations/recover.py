@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Answering, DataDirectory, Name
-from etcray.support.job_paths import lasting
+from etcray.cli.options import DataDirectory, Name, OutputOptions
+from etcray.support.job_paths import persistent_path
 
 if TYPE_CHECKING:
-    from etcray.operations.recovery import Prospect
+    from etcray.operations.recovery import RecoveryPlan
     from etcray_storage.recover import Survivor
 
 NOTHING_DONE: Final = "Nothing was changed. Run the same command with --yes to recover"
@@ -28,7 +28,7 @@ def recover(
         bool, typer.Option("--yes", help="Recover. Without this option, only print the plan.")
     ] = False,
     *,
-    at: Answering,
+    at: OutputOptions,
 ) -> None:
     """Recover from the loss of a quorum: the member with the longest log becomes the only member.
 
@@ -37,37 +37,37 @@ def recover(
     """
     from etcray.operations.recovery import Recovery
 
-    directory = lasting(data_dir) / name
+    directory = persistent_path(data_dir) / name
     recovery = Recovery(directory, name)
     try:
-        prospect = recovery.look()
+        plan = recovery.make_plan()
         if yes:
-            recovery.carry_out(prospect)
+            recovery.carry_out(plan)
     finally:
         recovery.close()
     of_name = "" if name == "default" else f" --name {name}"
     of_directory = "" if data_dir == "./etcray-data" else f" --data-dir {data_dir}"
-    next_steps = _next_steps(prospect, of_name, of_directory) if yes else [NOTHING_DONE]
-    content = {**_as_json(prospect), "recovered": yes, "notes": recovery.notes}
-    at.answer(content, [*_lines(prospect), *recovery.notes, *next_steps])
+    next_steps = _next_steps(plan, of_name, of_directory) if yes else [NOTHING_DONE]
+    content = {**_as_json(plan), "recovered": yes, "notes": recovery.notes}
+    at.answer(content, [*_lines(plan), *recovery.notes, *next_steps])
 
 
-def _next_steps(prospect: Prospect, of_name: str, of_directory: str) -> list[str]:
+def _next_steps(plan: RecoveryPlan, of_name: str, of_directory: str) -> list[str]:
     from etcray.protocol.spec import VOTERS
 
-    voters = len([member for member in prospect.chosen.members if not member.is_learner])
+    voters = len([member for member in plan.chosen.members if not member.is_learner])
     size = min(count for count in VOTERS if count >= min(voters, max(VOTERS)))
-    of_ray = " --address auto" if any(member.pin for member in prospect.cluster.members) else ""
+    of_ray = " --address auto" if any(member.pin for member in plan.cluster.members) else ""
     start = f"etcray up{of_ray}{of_name}{of_directory}"
     return [
-        f"{prospect.chosen.name} is the only member now. Start it with `{start}`",
+        f"{plan.chosen.name} is the only member now. Start it with `{start}`",
         f"Then add members with `etcray resize {size}{of_name}`",
     ]
 
 
-def _lines(prospect: Prospect) -> list[str]:
-    chosen, loss = prospect.chosen, prospect.loss
-    lines = [f"{survivor.name}: {_described(survivor)}" for survivor in prospect.survivors]
+def _lines(plan: RecoveryPlan) -> list[str]:
+    chosen, loss = plan.chosen, plan.loss
+    lines = [f"{survivor.name}: {_described(survivor)}" for survivor in plan.survivors]
     lines += [f"{voter.name or format(voter.id, 'x')}: lost" for voter in loss.lost_voters]
     lines.append(
         f"{chosen.name} has the longest log: entry {chosen.last_index} of term "
@@ -103,13 +103,13 @@ def _when(survivor: Survivor) -> str:
     return time.strftime(", written %Y-%m-%d %H:%M:%S", time.localtime(survivor.time_ms / 1000))
 
 
-def _as_json(prospect: Prospect) -> dict[str, Any]:
+def _as_json(plan: RecoveryPlan) -> dict[str, Any]:
     return {
-        "name": prospect.cluster.name,
-        "chosen": prospect.chosen.name,
-        "may_lose_writes": prospect.loss.is_possible,
-        "unconfirmed_entries": prospect.loss.unconfirmed,
-        "lost": [{"id": f"{voter.id:x}", "name": voter.name} for voter in prospect.loss.lost_voters],
+        "name": plan.cluster.name,
+        "chosen": plan.chosen.name,
+        "may_lose_writes": plan.loss.is_possible,
+        "unconfirmed_entries": plan.loss.unconfirmed,
+        "lost": [{"id": f"{voter.id:x}", "name": voter.name} for voter in plan.loss.lost_voters],
         "survivors": [
             {
                 "id": f"{survivor.member_id:x}",
@@ -122,6 +122,6 @@ def _as_json(prospect: Prospect) -> dict[str, Any]:
                 "revision": survivor.revision,
                 "time_ms": survivor.time_ms,
             }
-            for survivor in prospect.survivors
+            for survivor in plan.survivors
         ],
     }

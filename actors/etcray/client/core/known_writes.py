@@ -20,14 +20,14 @@ listeners: tuple[tuple[bytes, Callable[[int | None], None]], ...] = ()
 def note(call: calls.Call[Any]) -> None:
     """Call this when a call has ended, also if it failed: a write without an answer may have been applied."""
     if listeners and (ranges := caching.written_ranges(call)):
-        for prefix, tell in listeners:
+        for prefix, notify in listeners:
             if any(caching.overlaps(prefix, key, range_end) for key, range_end in ranges):
-                tell(None)
+                notify(None)
 
 
 def note_events(batch: WatchBatch) -> None:
     """Call this before a watch hands out the batch."""
-    for prefix, tell in listeners:
+    for prefix, notify in listeners:
         last = next((event for event in reversed(batch.events) if event.key.startswith(prefix)), None)
         if last is not None:
-            tell(last.revision)
+            notify(last.revision)

@@ -152,7 +152,7 @@ async def _probe(checks: Checks, conditions: Conditions | None, request: HttpReq
     return text_response(200, (text if "verbose" in query else "") + "ok")
 
 
-async def tell_version(_: HttpRequest) -> HttpResponse:
+async def serve_version(_: HttpRequest) -> HttpResponse:
     fields = {"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION, "storage": STORAGE_VERSION}
     return json_response(200, fields)
 

@@ -75,7 +75,7 @@ Admission = Callable[[Call], Awaitable[None] | None]
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Gate(Application):
+class SharedCallState(Application):
     """The state that all calls of a gateway share: admission, deadlines, and the budget for partial
     messages.
     """
@@ -119,19 +119,19 @@ class CallStream(Stream, Limited):
         "_inflate",
         "_stands_for",
         "call",
-        "gate",
         "head_sent",
         "sent_bytes",
+        "shared",
         "task",
     )
 
     def __init__(
-        self, connection: Http2, number: int, gate: Gate, call: Call, inflate: Decompressor | None,
-        seconds: float | None,
+        self, connection: Http2, number: int, shared: SharedCallState, call: Call,
+        inflate: Decompressor | None, seconds: float | None,
     ) -> None:  # fmt: skip
         super().__init__(connection, number)
         self.call = call
-        self.gate = gate
+        self.shared = shared
         self._inflate = inflate
         self._deframer: Deframer | None = None
         """Made when it is needed: most requests arrive in one piece."""
@@ -140,10 +140,10 @@ class CallStream(Stream, Limited):
         self._incomplete_bytes = 0
         self._stands_for: i64 = call.tally.begin()
         """The weight of its duration in the histogram; negative once its end is counted."""
-        self._began_at = monotonic() if self._stands_for or gate.audit is not None else 0.0
+        self._began_at = monotonic() if self._stands_for or shared.audit is not None else 0.0
         self.sent_bytes: i64 = 0
         """The size of the messages sent."""
-        self._deadline: Deadline | None = None if seconds is None else gate.deadlines.after(seconds, self)
+        self._deadline: Deadline | None = None if seconds is None else shared.deadlines.after(seconds, self)
 
     def abandoned(self) -> None:
         self.finish()
@@ -156,9 +156,9 @@ class CallStream(Stream, Limited):
             self.call.tally.end(code)
             if times:
                 self.call.tally.took.note(monotonic() - self._began_at, times)
-            if self.gate.audit is not None:
+            if self.shared.audit is not None:
                 seconds = monotonic() - self._began_at
-                self.gate.audit(self.call, self.whole_request(), self.sent_bytes, seconds, code)
+                self.shared.audit(self.call, self.whole_request(), self.sent_bytes, seconds, code)
 
     def whole_request(self) -> bytes:
         """Return the request of a unary call; empty for a stream."""
@@ -170,7 +170,7 @@ class CallStream(Stream, Limited):
             self._deframer = Deframer(self._inflate)
         messages = self._deframer.feed(data)
         self._account(self._deframer.incomplete_bytes)
-        if self.gate.incomplete_bytes > self.gate.incomplete_bytes_max and self._incomplete_bytes:
+        if self.shared.incomplete_bytes > self.shared.incomplete_bytes_max and self._incomplete_bytes:
             raise error_by_number(REQUEST_TOO_MANY_REQUESTS.number)
         return messages
 
@@ -179,7 +179,7 @@ class CallStream(Stream, Limited):
         return self._deframer is not None and self._deframer.incomplete_bytes > 0
 
     def _account(self, incomplete_bytes: int) -> None:
-        self.gate.incomplete_bytes += incomplete_bytes - self._incomplete_bytes
+        self.shared.incomplete_bytes += incomplete_bytes - self._incomplete_bytes
         self._incomplete_bytes = incomplete_bytes
 
     def deadline_passed(self) -> None:
@@ -228,10 +228,10 @@ class RequestsStream(CallStream):
     __slots__ = ("_held_bytes", "_message_bytes", "messages")
 
     def __init__(
-        self, connection: Http2, number: int, gate: Gate, call: Call, inflate: Decompressor | None,
-        seconds: float | None,
+        self, connection: Http2, number: int, shared: SharedCallState, call: Call,
+        inflate: Decompressor | None, seconds: float | None,
     ) -> None:  # fmt: skip
-        super().__init__(connection, number, gate, call, inflate, seconds)
+        super().__init__(connection, number, shared, call, inflate, seconds)
         self.messages: deque[bytes] = deque()
         """The queued requests; see `take_message`."""
         self._message_bytes = 0
@@ -263,8 +263,8 @@ class RequestsStream(CallStream):
     def take_message(self) -> bytes:
         message = self.messages.popleft()
         self._message_bytes -= len(message)
-        if self.gate.audit is not None:
-            self.gate.audit(self.call, message, 0, 0.0, OK)
+        if self.shared.audit is not None:
+            self.shared.audit(self.call, message, 0, 0.0, OK)
         return message
 
     def release(self) -> None:

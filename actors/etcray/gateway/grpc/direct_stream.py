@@ -19,7 +19,7 @@ from typing import final
 
 from mypy_extensions import mypyc_attr, trait
 
-from etcray.gateway.grpc.calls import Call, Gate, RequestsStream
+from etcray.gateway.grpc.calls import Call, RequestsStream, SharedCallState
 from etcray.gateway.grpc.framing import HEADERS, Decompressor, frames, whole_message
 from etcray.gateway.grpc.tally import OK
 from etcray.gateway.http.http2 import Http2
@@ -104,9 +104,14 @@ class DirectStream(RequestsStream, Responses):
     __slots__ = ("_is_behind", "_is_over", "_knows_end", "_session")
 
     def __init__(
-        self, connection: Http2, number: int, gate: Gate, method: DirectStreamMethod, seconds: float | None
+        self,
+        connection: Http2,
+        number: int,
+        shared: SharedCallState,
+        method: DirectStreamMethod,
+        seconds: float | None,
     ) -> None:
-        super().__init__(connection, number, gate, method.call, method.inflate, seconds)
+        super().__init__(connection, number, shared, method.call, method.inflate, seconds)
         self._knows_end = False
         """`requests_ended` has been called."""
         self._is_behind = False
@@ -123,8 +128,8 @@ class DirectStream(RequestsStream, Responses):
             return
         self.call.tally.received += 1
         self.consume(len(data))
-        if self.gate.audit is not None:
-            self.gate.audit(self.call, message, 0, 0.0, OK)
+        if self.shared.audit is not None:
+            self.shared.audit(self.call, message, 0, 0.0, OK)
         try:
             self._session.take(message)
         except EtcdError as error:
@@ -175,8 +180,8 @@ class DirectStream(RequestsStream, Responses):
     def is_behind(self) -> bool:
         return self._is_behind
 
-    def settle(self) -> None:
-        super().settle()
+    def on_drained(self) -> None:
+        super().on_drained()
         if self._is_behind:
             self._is_behind = False
             asyncio.get_running_loop().call_soon(self._taken)  # the connection is in the middle of sending

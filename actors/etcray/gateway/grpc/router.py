@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from etcray.gateway.grpc.calls import Admission, Audit, Call, Gate
+from etcray.gateway.grpc.calls import Admission, Audit, Call, SharedCallState
 from etcray.gateway.grpc.direct_stream import DirectStream, DirectStreamHandler, DirectStreamMethod
 from etcray.gateway.grpc.framing import find_decompressor, parse_timeout, status_trailers
 from etcray.gateway.grpc.streaming_call import (
@@ -36,7 +36,7 @@ PlainHandler = Callable[[HttpRequest], Awaitable[HttpResponse]]
 ExchangeFinder = Callable[[HttpRequest], Exchange | HttpResponse]
 
 
-class Router(Gate):
+class Router(SharedCallState):
     """The `Application` that dispatches requests to the registered methods."""
 
     def __init__(

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 
-from etcray.gateway.grpc.calls import Call, Gate, RequestsStream
+from etcray.gateway.grpc.calls import Call, RequestsStream, SharedCallState
 from etcray.gateway.grpc.direct_stream import DirectStreamHandler, GatheredResponses, StreamSession
 from etcray.gateway.grpc.framing import HEADERS, Decompressor, frame
 from etcray.gateway.grpc.tally import OK
@@ -86,10 +86,10 @@ class StreamingCall(RequestsStream):
     __slots__ = ("_arrived", "_handler")
 
     def __init__(
-        self, connection: Http2, number: int, gate: Gate, call: Call, handler: StreamHandler,
+        self, connection: Http2, number: int, shared: SharedCallState, call: Call, handler: StreamHandler,
         inflate: Decompressor | None, seconds: float | None,
     ) -> None:  # fmt: skip
-        super().__init__(connection, number, gate, call, inflate, seconds)
+        super().__init__(connection, number, shared, call, inflate, seconds)
         self._handler = handler
         self._arrived = asyncio.Event()
         self.task = asyncio.get_running_loop().create_task(self._answer())
@@ -111,7 +111,7 @@ class StreamingCall(RequestsStream):
 
     async def _answer(self) -> None:
         try:
-            await self.gate.admit(self.call)
+            await self.shared.admit(self.call)
             async with aclosing(self._handler(self._requests(), self.call)) as responses:
                 async for response in responses:
                     if not self.head_sent:

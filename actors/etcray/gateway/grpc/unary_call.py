@@ -17,7 +17,7 @@ from typing import final
 
 from mypy_extensions import trait
 
-from etcray.gateway.grpc.calls import Call, CallStream, Gate
+from etcray.gateway.grpc.calls import Call, CallStream, SharedCallState
 from etcray.gateway.grpc.framing import HEADERS, Decompressor, whole_message
 from etcray.gateway.grpc.tally import OK
 from etcray.gateway.http.http2 import Http2
@@ -148,9 +148,14 @@ class UnaryCall(CallStream, Responder):
     __slots__ = ("_is_over", "_method", "_request")
 
     def __init__(
-        self, connection: Http2, number: int, gate: Gate, method: UnaryMethod, seconds: float | None
+        self,
+        connection: Http2,
+        number: int,
+        shared: SharedCallState,
+        method: UnaryMethod,
+        seconds: float | None,
     ) -> None:
-        super().__init__(connection, number, gate, method.call, method.inflate, seconds)
+        super().__init__(connection, number, shared, method.call, method.inflate, seconds)
         self._method = method
         self._request: bytes | None = None
         self._is_over = False
@@ -180,7 +185,7 @@ class UnaryCall(CallStream, Responder):
         if request is None or self.is_inside_message:
             self.fail(EtcdError(Code.INTERNAL, "grpc: the request ended inside a message"))
             return
-        admission = self.gate.admission(self.call)
+        admission = self.shared.admission(self.call)
         direct = self._method.direct
         if direct is None or admission is not None:
             self.task = asyncio.get_running_loop().create_task(self._answer(request, admission))

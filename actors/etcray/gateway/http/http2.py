@@ -23,12 +23,12 @@ from etcray.gateway.http.header_compression import LIST_BYTES_MAX, Fields, Heade
 from etcray.gateway.http.http2_streams import (
     CONNECTION_WINDOW_BYTES,
     STREAM_WINDOW_BYTES,
-    Answering,
+    Http2Writer,
     RateLimit,
     Stream,
 )
-from etcray.gateway.http.messages import Exchange, HttpRequest, HttpResponse, Outlet
-from etcray.gateway.http.request_head import AlikeHeads, RequestHead, is_trailers
+from etcray.gateway.http.messages import ConnectionWriter, Exchange, HttpRequest, HttpResponse
+from etcray.gateway.http.request_head import HeadCache, RequestHead, is_trailers
 from etcray.protocol import http2_frames as frames
 from etcray.protocol.http2_frames import Fault
 
@@ -76,10 +76,10 @@ class Application:
 
 
 @final
-class Http2(Answering):
+class Http2(Http2Writer):
     """One connection."""
 
-    def __init__(self, owner: Outlet, application: Application) -> None:
+    def __init__(self, owner: ConnectionWriter, application: Application) -> None:
         super().__init__(owner)
         self.peer = owner.peer
         self.application = application
@@ -94,7 +94,7 @@ class Http2(Answering):
         self._decoder = HeaderDecoder()
         self._heads: dict[bytes, RequestHead] = {}
         """Parsed heads by header block, valid until the HPACK table changes."""
-        self._alike = AlikeHeads()
+        self._head_cache = HeadCache()
         self._block = b""
         self._block_stream = 0
         """The stream whose block of header fields is not complete; 0 if there is none."""
@@ -269,7 +269,7 @@ class Http2(Answering):
         """None if the request is refused for its header fields."""
         fields = self._decode(block)
         too_large = self._decoder.is_too_large
-        head = None if too_large else self._alike.read(fields, self._decoder.list_bytes)
+        head = None if too_large else self._head_cache.read(fields, self._decoder.list_bytes)
         if head is None:  # as grpc-go answers it
             self.fail(number, frames.FRAME_SIZE_ERROR if too_large else frames.PROTOCOL_ERROR)
         elif self._decoder.is_steady:

@@ -17,7 +17,7 @@ from librt.strings import BytesWriter, write_i32_be, write_i64_be
 from mypy_extensions import i64, mypyc_attr
 
 from etcray.gateway.http.header_compression import HeaderEncoder
-from etcray.gateway.http.messages import Outlet
+from etcray.gateway.http.messages import ConnectionWriter
 from etcray.protocol import http2_frames as frames
 from etcray_storage import limits
 
@@ -76,7 +76,7 @@ class Stream:
         "unconsumed_bytes",
     )
 
-    def __init__(self, connection: Answering, number: int) -> None:
+    def __init__(self, connection: Http2Writer, number: int) -> None:
         self._connection = connection
         self._drained: asyncio.Future[None] | None = None
         self.number = number
@@ -149,7 +149,7 @@ class Stream:
                 self._drained = asyncio.get_running_loop().create_future()
             await asyncio.shield(self._drained)
 
-    def settle(self) -> None:
+    def on_drained(self) -> None:
         """Called by the connection when the queue is empty or discarded."""
         self.queue = None
         if self._drained is not None:
@@ -159,10 +159,10 @@ class Stream:
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Answering:
+class Http2Writer:
     """The writing half of a connection. The reading half, a subclass, adds streams to `live`."""
 
-    def __init__(self, owner: Outlet) -> None:
+    def __init__(self, owner: ConnectionWriter) -> None:
         self._owner = owner
         self._loop = asyncio.get_running_loop()
         self.live: dict[int, Stream] = {}
@@ -290,7 +290,7 @@ class Answering:
                 if stream.send_window > 0:
                     sending[number] = stream
                 continue
-            stream.settle()
+            stream.on_drained()
             if stream.trailers is not None:
                 self._end(stream, stream.trailers)
 
@@ -345,7 +345,7 @@ class Answering:
             del self.live[stream.number]
         if self.sending:
             self.sending.pop(stream.number, None)
-        stream.settle()
+        stream.on_drained()
         self.give_back(stream.unconsumed_bytes)
 
     # --- windows of the client --------------------------------------------------------------------

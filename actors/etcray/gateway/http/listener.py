@@ -28,7 +28,7 @@ HEAD_SECONDS_MAX: Final = 30.0
 """How long an HTTP/1.1 connection may take for a request head, or stay silent between requests."""
 REFUSED_PEERS_MAX: Final = 10
 """Addresses in one log line about refused connections."""
-LOOKED_AT_ONCE: Final = 256
+POLLED_AT_ONCE: Final = 256
 """Connections that are checked for vanished clients before the task yields."""
 
 
@@ -240,7 +240,7 @@ class HttpServer:
         self.connections: set[Connection] = set()
         self._listener: asyncio.Server | None = None
         self._all_closed = asyncio.Event()
-        self._looking: asyncio.Task[None] | None = None
+        self._polling: asyncio.Task[None] | None = None
 
     async def listen(self, host: str, port: int) -> int:
         """Bind this host only, and return the port; the system chooses one for port 0. Raises
@@ -254,7 +254,7 @@ class HttpServer:
             )
         except OSError as error:
             raise ListenError(listen_advice(host, port, error)) from error
-        self._looking = loop.create_task(self._look_for_vanished())
+        self._polling = loop.create_task(self._poll_for_vanished())
         bound: int = self._listener.sockets[0].getsockname()[1]
         return bound
 
@@ -271,8 +271,8 @@ class HttpServer:
         if self._listener is not None:
             self._listener.close()
             self._listener = None
-        if self._looking is not None:
-            self._looking.cancel()
+        if self._polling is not None:
+            self._polling.cancel()
         for connection in list(self.connections):
             connection.shut_down()
         try:
@@ -284,12 +284,12 @@ class HttpServer:
             for connection in list(self.connections):
                 connection.abort()
 
-    async def _look_for_vanished(self) -> None:
+    async def _poll_for_vanished(self) -> None:
         while True:
-            await asyncio.sleep(vanished.LOOK_SECONDS)
+            await asyncio.sleep(vanished.POLL_SECONDS)
             for number, connection in enumerate(list(self.connections), 1):
                 connection.end_if_vanished()
-                if number % LOOKED_AT_ONCE == 0:
+                if number % POLLED_AT_ONCE == 0:
                     await asyncio.sleep(0)
 
     def admit(self, connection: Connection) -> bool:

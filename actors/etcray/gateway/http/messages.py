@@ -87,7 +87,7 @@ class ConnectionProtocol(Protocol):
         """Finish the running requests and close."""
 
 
-class Outlet(Protocol):
+class ConnectionWriter(Protocol):
     """The writing side of a connection."""
 
     write_paused: bool
@@ -99,7 +99,7 @@ class Outlet(Protocol):
         """Close once what was written has left."""
 
 
-class Socket(Outlet, Protocol):
+class Socket(ConnectionWriter, Protocol):
     """What a protocol needs of its accepted connection."""
 
     stopping: bool

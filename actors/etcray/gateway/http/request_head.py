@@ -12,9 +12,9 @@ _OF_CONNECTIONS: Final = frozenset(
 )
 """Connection-specific fields of HTTP/1.1, which make an HTTP/2 request malformed."""
 _TIMEOUT: Final = "grpc-timeout"
-ALIKE_HEADS_MAX: Final = 32
+CACHED_HEADS_MAX: Final = 32
 """Heads with a timeout that one connection caches."""
-ALIKE_BYTES_MAX: Final = 4096
+CACHED_HEAD_BYTES_MAX: Final = 4096
 """Larger heads are not cached."""
 
 
@@ -59,7 +59,7 @@ class RequestHead:
 
 
 @final
-class AlikeHeads:
+class HeadCache:
     """Caches the heads of one connection that differ only in `grpc-timeout`, which changes with every call.
     They are parsed once, and share their note.
     """
@@ -74,7 +74,7 @@ class AlikeHeads:
         place = len(fields) - 1
         while place >= 0 and fields[place][0] != _TIMEOUT:
             place -= 1
-        if place < 0 or size > ALIKE_BYTES_MAX:
+        if place < 0 or size > CACHED_HEAD_BYTES_MAX:
             return read_head(fields)
         others: list[object] = [*fields]
         others[place] = None
@@ -87,7 +87,7 @@ class AlikeHeads:
             return same
         head = read_head(fields)
         if head is not None:
-            if len(self._known) >= ALIKE_HEADS_MAX:
+            if len(self._known) >= CACHED_HEADS_MAX:
                 self._known.clear()
             self._known[alike] = head
         return head

@@ -20,7 +20,7 @@ PROBES: Final = 3
 """Unanswered probes after which the kernel closes the connection."""
 SILENT_SECONDS: Final = 60.0
 """How long a client with unacknowledged data may stay silent."""
-LOOK_SECONDS: Final = 15.0
+POLL_SECONDS: Final = 15.0
 """How often connections are checked for that."""
 
 _INFO: Final = struct.Struct("BxBB52xI")

@@ -185,7 +185,7 @@ class JsonGateway:
         try:
             audit = self._router.audit
             if audit is not None:
-                requests = _told(requests, call, audit)
+                requests = _audited(requests, call, audit)
             with _counted(call, audit) as sent:
                 async with asyncio.timeout_at(deadline):
                     await self._router.admit(call)
@@ -226,7 +226,7 @@ def _counted(call: Call, audit: Audit | None, request: bytes = b"") -> Generator
             audit(call, request, sent[0], monotonic() - began_at, code)
 
 
-async def _told(requests: AsyncIterator[bytes], call: Call, audit: Audit) -> AsyncGenerator[bytes, None]:
+async def _audited(requests: AsyncIterator[bytes], call: Call, audit: Audit) -> AsyncGenerator[bytes, None]:
     async for request in requests:
         audit(call, request, 0, 0.0, Code.OK)
         yield request

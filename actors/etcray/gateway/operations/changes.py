@@ -30,11 +30,11 @@ from etcray.support.documents import decode_json
 
 CHANGE_SECONDS: Final = 600.0
 """A change that takes longer is reported as unfinished. Steps already begun continue."""
-LOOK_SECONDS: Final = 0.3
+POLL_SECONDS: Final = 0.3
 """The interval between progress polls."""
 
 
-class Wanted(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
+class ChangeRequest(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
     """The body of a request."""
 
     change: Literal["add", "replace", "remove", "promote", "lead", "resize"]
@@ -50,22 +50,22 @@ class Wanted(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     """Only say what would be done."""
 
 
-def decode_wanted(body: bytes) -> Wanted:
+def decode_change(body: bytes) -> ChangeRequest:
     """Raises msgspec.DecodeError."""
-    return decode_json(body, Wanted)
+    return decode_json(body, ChangeRequest)
 
 
-def goal_of(wanted: Wanted, status: ClusterStatus) -> Goal:
+def goal_of(change_request: ChangeRequest, status: ClusterStatus) -> Goal:
     """Raises ClusterError if the request makes no sense."""
-    if wanted.change == "resize":
-        check_voters(wanted.voters)
-        return Resize(wanted.voters)
-    if wanted.change == "add":
-        return Add(_new_name(wanted.name, status), wanted.learner)
-    member = find_member(status, wanted.member).id
-    match wanted.change:
+    if change_request.change == "resize":
+        check_voters(change_request.voters)
+        return Resize(change_request.voters)
+    if change_request.change == "add":
+        return Add(_new_name(change_request.name, status), change_request.learner)
+    member = find_member(status, change_request.member).id
+    match change_request.change:
         case "replace":
-            return Replace(member, _new_name(wanted.name, status))
+            return Replace(member, _new_name(change_request.name, status))
         case "remove":
             return Remove(member)
         case "promote":
@@ -82,22 +82,24 @@ def _new_name(name: str, status: ClusterStatus) -> str:
     return name
 
 
-async def foresee(supervisor: SupervisorChannel, goal: Goal) -> Forecast:
+async def fetch_forecast(supervisor: SupervisorChannel, goal: Goal) -> Forecast:
     """Raises SupervisorUnreachableError."""
     return decode_forecast(await supervisor.foresee(encode_goal(goal)))
 
 
-async def tell(supervisor: SupervisorChannel, reaching: asyncio.Future[str]) -> AsyncGenerator[bytes, None]:
+async def progress_lines(
+    supervisor: SupervisorChannel, reaching: asyncio.Future[str]
+) -> AsyncGenerator[bytes, None]:
     """Yield a line with `doing` whenever the progress changes, and a last one with `done` or `error`. The
     change continues if the client leaves.
     """
-    told = ""
+    reported = ""
     try:
         while not reaching.done():
-            await asyncio.wait([reaching], timeout=LOOK_SECONDS)
+            await asyncio.wait([reaching], timeout=POLL_SECONDS)
             doing = decode_status(await supervisor.status()).membership
-            if doing not in ("", told):
-                told = doing
+            if doing not in ("", reported):
+                reported = doing
                 yield _line({"doing": doing})
         refusal = reaching.result()
     except SupervisorUnreachableError:

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from etcray.gateway.grpc.tally import Tally
-from etcray.gateway.operations.overview import CALLS, Sample, following, look
+from etcray.gateway.operations.overview import CALLS, Sample, build_overview, following
 from etcray.gateway.services.context import ServiceContext
 from etcray.health.supervised import conclude, with_conditions
 from etcray.protocol.conditions import Condition
@@ -76,7 +76,7 @@ class Feed:
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         """Set and replaced after each poll."""
-        self._looks = 0
+        self._overviews = 0
         self._overview = b""
         self._samples: deque[Sample] = deque(maxlen=SAMPLES_MAX)
         self._status: ClusterStatus | None = None
@@ -90,22 +90,22 @@ class Feed:
         `with_events`.
         """
         self.followers += 1
-        seen = told = 0
+        seen = reported = 0
         try:
             if self._task is None:
                 self._task = asyncio.get_running_loop().create_task(self._run())
                 self._task.add_done_callback(self._ended)
             while True:
-                if self._looks == seen:
+                if self._overviews == seen:
                     await self._changed.wait()
                     if self._task.done():
                         self._task.result()
                 else:
-                    seen = self._looks
-                    new = self._event_count - told
+                    seen = self._overviews
+                    new = self._event_count - reported
                     events = list(islice(self._events, max(0, len(self._events) - new), None))
                     shown = events if with_events else None
-                    told = self._event_count
+                    reported = self._event_count
                     yield self._overview[:-1] + b',"events":' + msgspec.json.encode(shown) + b"}\n"
         finally:
             self.followers -= 1
@@ -120,7 +120,7 @@ class Feed:
     def _stop(self) -> None:
         if self._task is not None:
             self._task.cancel()
-        self._task, self._lines, self._looks = None, None, 0
+        self._task, self._lines, self._overviews = None, None, 0
         self._samples.clear()
         self._events.clear()
         self._event_count = 0
@@ -130,7 +130,7 @@ class Feed:
         while True:
             begun = loop.time()
             await self._poll()
-            self._looks += 1
+            self._overviews += 1
             changed, self._changed = self._changed, asyncio.Event()
             changed.set()
             # Poll again soon after the first time, because rates need two samples.
@@ -157,7 +157,7 @@ class Feed:
         time = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         own = self._context.endpoints[self._context.place] if self._context.endpoints else ""
         self._overview = msgspec.json.encode(
-            look(status, self._counters(), own, time, problem, self._samples[0], now)
+            build_overview(status, self._counters(), own, time, problem, self._samples[0], now)
         )
         await self._read_logs(status)
 

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from etcray.gateway.operations.rates import per_second, took
+from etcray.gateway.operations.rates import latency_between, per_second
 from etcray.health.kinds import state_of
 from etcray.protocol.counts import Durations
 from etcray.protocol.gateway import GatewayCounters
@@ -68,7 +68,7 @@ FOR_OPERATORS: Final = ("client_tls", "authority", "tuning")
 """Status fields that are hidden from ordinary users, such as the paths of certificates."""
 
 
-def look(
+def build_overview(
     status: ClusterStatus,
     counters: GatewayCounters,
     own_url: str,
@@ -131,7 +131,7 @@ def _latency(
 ) -> Iterator[LatencyView]:
     old = _timed(names, leader, before)
     for (stage, what), durations in _timed(names, leader, now).items():
-        found = took(old.get((stage, what)), durations)
+        found = latency_between(old.get((stage, what)), durations)
         if found is not None:
             yield LatencyView(
                 stage=stage, what=what, times=found.times, median_ms=found.median_ms, p99_ms=found.p99_ms

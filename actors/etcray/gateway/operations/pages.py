@@ -14,10 +14,10 @@ from etcray.errors import ClusterError
 from etcray.gateway.http.messages import JSON, HttpRequest, HttpResponse, error_response, json_response
 from etcray.gateway.operations.changes import (
     CHANGE_SECONDS,
-    decode_wanted,
-    foresee,
+    decode_change,
+    fetch_forecast,
     goal_of,
-    tell,
+    progress_lines,
 )
 from etcray.gateway.operations.feed import FOLLOWERS_MAX, Feed, SupervisorUnreachableError
 from etcray.gateway.services.context import ServiceContext
@@ -30,7 +30,7 @@ BODY_BYTES_MAX: Final = 4096
 CHANGES_MAX: Final = 4
 """Concurrent changes through one gateway. Each holds a thread of the supervisor."""
 
-LOOKS_ALLOWED: Final = 30
+OVERVIEWS_PER_CHECK: Final = 30
 """A subscriber's permission is checked again after this many updates."""
 
 _LINES: Final = "application/x-ndjson"
@@ -57,11 +57,11 @@ class ClusterPages:
             return error_response(
                 429, "busy", f"{FOLLOWERS_MAX} clients already follow the cluster status at this gateway"
             )
-        looks = self.feed.follow(with_events=await self._is_root(by))
+        overviews = self.feed.follow(with_events=await self._is_root(by))
         if parse_qs(urlsplit(request.target).query).get("follow") == ["true"]:
-            return HttpResponse(200, _LINES, b"", chunks=self._while_allowed(by, looks))
-        async with aclosing(looks):
-            return HttpResponse(200, JSON, await anext(looks))
+            return HttpResponse(200, _LINES, b"", chunks=self._while_allowed(by, overviews))
+        async with aclosing(overviews):
+            return HttpResponse(200, JSON, await anext(overviews))
 
     async def _is_root(self, by: By | None) -> bool:
         try:
@@ -73,15 +73,15 @@ class ClusterPages:
         return True
 
     async def _while_allowed(
-        self, by: By | None, looks: AsyncGenerator[bytes, None]
+        self, by: By | None, overviews: AsyncGenerator[bytes, None]
     ) -> AsyncGenerator[bytes, None]:
         """Yield updates until the user's permissions change. A new request then gets the reason."""
         was_root, sent = await self._is_root(by), 0
-        async with aclosing(looks):
-            async for look in looks:
-                yield look
+        async with aclosing(overviews):
+            async for overview in overviews:
+                yield overview
                 sent += 1
-                if sent % LOOKS_ALLOWED == 0:
+                if sent % OVERVIEWS_PER_CHECK == 0:
                     try:
                         await self._context.may(by, Right.SIGNED_IN)
                         if was_root != await self._is_root(by):
@@ -97,10 +97,10 @@ class ClusterPages:
         if request.too_large or len(request.body) > BODY_BYTES_MAX:
             return error_response(413, "invalid", f"a request may have at most {BODY_BYTES_MAX} bytes")
         try:
-            wanted = decode_wanted(request.body)
-            goal = goal_of(wanted, decode_status(await supervisor.status()))
-            if wanted.dry_run:
-                return json_response(200, await foresee(supervisor, goal))
+            change_request = decode_change(request.body)
+            goal = goal_of(change_request, decode_status(await supervisor.status()))
+            if change_request.dry_run:
+                return json_response(200, await fetch_forecast(supervisor, goal))
         except (msgspec.DecodeError, ClusterError) as error:
             return error_response(400, "invalid", str(error))
         except SupervisorUnreachableError:
@@ -112,7 +112,7 @@ class ClusterPages:
         reaching = asyncio.ensure_future(supervisor.reach(encode_goal(goal), CHANGE_SECONDS))
         self._under_way.add(reaching)
         reaching.add_done_callback(self._over)
-        return HttpResponse(200, _LINES, b"", chunks=tell(supervisor, reaching))
+        return HttpResponse(200, _LINES, b"", chunks=progress_lines(supervisor, reaching))
 
     def _over(self, reaching: asyncio.Future[str]) -> None:
         self._under_way.discard(reaching)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from etcray.protocol.counts import Durations
 
 
-class Took(NamedTuple):
+class Latency(NamedTuple):
     """The latency summary of one operation."""
 
     times: int
@@ -21,7 +21,7 @@ def per_second(before: float, after: float, seconds: float) -> float:
     return max(0.0, after - before) / seconds if seconds > 0 else 0.0
 
 
-def took(before: Durations | None, after: Durations) -> Took | None:
+def latency_between(before: Durations | None, after: Durations) -> Latency | None:
     """Summarise the durations between two samples; None if there are none. After a restart `before` is None,
     or has larger counts.
     """
@@ -33,7 +33,7 @@ def took(before: Durations | None, after: Durations) -> Took | None:
     if times == 0:
         return None
     median, p99 = (_quantile(after.first, counts, times * share) for share in (0.5, 0.99))
-    return Took(times, round(median * 1e3, 3), round(p99 * 1e3, 3))
+    return Latency(times, round(median * 1e3, 3), round(p99 * 1e3, 3))
 
 
 def _quantile(first: float, counts: list[int], rank: float) -> float:

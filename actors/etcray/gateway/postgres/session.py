@@ -239,7 +239,7 @@ class Session:
             self._stream.write(message(b"I"))
             return
         if rows is None:
-            tag = await self._obey(portal)
+            tag = await self._run_command(portal)
         else:
             is_fetch = command.kind == "fetch"
             count = await self._send(portal, rows, min(limit, command.rows) if is_fetch else limit)
@@ -280,7 +280,7 @@ class Session:
 
     # --- commands without a result ----------------------------------------------------------------
 
-    async def _obey(self, portal: Portal) -> str:
+    async def _run_command(self, portal: Portal) -> str:
         """Returns the command's tag."""
         command = portal.statement.command
         kind, name = command.kind, command.name

@@ -87,11 +87,11 @@ class LeaseService:
 class _Renewal(Ticket):
     """One renewal. Its response waits here until all earlier ones are sent."""
 
-    __slots__ = ("_renewals", "answer", "error", "is_settled")
+    __slots__ = ("_renewals", "answer", "error", "is_answered")
 
     def __init__(self, renewals: _Renewals) -> None:
         self._renewals = renewals
-        self.is_settled = False
+        self.is_answered = False
         self.answer = b""
         self.error: EtcdError | None = None
 
@@ -100,13 +100,13 @@ class _Renewal(Ticket):
 
     def answered(self, reply: Reply) -> None:
         self.answer = self._renewals.context.answer(reply)
-        self.is_settled = True
-        self._renewals.settled()
+        self.is_answered = True
+        self._renewals.on_answered()
 
     def failed(self, error: EtcdError) -> None:
         self.error = error
-        self.is_settled = True
-        self._renewals.settled()
+        self.is_answered = True
+        self._renewals.on_answered()
 
 
 @final
@@ -153,8 +153,8 @@ class _Renewals(StreamSession):
         if not self._waiting:
             self._respond()
 
-    def settled(self) -> None:
-        """Called when a renewal is settled. Renewals that are settled together are answered together."""
+    def on_answered(self) -> None:
+        """Respond to the renewals that have a result. Results that arrive together are sent together."""
         if len(self._waiting) == 1:
             self._respond()
         elif not self._is_responding:
@@ -171,7 +171,7 @@ class _Renewals(StreamSession):
         answers: list[bytes] = []
         taken = 0
         for renewal in waiting:
-            if not renewal.is_settled:
+            if not renewal.is_answered:
                 break
             taken += 1
             if renewal.error is not None:

@@ -46,7 +46,7 @@ def as_go_prints(error: EtcdError) -> str:
     return f"rpc error: code = {code} desc = {error.message}"
 
 
-def _look(answer: asyncio.Future[Reply]) -> None:
+def _retrieve_exception(answer: asyncio.Future[Reply]) -> None:
     """Retrieve the exception, or asyncio would log it."""
     if not answer.cancelled():
         answer.exception()
@@ -58,11 +58,11 @@ class WatchService:
         self._feed = feed
         self._guard = LeaderGuard(context.dispatcher)
         self.watch = in_a_task(self._watch)
-        feed.when_auth_changed = self.look_again
+        feed.when_auth_changed = self.recheck_permissions
         self.open: dict[_Watching, None] = {}
         self.changes = 0
         """The number of auth changes seen."""
-        self._is_looking = False
+        self._is_rechecking = False
         self._of_anonymous: asyncio.Future[Reply] | None = None
         """The permission check that anonymous clients share."""
         self._next_batch_id = 0
@@ -88,15 +88,15 @@ class WatchService:
         if asked is None or asked.done() or self._next_batch_id != router.next_number:
             self._next_batch_id = router.next_number
             self._of_anonymous = asked = self._context.may(None, Right.SIGNED_IN)
-            asked.add_done_callback(_look)  # they may all be gone by then
+            asked.add_done_callback(_retrieve_exception)  # they may all be gone by then
         return asked
 
     # --- changed permissions ----------------------------------------------------------------------
 
-    def look_again(self) -> None:
+    def recheck_permissions(self) -> None:
         self.changes += 1
-        if not self._is_looking:
-            self._is_looking = True
+        if not self._is_rechecking:
+            self._is_rechecking = True
             self._context.dispatcher.start(self._end_forbidden())
 
     async def _end_forbidden(self) -> None:
@@ -116,7 +116,7 @@ class WatchService:
                         seen = -1  # nobody could say
             if seen == -1:
                 await asyncio.sleep(REVIEW_AGAIN_SECONDS)
-        self._is_looking = False
+        self._is_rechecking = False
 
 
 @mypyc_attr(acyclic=True)
@@ -224,9 +224,9 @@ class _Watching(StreamSession):
             if allowed is not None:
                 self._create(request, refusal)
                 if request.since != self._service.changes:
-                    self._service.look_again()
+                    self._service.recheck_permissions()
             elif request.message is not None:
-                self._obey(request.message)
+                self._execute(request.message)
         del waiting[:count]
 
     def _create(self, request: _Request, refusal: BaseException | None) -> None:
@@ -244,7 +244,7 @@ class _Watching(StreamSession):
         else:
             self._hub.refuse(self._stream, as_go_prints(refusal), answered)
 
-    def _obey(self, message: rpc.WatchRequest) -> None:
+    def _execute(self, message: rpc.WatchRequest) -> None:
         kind = message.WhichOneof("request_union")
         if kind == "cancel_request":
             self._hub.cancel(self._stream, message.cancel_request.watch_id)

@@ -18,7 +18,7 @@ from etcray.protocol.spec import ClientTls
 from etcray.support.event_log import Note
 from etcray.support.tls_files import TlsFileError, stamps_of
 
-LOOK_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 1.0
 """How often the files are checked while no client connects."""
 EXPIRY_SECONDS: Final = 60.0
 """How often their dates are checked while they do not change."""
@@ -44,12 +44,12 @@ class ServerTls:
         self._reloaded: set[str] = set()
         """Reloaded paths that are not logged yet."""
         self._expiry: list[str] = []
-        self._looked_at = self._dated_at = float("-inf")
+        self._polled_at = self._dated_at = float("-inf")
         self._warned_at: dict[str, float] = {}
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Those of the last `look`. Every user may read them, so they omit the files' directories."""
+        """Those of the last `poll`. Every user may read them, so they omit the files' directories."""
         warnings = list(self._warned_at)
         for path in self._paths:
             warnings = [one.replace(path, path.rpartition("/")[2]) for one in warnings]
@@ -61,12 +61,12 @@ class ServerTls:
             self._reload()
             return self._context
 
-    def look(self, note: Note) -> None:
+    def poll(self, note: Note) -> None:
         """Log reloads and warnings. Call it often, from one thread."""
         now = self._clock()
-        if 0 <= now - self._looked_at < LOOK_SECONDS:
+        if 0 <= now - self._polled_at < POLL_SECONDS:
             return
-        self._looked_at = now
+        self._polled_at = now
         with self._lock:
             self._reload(retry=bool(self._problems))
             contents, problems, reloaded = self._contents, self._problems, self._reloaded

@@ -71,7 +71,7 @@ class WatchFeed:
         self._timer: asyncio.TimerHandle | None = None
         self._polling = False
         self._poll_member = NOBODY
-        self._looking: asyncio.TimerHandle
+        self._leader_check_timer: asyncio.TimerHandle
         """The timer that checks the poll in flight."""
         self._poll_timeout: asyncio.Timeout | None = None
         """Ends the poll in flight."""
@@ -246,7 +246,7 @@ class WatchFeed:
             return None
         finally:
             self._poll_timeout = None
-            self._looking.cancel()
+            self._leader_check_timer.cancel()
 
     def _end_poll(self) -> None:
         timeout, self._poll_timeout = self._poll_timeout, None
@@ -260,7 +260,7 @@ class WatchFeed:
         if is_elsewhere or self._dispatcher.clock() >= deadline:
             self._end_poll()
             return
-        self._looking = self._loop.call_later(
+        self._leader_check_timer = self._loop.call_later(
             LEADER_CHECK_SECONDS, self._check_leader, member, leader, deadline
         )
 

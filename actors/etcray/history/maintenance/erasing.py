@@ -41,7 +41,7 @@ READERS_SECONDS: Final = 30.0
 """How long to wait for queries and backups that read the old files."""
 BUILD_SECONDS: Final = 10.0
 """How long to wait for a copy that is being built."""
-LOOK_SECONDS: Final = 0.02
+POLL_SECONDS: Final = 0.02
 
 _UNLOGGED: Final = "other copies of the history, also those built later, until the cluster version is raised"
 _UNFINISHED: Final = "The erasure is recorded, and the history finishes it as soon as it can"
@@ -90,7 +90,7 @@ def finish_erasures(
     while (doing := copying.doing) and store.is_erasing and not is_closed():
         if time.monotonic() > deadline:
             return SyncReply(problem=f"it is {doing}")
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_SECONDS)
     return SyncReply(
         problem=_wait_until_removed(store, fetcher, is_closed),
         host=os.uname().nodename,
@@ -104,7 +104,7 @@ def _wait_until_removed(store: HistoryStore, fetcher: Fetcher, is_closed: Callab
     fetcher.report_position()  # or a defragmentation would keep these rows for the history
     readers_by = time.monotonic() + READERS_SECONDS
     while not problem and store.files_in_use and time.monotonic() < readers_by and not is_closed():
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_SECONDS)
     return problem
 
 

@@ -65,27 +65,27 @@ class Status(NamedTuple):
 
 
 class Migration:
-    """A context manager: the target's leases are renewed inside the block. `tell` receives progress messages.
-    Failures are raised as CommandFailedError."""
+    """A context manager: the target's leases are renewed inside the block. `report` receives progress
+    messages. Failures are raised as CommandFailedError."""
 
     def __init__(
         self,
         source: Client,
         target: Client,
-        tell: Callable[[str], None],
+        report: Callable[[str], None],
         *,
         keep_revisions: bool = True,
         revision_gap_max: int = REVISION_GAP_MAX,
         replays_all: bool = False,
     ) -> None:
-        self._source = Store(source, "source", "--from", tell, replays_all=replays_all)
+        self._source = Store(source, "source", "--from", report, replays_all=replays_all)
         self._watching = ExitStack()
         self._events: Events | None = None
         """The changes after `revision`, or after the revision that is being copied."""
-        self._target = Store(target, "target", "--endpoints", tell)
+        self._target = Store(target, "target", "--endpoints", report)
         self._leases = Leases(self._source, self._target)
         self._writer = Writer(self._target, self._leases)
-        self._tell = tell
+        self._report = report
         self._keep_revisions = keep_revisions
         self._revision_gap_max = revision_gap_max
         self.revision = 0
@@ -136,7 +136,7 @@ class Migration:
             with suppress(CompactedError):
                 if self._target.get(plan.MARKER, self.revision - 1) is not None:
                     self._writer.compact()  # an earlier run ended between its copy and this step
-            self._tell(f"the target equals the source at revision {self.revision}, continuing from there")
+            self._report(f"the target equals the source at revision {self.revision}, continuing from there")
         else:
             self._copy(overwrite=overwrite)
 
@@ -158,9 +158,9 @@ class Migration:
             try:
                 self._copy_revision(goal, overwrite)
             except CompactedError:
-                self._tell(f"revision {goal} was compacted while it was read: reading again")
+                self._report(f"revision {goal} was compacted while it was read: reading again")
             except CopyNeededError as reason:
-                self._tell(f"{reason}: reading again")
+                self._report(f"{reason}: reading again")
             else:
                 return
         raise CommandFailedError(f"the copy was interrupted {READS_MAX} times. {_COMPACT_LESS}")
@@ -196,7 +196,7 @@ class Migration:
             self._writer.compact()  # the revisions in between never existed in this form
         self.revision, self._verified = goal, None
         others = f" and {deleted:,} deleted" if deleted else ""
-        self._tell(f"{copied:,} keys were copied{others}, as of revision {goal} of the source")
+        self._report(f"{copied:,} keys were copied{others}, as of revision {goal} of the source")
 
     def _refuse_foreign_keys(self, ownership: plan.Ownership) -> None:
         suspect = ownership.suspect
@@ -231,15 +231,15 @@ class Migration:
     def _progress(self, message: str) -> None:
         if time.monotonic() >= self._progress_at:
             self._progress_at = time.monotonic() + PROGRESS_SECONDS
-            self._tell(message)
+            self._report(message)
 
     # --- follow -------------------------------------------------------------------------------
 
-    def follow(self, report: Callable[[Status], bool]) -> None:
-        """Apply the source's revisions until `report`, which is called about once a second, returns True."""
+    def follow(self, on_status: Callable[[Status], bool]) -> None:
+        """Apply the source's revisions until `on_status`, called about once a second, returns True."""
         while True:
             try:
-                self._follow(report)
+                self._follow(on_status)
                 return
             except WatchEndedError:
                 self._ended_watches += 1
@@ -253,12 +253,12 @@ class Migration:
                 reason = str(error)
             finally:
                 self._end_watch()
-            self._tell(f"{reason}: copying what differs")
+            self._report(f"{reason}: copying what differs")
             with suppress(CopyNeededError):
                 self._writer.check()
             self._copy(overwrite=True)
 
-    def _follow(self, report: Callable[[Status], bool]) -> None:
+    def _follow(self, on_status: Callable[[Status], bool]) -> None:
         backlog = self._source_revision() - self.revision
         if self._events is None and backlog > self._source.backlog_max:
             raise CopyNeededError(
@@ -272,11 +272,11 @@ class Migration:
             leases = self._leases.synchronize()
             is_idle, previous = previous == (self.revision, leases), (self.revision, leases)
             if not self._is_verified(leases):
-                if report(self._status(leases)):
+                if on_status(self._status(leases)):
                     return
                 if self._verified is None or (is_idle and time.monotonic() >= self._verify_after):
                     self._verify(leases)
-            if self._is_verified(leases) and report(self._status(leases)):
+            if self._is_verified(leases) and on_status(self._status(leases)):
                 return
             deadline = time.monotonic() + POLL_SECONDS
             while (seconds := deadline - time.monotonic()) > 0:

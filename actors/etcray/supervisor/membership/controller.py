@@ -164,7 +164,7 @@ class MembershipController:
         if facts is None:
             return
         now = self._lifecycle.clock()
-        self._end_doubts(facts)
+        self._resolve_possible_voters(facts)
         self.next_name = next_name(facts)
         pending = self._first_pending()
         decided = plan(facts, pending.goal if pending is not None else None)
@@ -222,13 +222,13 @@ class MembershipController:
             self._spec_store.record(members)
         self._missing = missing
 
-    def _end_doubts(self, facts: Facts) -> None:
-        """The leader's list shows which of the doubted members vote. The others may start empty."""
-        doubted = {one.name for one in members_of(self._lifecycle.records) if one.is_in_doubt}
-        if doubted and facts.leader != NOBODY:
-            voters = doubted & {voter.actor for voter in facts.voters}
+    def _resolve_possible_voters(self, facts: Facts) -> None:
+        """The leader's list shows which of the possible voters vote. The others may start empty."""
+        possible_voters = {one.name for one in members_of(self._lifecycle.records) if one.may_have_voted}
+        if possible_voters and facts.leader != NOBODY:
+            voters = possible_voters & {voter.actor for voter in facts.voters}
             self._spec_store.require_directories(voters)
-            self._lifecycle.set_doubted(voters)
+            self._lifecycle.set_possible_voters(voters)
 
     def _nodes(self) -> tuple[Node, ...] | None:
         spec, members = self._spec_store.spec, members_of(self._lifecycle.records)
@@ -392,7 +392,7 @@ class MembershipController:
         late = {one.name for one in members if not one.has_opened and not one.minimum.incarnation}
         has_committed = any(one.status is not None and one.status.commit_index for one in members)
         if 2 * len(late) < len(members) or has_committed:
-            self._spec_store.formed(late - {one.name for one in members if one.is_in_doubt})
+            self._spec_store.formed(late - {one.name for one in members if one.may_have_voted})
 
     # --- changes ------------------------------------------------------------------------------
 
@@ -426,10 +426,10 @@ class MembershipController:
         number = _error_number(reply)
         in_flight.until = self._lifecycle.clock() + (RETRY_SECONDS if number is None else CHANGE_SECONDS)
         if number is not None:
-            self._settle(number, in_flight.change)
+            self._handle_error(number, in_flight.change)
             self._lifecycle.refresh(leader, on_status)
 
-    def _settle(self, number: int, change: Change) -> None:
+    def _handle_error(self, number: int, change: Change) -> None:
         """Handle the leader's error number. A final error ends the goal only when it comes twice:
         1. A leader commits a removal, and dies before it answers.
         2. The next leader's status does not show the removal yet, so it is proposed again.

@@ -19,7 +19,7 @@ PLANS_MAX: Final = 100
 """Growing from one member to seven takes 37 plans."""
 
 
-def foresee(facts: Facts, goal: Goal) -> Forecast:
+def forecast_for(facts: Facts, goal: Goal) -> Forecast:
     """The steps until the goal is reached, is refused, or has to wait."""
     steps: list[str] = []
     for _ in range(PLANS_MAX):

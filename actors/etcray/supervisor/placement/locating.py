@@ -34,7 +34,9 @@ def locate(
     living = {str(node["NodeID"]): node for node in nodes}
     if record.placed_on not in living:
         record.placed_on = ""
-        is_new = not cluster.formed and not any(isinstance(m, MemberRecord) and m.is_in_doubt for m in others)
+        is_new = not cluster.formed and not any(
+            isinstance(m, MemberRecord) and m.may_have_voted for m in others
+        )
         if is_new and not record.has_opened and nodes_at(record.home, nodes):
             found = choose_node(record.home, nodes, record.place)
         else:

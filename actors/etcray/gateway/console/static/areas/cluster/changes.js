@@ -6,7 +6,7 @@ import { dialog, showError, tell } from "../../shared/components.js";
 import { element, fill } from "../../shared/dom.js";
 import { linesOf } from "../../shared/streams.js";
 
-/** @typedef {{ change: string, member?: string, name?: string, learner?: boolean, voters?: number }} Wanted */
+/** @typedef {{ change: string, member?: string, name?: string, learner?: boolean, voters?: number }} ChangeRequest */
 
 /** @type {Record<string, (member: string) => { title: string, action: string }>} */
 const WORDS = {
@@ -18,16 +18,16 @@ const WORDS = {
   lead: (member) => ({ title: `Transfer leadership to ${member}`, action: "Make it the leader" }),
 };
 
-/** @param {Wanted} wanted */
+/** @param {ChangeRequest} wanted */
 export async function changeMembers(wanted) {
   const { title, action } = WORDS[wanted.change](wanted.member ?? "");
   const steps = element("div", { role: "status" });
   const progress = element("p", { class: "quiet", role: "status" });
-  const name = element("input", { placeholder: "generated if empty", maxlength: 63, onchange: foresee });
-  const learner = element("input", { type: "checkbox", onchange: foresee });
-  const voters = element("select", { onchange: foresee }, [1, 3, 5, 7].map((size) => element("option", { selected: size === 3 }, size)));
+  const name = element("input", { placeholder: "generated if empty", maxlength: 63, onchange: showForecast });
+  const learner = element("input", { type: "checkbox", onchange: showForecast });
+  const voters = element("select", { onchange: showForecast }, [1, 3, 5, 7].map((size) => element("option", { selected: size === 3 }, size)));
 
-  /** @returns {Wanted} */
+  /** @returns {ChangeRequest} */
   function asked() {
     const isNew = wanted.change === "add" || wanted.change === "replace";
     return {
@@ -38,7 +38,7 @@ export async function changeMembers(wanted) {
     };
   }
 
-  async function foresee() {
+  async function showForecast() {
     fill(steps, element("p", { class: "quiet" }, "Planning…"));
     try {
       const response = await post("cluster/changes", JSON.stringify({ ...asked(), dry_run: true }));
@@ -67,7 +67,7 @@ export async function changeMembers(wanted) {
     }
   }
 
-  foresee();
+  showForecast();
   const content = [
     wanted.change === "resize" && element("label", {}, "Voting members", voters),
     (wanted.change === "add" || wanted.change === "replace") && element("label", {}, "Name of the new member", name),

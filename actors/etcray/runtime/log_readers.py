@@ -24,7 +24,7 @@ PLACES_SECONDS: Final = 10.0
 """How often to check for machines that the cluster has newly started to use."""
 
 
-class Here:
+class LocalLogs:
     """Reads the logs of this machine."""
 
     def __init__(self, directory: Path) -> None:
@@ -37,60 +37,60 @@ class Here:
         return lines
 
 
-class _There:
+class _RemoteLogs:
     """Reads the logs of another Ray node, through an actor that lives as long as this object."""
 
     def __init__(self, node: str, directory: Path) -> None:
         self._directory = str(directory)
         self._places: Places = {}
         self._reader = ray_runtime.actor_on(node, EventLogReader)
-        self._asked: Any = None
-        self._asked_at = 0.0
+        self._pending: Any = None
+        self._requested_at = 0.0
         self._wait_seconds = NODE_SECONDS
 
     def ask(self) -> None:
         """Request new lines, unless a request is pending and has not timed out."""
         now = time.monotonic()
-        if self._asked is None or now - self._asked_at >= NODE_SECONDS:
-            self._asked, self._asked_at = self._reader.read.remote(self._directory, self._places), now
+        if self._pending is None or now - self._requested_at >= NODE_SECONDS:
+            self._pending, self._requested_at = self._reader.read.remote(self._directory, self._places), now
 
     def answer(self) -> list[str]:
         """The new lines. Empty if the node is gone or slow."""
-        answers = ray_runtime.wait_for([self._asked], self._wait_seconds)
+        answers = ray_runtime.wait_for([self._pending], self._wait_seconds)
         self._wait_seconds = LATE_SECONDS
         if not answers:
             return []
-        self._asked = None
+        self._pending = None
         lines, self._places = answers[0]
         return list(lines)
 
 
-class Everywhere:
+class ClusterLogs:
     """Reads the logs of all machines on which the cluster has actors."""
 
-    def __init__(self, status: ClusterStatus, look: Callable[[], ClusterStatus | None]) -> None:
-        """`look` fetches the cluster's current status. It may raise ClusterError."""
-        self._look = look
+    def __init__(self, status: ClusterStatus, poll_status: Callable[[], ClusterStatus | None]) -> None:
+        """`poll_status` fetches the cluster's current status. It may raise ClusterError."""
+        self._poll_status = poll_status
         self._directory = Path(status.members[0].data_directory).parent
-        self._here = Here(self._directory)
-        self._there: dict[str, _There] = {}
+        self._local = LocalLogs(self._directory)
+        self._remote: dict[str, _RemoteLogs] = {}
         self._add_places(status)
 
     def __call__(self) -> list[str]:
         """Return the lines written since the last call."""
-        if time.monotonic() >= self._look_at:
+        if time.monotonic() >= self._poll_at:
             with suppress(ClusterError):  # the cluster has stopped, but its last lines may still arrive
-                self._add_places(self._look())
-        there = list(self._there.values())
-        for one in there:
+                self._add_places(self._poll_status())
+        readers = list(self._remote.values())
+        for one in readers:
             one.ask()
-        return [*self._here(), *(line for one in there for line in one.answer())]
+        return [*self._local(), *(line for one in readers for line in one.answer())]
 
     def _add_places(self, status: ClusterStatus | None) -> None:
-        self._look_at = time.monotonic() + PLACES_SECONDS
+        self._poll_at = time.monotonic() + PLACES_SECONDS
         if status is None:
             return
         nodes = {actor.ray_node for actor in status.actors} | {status.supervisor.ray_node}
         here = "" if ray_runtime.is_client() else ray_runtime.own_node()
-        for node in sorted(nodes - {"", here, *self._there}):
-            self._there[node] = _There(node, self._directory)
+        for node in sorted(nodes - {"", here, *self._remote}):
+            self._remote[node] = _RemoteLogs(node, self._directory)

@@ -92,7 +92,7 @@ class Lag:
         return not self._was_current or self.seconds(now) > LATE_SECONDS
 
 
-class Follower:
+class Syncer:
     """`run` blocks its thread until `stop`. `status` and `stop` may be called from any thread.
 
     `connect` may raise OSError or ValueError for its files. It is called for each session, so renewed
@@ -259,7 +259,7 @@ class Follower:
     # --- catching up --------------------------------------------------------------------------
 
     def _resume(self, source: Store) -> None:
-        """Chooses how to reach the source's present, and then follows. Returns when the follower stops."""
+        """Chooses how to reach the source's present, and then follows. Returns when the syncer stops."""
         marker = self._copy.get(MARKER)
         goal = self._goal(marker, self._compacted)
         first = (goal or self._position) + 1
@@ -372,7 +372,7 @@ class Follower:
             yield events
 
     def _follow(self, source: Store, events: Events, seen: int) -> None:
-        """`events` are those after the revision `seen`. Returns when the follower stops."""
+        """`events` are those after the revision `seen`. Returns when the syncer stops."""
         self._snapshot_failures.clear()
         replayed: dict[bytes, Event] = {}
         polled_at = checked_at = float("-inf")

@@ -8,7 +8,7 @@ from typing import Final
 
 from etcray.errors import OptionsError
 from etcray.protocol.spec import Upkeep
-from etcray.support.quantities import parse_count, parse_duration, settled, show_seconds
+from etcray.support.quantities import parse_count, parse_duration, show_seconds, with_fields
 
 PERIODIC: Final = "periodic"
 REVISION: Final = "revision"
@@ -31,8 +31,8 @@ def with_compaction(stored: Upkeep, mode: str | None, retention: str | None) -> 
         retention = "0"
     if mode == REVISION:
         count = parse_count(retention)
-        return settled(stored, keep_revisions=count, keep_seconds=0, is_by_revision=not count)
-    return settled(stored, keep_seconds=parse_span(retention), keep_revisions=0, is_by_revision=False)
+        return with_fields(stored, keep_revisions=count, keep_seconds=0, is_by_revision=not count)
+    return with_fields(stored, keep_seconds=parse_span(retention), keep_revisions=0, is_by_revision=False)
 
 
 def settings(upkeep: Upkeep) -> dict[str, str]:
