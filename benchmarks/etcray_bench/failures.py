@@ -49,7 +49,7 @@ def expect(*events: str, matching: str = "", process: int = 0) -> None:
 
 @contextmanager
 def expecting(*events: str, matching: str = "") -> Iterator[None]:
-    """As `expect`, for what happens during the block."""
+    """This works like `expect`, for what happens during the block."""
     since = time.time()
     try:
         yield
@@ -123,7 +123,7 @@ class Watch:
             raise UnexpectedFailureError(new)
 
     def check_and_reset(self) -> None:
-        """As `check`, and also discard the declarations so far."""
+        """Run `check`, and discard the declarations so far."""
         lines, self._start = self._read()
         if new := [line for line in unexpected(lines) if line not in self._reported]:
             raise UnexpectedFailureError(new)

@@ -41,11 +41,11 @@ class CommandKind(IntEnum):
     MEMBER_ADD = 10
     """A `MemberAdd`. This and the next three change the membership, see `RECONFIGURATIONS`."""
     MEMBER_PROMOTE = 11
-    """A `MemberPromote`."""
+    """The request is a `MemberPromote`."""
     MEMBER_REMOVE = 12
-    """A `MemberRemove`."""
+    """The request is a `MemberRemove`."""
     MEMBER_UPDATE = 13
-    """A `MemberUpdate`."""
+    """The request is a `MemberUpdate`."""
     MEMBER_PUBLISH = 14
     """A `MemberPublish`: a member has started. An ordinary command."""
     SPACE = 15
@@ -53,14 +53,14 @@ class CommandKind(IntEnum):
     AS_USER = 16
     """A `ByUser` around any command except a membership change."""
     AUTH_ENABLE = 17
-    """An `AuthEnable`."""
+    """The request is an `AuthEnable`."""
     AUTH_DISABLE = 18
     USER_ADD = 19
     """etcd's AuthUserAddRequest with an empty `password`, and the bcrypt hash in `hashedPassword`, in base64
     as in etcd."""
     USER_DELETE = 20
     USER_CHANGE_PASSWORD = 21
-    """As with USER_ADD."""
+    """The password in the request has the same form as in USER_ADD."""
     USER_GRANT_ROLE = 22
     USER_REVOKE_ROLE = 23
     ROLE_ADD = 24
@@ -117,7 +117,7 @@ class Payload(msgspec.Struct, frozen=True, array_like=True, gc=False):
     time_ms: int
     """The leader's wall clock in milliseconds since 1970."""
     batches: list[bytes]
-    """Encoded `Batch`es."""
+    """Each item is an encoded `Batch`."""
 
 
 class BatchAnswer(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -151,7 +151,7 @@ class ReadKind(IntEnum):
     AS_USER = 8
     """A `ByUser` around any read but a KEY."""
     AUTH_STATUS = 9
-    """Needs no permission."""
+    """This read needs no permission."""
     USER_GET = 10
     USER_LIST = 11
     ROLE_GET = 12
@@ -163,7 +163,7 @@ class ReadKind(IntEnum):
     """A `PermissionCheck` inside AS_USER, answered with an empty body or the denial. Authorizes calls that
     are neither commands nor reads: watches, snapshots, a member's status."""
     READABLE = 16
-    """No bytes, inside AS_USER; answered with `Readable`."""
+    """The request is empty and wrapped in AS_USER. The response is a `Readable`."""
     KEY_AS_USER = 17
     """A `ByUser` around a KEY; it takes the fast path too."""
     CHILDREN = 18
@@ -196,7 +196,7 @@ class LeaseCheckpoint(msgspec.Struct, frozen=True, array_like=True, gc=False):
     leases: list[int]
     remaining_ms: list[int]
     seen_index: int
-    """As in a LeaseExpiry."""
+    """This means the same as in a `LeaseExpiry`."""
 
 
 class MemberAdd(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -376,27 +376,27 @@ class Right(IntEnum):
     """What a `PermissionCheck` asks for."""
 
     RANGE = 1
-    """To read a key or a range, or to watch it."""
+    """The right to read or watch a key or a range."""
     WRITE = 2
-    """To put or delete a key or a range."""
+    """The right to put or delete a key or a range."""
     ADMIN = 3
-    """To do what only users with the role root may."""
+    """The right to do what only users with the role root may do."""
     SIGNED_IN = 4
     """To be authenticated, which suffices for a member's status, alarms and granting a lease."""
     RENEW = 5
-    """To renew a lease: to write all keys that it has."""
+    """The right to renew a lease, which requires the right to write all its keys."""
 
 
 class PermissionCheck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Asks whether the sender has a right."""
 
     right: int
-    """A `Right`."""
+    """The value of a `Right`."""
     key: bytes = b""
     range_end: bytes = b""
-    """As the client sent it, for RANGE and WRITE; other rights have no range."""
+    """The range end as the client sent it. Only RANGE and WRITE have a range."""
     lease: int = 0
-    """For RENEW."""
+    """Only RENEW has a lease."""
 
 
 class Readable(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -413,7 +413,7 @@ class Level(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     prefix: bytes
     delimiter: bytes
-    """Not empty."""
+    """The delimiter is never empty."""
     start: bytes
     """The first key of interest."""
     limit: int
@@ -437,7 +437,7 @@ class Child(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Children(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One level, or as much of it as was asked for."""
+    """The children at one level of the key hierarchy, up to the requested limit."""
 
     keys: int
     """The number of keys with the level's prefix, regardless of the limit."""

@@ -62,9 +62,9 @@ class Pruning(msgspec.Struct, frozen=True):
     """One request to prune the history."""
 
     id: int
-    """Its time in microseconds."""
+    """The ID is the time of the request, in microseconds."""
     keep_bytes: int | None
-    """None: everything was dropped."""
+    """None means that everything was dropped."""
 
 
 class Control(msgspec.Struct, frozen=True, kw_only=True):

@@ -80,7 +80,7 @@ MEMORY_LIMIT_MIB: Final = 80
 is low, and raised for statements that need more."""
 
 MEMORY_LIMIT_MIB_MAX: Final = 1 << 24
-"""More than any machine has. A read that fails at this limit was refused memory by the system."""
+"""This is more than any machine has. If a read fails at this limit, the system refused the memory."""
 
 LONG_WRITE_SECONDS: Final = 0.5
 """Scans wait for a write that takes longer, since the cache is unlimited meanwhile."""
@@ -92,7 +92,7 @@ WIDE_BATCH_ROWS: Final = 128
 """So many of the largest keys or values fit into an Arrow array, which holds 2 GiB."""
 
 ROW_GROUP_ROWS: Final = 122_880
-"""DuckDB's default."""
+"""This is DuckDB's default."""
 
 STORAGE_VERSION: Final = "v2.0.0"
 """The DuckDB storage version in which files are written."""
@@ -261,8 +261,8 @@ class Engine:
             yield from self._with_enough_memory(read)
 
     def stream(self, sql: str, rows_per_batch: int) -> Generator[pa.RecordBatch, None, None]:
-        """As `query_batches`, but yields Arrow batches. From the first that Arrow cannot hold, they have only
-        WIDE_BATCH_ROWS."""
+        """This works like `query_batches`, but yields Arrow batches. Once a batch is too large for Arrow, the
+        rest have only WIDE_BATCH_ROWS rows."""
 
         def read() -> Iterator[pa.RecordBatch]:
             with self._connection.sql(sql).to_arrow_reader(rows_per_batch) as reader:
@@ -336,7 +336,7 @@ class Engine:
                     memory.changed.notify_all()
 
     def wait_for_long_write(self) -> None:
-        """For a scan, between two of its statements: see LONG_WRITE_SECONDS."""
+        """A scan calls this between two of its statements; see LONG_WRITE_SECONDS."""
         memory = self._memory
         with memory.changed:
             if memory.writes and time.monotonic() - memory.writing_since > LONG_WRITE_SECONDS:

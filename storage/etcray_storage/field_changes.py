@@ -20,7 +20,8 @@ import msgspec
 FIELDS_MAX: Final = 50
 LINES_MAX: Final = 40
 CHARACTERS_MAX: Final = 200
-"""Unless values are wanted whole: the most fields of a change, lines of a field, and characters of a line."""
+"""These limit the fields of a change, the lines of a field and the characters of a line, unless whole values
+are requested."""
 CONTEXT_CHARACTERS: Final = 30
 """A long text is shown from this many characters before its first difference."""
 ALIGNED_MAX: Final = 2_000
@@ -79,7 +80,7 @@ def compare(old: bytes | None, new: bytes | None, *, is_object: bool, whole: boo
 
 
 def fields_json(old: bytes | None, new: bytes | None, is_object: bool, whole: bool) -> str:
-    """`compare` for SQL."""
+    """This is `compare` as a SQL function, with its result as JSON."""
     return msgspec.json.encode(compare(old, new, is_object=is_object, whole=whole)).decode()
 
 

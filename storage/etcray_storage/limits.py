@@ -176,7 +176,7 @@ HISTORY_QUERIES_WAITING_MAX: Final = 16
 """The most queries that may wait for a worker. Further ones are answered `busy`."""
 
 HISTORY_QUERY_SQL_BYTES_MAX: Final = 64 * KIB
-"""Longest statement."""
+"""This limits the length of a statement."""
 
 HISTORY_QUERY_MILLISECONDS: Final = 30_000
 HISTORY_QUERY_MILLISECONDS_MAX: Final = 600_000

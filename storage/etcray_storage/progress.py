@@ -31,7 +31,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
 class _Step(NamedTuple):
     number: int
     read_done: Callable[[], int]
-    """How much is done."""
+    """This returns how much of the step is done."""
     describe: Callable[[int], str]
 
 

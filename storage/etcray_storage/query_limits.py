@@ -17,7 +17,7 @@ SECONDS_MAX: Final = 24 * 3600
 
 class QueryLimits(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int = 512 * MIB
-    """DuckDB's memory."""
+    """DuckDB's memory limit."""
     threads: int = 1
     seconds: int = HISTORY_QUERY_MILLISECONDS_MAX // 1000
     """A longer timeout is cut to this."""

@@ -88,11 +88,11 @@ class Timeline(msgspec.Struct, frozen=True):
     """What a lookup by time has to know besides the rows."""
 
     suspects: tuple[Suspect, ...] = ()
-    """In order, without overlap."""
+    """They are in order and do not overlap."""
     restores: tuple[UnknownTime, ...] = ()
     """The spans between a restored point and its restore."""
     late: tuple[Late, ...] = ()
-    """In order, without overlap."""
+    """They are in order and do not overlap."""
     newest_ms: int = -NO_TIME_MS
     """The newest time that is neither suspect nor late. The history has what was committed before it."""
 
@@ -109,7 +109,7 @@ class Timeline(msgspec.Struct, frozen=True):
         return next((one for one in self.suspects if one.first <= revision <= one.last), None)
 
     def dated(self, stretch: Stretch) -> Stretch:
-        """With the times that lookups use."""
+        """Return the stretch with the times that lookups use."""
         suspect = self.suspect_of(stretch.last)
         return stretch._replace(first_ms=suspect.before_ms, last_ms=suspect.before_ms) if suspect else stretch
 

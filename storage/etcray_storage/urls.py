@@ -82,7 +82,7 @@ def _divided(location: str) -> tuple[str, list[str]]:
 
 
 def _divided_options(query: str) -> tuple[str, list[str]]:
-    """As `_divided`, for the options and the character before them."""
+    """This works like `_divided`, for the options and the character before them."""
     public, secrets = [], []
     for option in filter(None, query[1:].split("&")):
         name, equals, value = option.partition("=")

@@ -91,7 +91,7 @@ def response_header(cluster_id: int, member_id: int, revision: int, term: int) -
 
 
 def header_around(start: bytes, revision: i64, end: bytes) -> bytes:
-    """As `response_header`, given the encoded fields before and after the revision."""
+    """Build the same bytes as `response_header`, from the encoded fields before and after the revision."""
     writer = BytesWriter()
     write_number(writer, 0x0A, len(start) + (number_bytes(revision) if revision else 0) + len(end))
     writer.write(start)
@@ -117,7 +117,7 @@ def write_key_value(
     writer: BytesWriter, key: bytes, create_revision: i64, mod_revision: i64, version: i64, value: bytes,
     lease: i64,
 ) -> bytes:  # fmt: skip
-    """As `key_value`, but reuses `writer`, which is cheaper for many pairs."""
+    """Build the same bytes as `key_value`, but reuse `writer`, which is cheaper for many pairs."""
     writer.truncate(0)
     write_number(writer, 0x0A, len(key))
     writer.write(key)

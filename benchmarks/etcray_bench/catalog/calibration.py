@@ -51,7 +51,8 @@ _LOADS: Final = {
     (1, 1): "put-8 put-256",
     (5, 2): "put-8 put-256 range-128",
 }
-"""By members and gateways. Together they vary each kind of work independently of the others."""
+"""The loads for each number of members and gateways. Together they vary each kind of work independently of
+the others."""
 
 
 CALIBRATE = Experiment(

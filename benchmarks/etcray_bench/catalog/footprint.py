@@ -23,7 +23,7 @@ from etcray_bench.results.store import now
 from etcray_bench.systems.spec import ETCD, ETCRAY, SystemSpec
 
 SETTLE_SHARE: Final = 2 / 3
-"""Of the measured time, waited before it."""
+"""The warm-up before a measurement lasts this share of the measured time."""
 INSTALL_SECONDS_MAX: Final = 3_600.0
 MIB: Final = 2**20
 

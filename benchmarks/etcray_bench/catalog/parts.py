@@ -33,12 +33,12 @@ VALUE_BYTES: Final = 256
 FLUSHED_ENTRIES: Final = 3_000
 """About the number of entries that one client writes in `FLUSH_INTERVAL_SECONDS`."""
 KEPT_BYTES: Final = 32 * 2**20
-"""Of the log, after a compaction."""
+"""A compaction keeps this much of the log."""
 
 MEMBER_ID: Final = MemberId(1)
 
 Part = Callable[[], object]
-"""Performs the step once."""
+"""A call performs the step once."""
 
 
 def requests_of(puts: int) -> list[bytes]:

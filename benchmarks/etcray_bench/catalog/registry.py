@@ -28,7 +28,7 @@ MODULES: Final = (
     "follow",
     "calibration",
 )
-"""In the order of `etcray experiment list`."""
+"""The modules are in the order of `etcray experiment list`."""
 
 ANSWERED: Final = {
     "pipeline": "four appends in flight to a peer are as good as sixteen, and better than one",

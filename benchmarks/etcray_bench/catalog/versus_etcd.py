@@ -44,7 +44,7 @@ WATCH_CREATIONS: Final = "watch-create-10"
 FAILOVER: Final = "failover"
 KILLS: Final = 50
 LONG_LOADS: Final = ("put-256-1M-keys", FAILOVER)
-"""Not run unless they are asked for: writing the keys, and killing often enough, take minutes each."""
+"""These loads run only on request, because writing the keys, and killing often enough, take minutes each."""
 
 OLDER_TRANSPORTS: Final = {"calls": "ray", "streams": "direct", "unlent": "direct", "members": "direct"}
 

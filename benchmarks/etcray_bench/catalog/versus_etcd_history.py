@@ -96,7 +96,7 @@ QUESTIONS: Final = {
 }
 
 _answers: Final[dict[tuple[int, str], Any]] = {}
-"""By changes and question: the first answer, which all later ones must equal."""
+"""The first answer for each number of changes and question. All later answers must equal it."""
 
 
 def _ask(trial: Trial) -> dict[str, float]:

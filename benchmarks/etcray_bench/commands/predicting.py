@@ -26,7 +26,6 @@ from etcray_bench.results.records import Value
 from etcray_bench.tables import Table, print_table
 
 CLIENTS: Final = (64, 1_024, 8_192)
-"""The default client counts."""
 POINTS_MAX: Final = 1_000
 _BUSIEST: Final = 3
 

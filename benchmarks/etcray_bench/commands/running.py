@@ -30,7 +30,7 @@ from etcray_bench.tables import Table, print_table
 EXIT_SOME_FAILED: Final = 1
 EXIT_INTERRUPTED: Final = 130
 HEAD_BYTES: Final = 512
-"""Enough of a file to recognize a report or a database."""
+"""This much of a file is enough to recognize a report or a database."""
 
 
 def show_list() -> None:
@@ -65,7 +65,7 @@ def run(name: str, texts: Sequence[str], options: RunOptions, address: str) -> N
 
 
 def sweep(texts: Sequence[str], name: str, options: RunOptions, address: str) -> None:
-    """Exits as `run` does."""
+    """The exit codes are those of `run`."""
     chosen = parse_settings(Experiment(name), texts)
     if len(chosen) < len(texts):
         raise LaboratoryError("a variable is given twice: separate its values by commas")

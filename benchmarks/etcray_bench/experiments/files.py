@@ -43,7 +43,8 @@ def load(source: str) -> Experiment:
 
 
 def defined_in(namespace: dict[str, object]) -> dict[str, Experiment]:
-    """By name: the instances among a module's variables, and one of each subclass that it defines."""
+    """Return the experiments among a module's variables, and one instance of each subclass that it defines,
+    by name."""
     found = {thing.name: thing for thing in namespace.values() if isinstance(thing, Experiment)}
     for thing in namespace.values():
         is_own_class = isinstance(thing, type) and thing.__module__ == namespace["__name__"]

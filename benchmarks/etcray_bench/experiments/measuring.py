@@ -137,7 +137,7 @@ class RaftWatcher:
         self._term = 0
         self.indexes: list[int] = []
         self.elections: list[Event] = []
-        """Their times are by time.perf_counter()."""
+        """The events' times come from time.perf_counter()."""
 
     def edge(self) -> None:
         if self.indexes:

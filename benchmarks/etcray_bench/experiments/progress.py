@@ -39,7 +39,7 @@ class Progress:
         self._bar.stop()
 
     def line(self, text: str) -> None:
-        """A permanent line."""
+        """Print a line that is not overwritten."""
         self._console.print(text, markup=False)
         self._printed_at = time.monotonic()
 

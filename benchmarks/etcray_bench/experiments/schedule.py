@@ -125,10 +125,10 @@ class Schedule:
         self._cancelled = threading.Event()
         self._error = ""
         self.events: list[Event] = []
-        """Their times are by time.perf_counter()."""
+        """The events' times come from time.perf_counter()."""
 
     def edge(self) -> None:
-        """At the start of the measured time, begin. At its end, wait until every fault is undone."""
+        """Start the faults when the measurement starts. When it ends, wait until every fault is undone."""
         if self._thread.ident is None:
             self._thread.start()
         else:

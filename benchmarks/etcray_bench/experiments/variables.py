@@ -42,7 +42,7 @@ RESERVED: Final = {
 }
 """Options that are not variables, and why."""
 INTERNAL: Final = ("can_be_slowed", "purpose")
-"""Not listed for users."""
+"""`etcray experiment variables` does not list these."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +180,7 @@ def cluster_conditions(spec: SystemSpec) -> dict[str, Value]:
 
 @cache
 def _defaults() -> dict[str, Value]:
-    """In the form of given values, so that equal ones compare equal."""
+    """The defaults are parsed like given values, so that equal ones compare equal."""
     found: dict[str, Value] = {}
     for name, setting in SETTINGS.items():
         if setting.kind == CLUSTER and setting.default and name != "data_dir":

@@ -38,7 +38,7 @@ def keep(options: Mapping[str, Any]) -> None:
 
 @contextmanager
 def using(options: Mapping[str, Any]) -> Generator[None]:
-    """As `keep`, until the end of the block."""
+    """This works like `keep`, until the end of the block."""
     before = {variable: os.environ.get(variable) for variable in VARIABLES.values()}
     keep(options)
     try:

@@ -17,7 +17,7 @@ from etcray_bench.load.connection import Call, Connection
 from etcray_bench.load.errors import RequestFailedError
 
 Request = tuple[str, bytes]
-"""Method and message."""
+"""A request is its method and its message."""
 Steps = Generator[Request, bytes, None]
 """Yields requests, gets their answers, and returns when the operation is done."""
 
@@ -50,7 +50,7 @@ class Client(Call):
         self.stamp = 0
         self.floor = 0
         self.missing = 0
-        """For a watched put: how many of its response and events are outstanding."""
+        """A watched put counts here how many of its response and events are outstanding."""
         self.steps: Steps | None = None
 
     def send(self, path: str, message: bytes) -> None:

@@ -125,7 +125,7 @@ class Connection(asyncio.Protocol):
         self._pending: dict[int, Call] = {}
         """Calls by stream ID, and so in the order of their start."""
         self._kept: dict[int, Call] = {}
-        """By stream, calls whose stream stays open for their next request."""
+        """The calls whose stream stays open for their next request, by stream."""
         self._kept_by: dict[Call, int] = {}
         """The inverse of `_kept`."""
         self._kept_bytes: dict[int, int] = {}
@@ -140,7 +140,7 @@ class Connection(asyncio.Protocol):
         self._parked: deque[tuple[Call, str, bytes]] = deque()
         """Calls that wait for the send window or a free stream, or that need several frames."""
         self._uploads: dict[int, _Upload] = {}
-        """By stream, the pending calls whose request is not sent whole yet."""
+        """The pending calls whose request is only partly sent, by stream."""
         self._credit: i64 = frames.WINDOW_BYTES
         self._streams_max: i64 = frames.STREAM_MAX
         self._received_bytes: i64 = 0

@@ -31,7 +31,7 @@ class Histogram:
 
     def __init__(self) -> None:
         self._counts: Counter[int] = Counter()
-        """By index in HdrHistogram's array."""
+        """The counts by their index in HdrHistogram's array."""
 
     @property
     def count(self) -> int:

@@ -20,7 +20,7 @@ NOTHING: Final = -1
 """The stamp of a key that is not there."""
 
 Change = tuple[int, int, int]
-"""Revision, key and stamp."""
+"""A change is its revision, its key and its stamp."""
 
 
 class LedgerState(NamedTuple):
@@ -43,15 +43,15 @@ class Ledger:
 
     def __init__(self, keys: int) -> None:
         self.revisions = vec[i64]([0] * keys)
-        """By key: the revision of its latest known change, or 0."""
+        """The revision of each key's latest known change, or 0."""
         self.stamps = vec[i64]([NOTHING] * keys)
-        """By key: the stamp of the value that this change wrote."""
+        """The stamp of the value that each key's latest known change wrote."""
         self.puts = vec[i64]([0] * keys)
-        """By key: the puts that were acknowledged to this process."""
+        """The number of each key's puts that were acknowledged to this process."""
         self.deleted: set[int] = set()
         """Keys that were deleted at least once. That resets their version, so it is not checked."""
         self.unknown: dict[int, list[int]] = {}
-        """By key, the writes that may have happened or not: their stamps."""
+        """The stamps of each key's writes whose outcome is unknown."""
         self.leases: set[int] = set()
         self.revoked: set[int] = set()
         self.uncertain_leases: set[int] = set()

@@ -24,7 +24,7 @@ LEASE_KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 WATCH: Final = "/etcdserverpb.Watch/Watch"
 
 TXN_PUTS: Final = 128
-"""As many operations as etcd allows by default."""
+"""etcd allows this many operations in a transaction by default."""
 TXN_BYTES: Final = 60_000
 """A transaction size that every server accepts."""
 PUT_BYTES_AROUND: Final = 16
@@ -57,7 +57,7 @@ def delete(key: bytes, end: bytes = b"") -> bytes:
 
 
 def watch(key: bytes, end: bytes = b"", start_revision: int = 0) -> bytes:
-    """A watch create request."""
+    """Encode a watch create request."""
     return bytes_field(1, delete(key, end) + varint_field(3, start_revision))
 
 

@@ -35,7 +35,7 @@ WORKLOADS: Final = {
     "ycsb-f": "50 % reads, 50 % read-modify-write, zipfian",
     "kubernetes": "like a Kubernetes API server: paginated lists, gets, guarded updates, events, watches",
 }
-"""By name, what each does."""
+"""The description of each workload, by name."""
 
 _ZIPFIAN: Final = frozenset({"ycsb-a", "ycsb-b", "ycsb-c", "ycsb-e", "ycsb-f"})
 _UNWRITTEN: Final = frozenset({"put", "txn", "create", "lease-grant", "lease-keep-alive", "lease", "watch"})
@@ -44,7 +44,8 @@ _CLOSED_ONLY: Final = frozenset({"lease", "lease-keep-alive", "watch"})
 _LEASES: Final = frozenset({"lease-grant", "lease-keep-alive", "lease"})
 
 STAMP_BYTES: Final = 20
-"""At the start of each value: key, writer and the writer's sequence, in 7, 5 and 8 hexadecimal digits."""
+"""Each value starts with a stamp: the key, the writer and the writer's sequence number, in 7, 5 and 8
+hexadecimal digits."""
 KEYS_MAX: Final = 99_999_999
 WRITERS_MAX: Final = 16**5 - 5
 """Leaves the last four writer numbers for the preload."""

@@ -95,7 +95,7 @@ def run_own_part(
     on_edge: OnEdge = lambda: None,
     on_progress: OnProgress = lambda progress: None,
 ) -> Part:
-    """As `run_part`, for the pickled function. Raises LoadError."""
+    """This works like `run_part`, for the pickled function. Raises LoadError."""
     try:
         function = pickle.loads(pickled)
     except Exception as error:
@@ -107,7 +107,8 @@ def run_own_part(
 
 
 def describe_error(error: BaseException) -> str:
-    """One line, with the place in the user's code: the frame below the one that caught it."""
+    """Return one line with the error and its place in the user's code, which is the frame below the one that
+    caught it."""
     frames = traceback.extract_tb(error.__traceback__)[1:]
     frames = [frame for frame in frames if frame.filename == frames[0].filename]
     # Not the file: cloudpickle does not keep its name.

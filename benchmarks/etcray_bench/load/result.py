@@ -34,7 +34,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     p99_ms: float = 0.0
     """The p99 latency since the last report."""
     failures: int = 0
-    """Failures so far."""
+    """The number of failures so far."""
 
 
 class OperationResult(msgspec.Struct, frozen=True, kw_only=True):

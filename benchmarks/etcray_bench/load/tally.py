@@ -13,7 +13,7 @@ from librt.vecs import vec
 from mypy_extensions import i64
 
 EXACT_BELOW: Final = 65_536
-"""Microseconds."""
+"""The limit is in microseconds."""
 
 Counts = dict[int, int]
 """The number of occurrences of each latency in microseconds."""

@@ -35,7 +35,7 @@ LATE_SECONDS: Final = 0.5
 
 class IdleResult(NamedTuple):
     bytes_before: dict[str, int]
-    """By process group."""
+    """The memory of each process group."""
     bytes_after: dict[str, int]
     created_per_second: float
     events_checked: int

@@ -77,14 +77,14 @@ class Batch:
 
 
 class WatchStream:
-    """Some watchers on one stream; number i has watch id i."""
+    """Several watchers that share one stream. Watcher number i has watch id i."""
 
     __slots__ = ("_watchers", "seen")
 
     def __init__(self, watchers: Watchers, count: int) -> None:
         self._watchers = watchers
         self.seen = [0] * count
-        """By watcher: how many changes it has received."""
+        """The number of changes that each watcher has received."""
 
     def received(self, message: bytes, now: float) -> None:
         watch_id, tail = split(message)

@@ -163,7 +163,7 @@ class KeepAlive(Operation):
         self._held = held
         self._ttl = varint_field(3, ttl_seconds)
         self._made: dict[int, tuple[int, bytes, bytes]] = {}
-        """By writer: the lease, the request, and how the answer ends."""
+        """Each writer's lease, its request, and the expected end of the response."""
 
     def begin(self, client: Client) -> None:
         lease = self._held[client.number]
@@ -194,7 +194,7 @@ class Leases(Workload):
         self._operations = operations
         self._load = load
         self._held: dict[int, int] = {}
-        """By writer, the lease that it has now."""
+        """The lease that each writer holds now."""
         self._stage: dict[int, int] = {}
         operations.ledger.grow(load.clients)
         self._grant = Stepwise("lease-grant", self.grant)

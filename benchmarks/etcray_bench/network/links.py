@@ -94,7 +94,8 @@ class Emulator:
 
 
 class _Connection:
-    """From this actor to one member. Times are by time.monotonic(); inf if a partition drops the message."""
+    """A connection from this actor to one member. Times come from time.monotonic(), and are inf if a
+    partition drops the message."""
 
     def __init__(self, emulator: Emulator, member: MemberId) -> None:
         self.emulator = emulator

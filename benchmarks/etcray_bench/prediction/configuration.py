@@ -79,7 +79,7 @@ class Configuration:
     """For this and `disk_mb_per_second`, None means the fitted value."""
     disk_mb_per_second: float | None = None
     leader_cpu: float = 0.0
-    """This and the next three: see `systems.throttling`."""
+    """`systems.throttling` explains this field and the next three."""
     follower_cpu: float = 0.0
     gateway_cpu: float = 0.0
     pinned: str = "none"

@@ -43,7 +43,7 @@ _Point = tuple[float, ...]
 _SWEEPS_MAX: Final = 20_000
 _ROUNDS: Final = 20
 _SEARCHED: Final = {"network_seconds": (100e-6, 0.01), "overlap": (0.2, 0.8), "crowding": (0.4, CROWDING_MAX)}
-"""For each parameter that the search fits: its first step size, and its largest value."""
+"""The first step size and the largest value of each parameter that the search fits."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,7 +54,7 @@ class Observation:
     seconds: float
     requests: float
     counts: Mapping[str, float]
-    """As `systems.slowed.Control.counts` names them, and the CPU seconds of `generator` and `ray`."""
+    """The counts of `systems.slowed.Control.counts`, and the CPU seconds of `generator` and `ray`."""
     is_closed_loop: bool = True
 
     def work(self, role: str) -> tuple[dict[str, float], float]:

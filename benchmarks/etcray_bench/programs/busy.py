@@ -28,7 +28,7 @@ from etcray_bench.programs import sessions
 
 TASK_SECONDS: Final = 1.0
 TASKS_PER_CPU: Final = 2
-"""One runs, and one waits for its CPU."""
+"""One task runs, and one waits for its CPU."""
 PROBE_INTERVAL_SECONDS: Final = 0.05
 WRITES_PER_SECOND: Final = 5.0
 
@@ -40,7 +40,7 @@ class Phase:
     terms: int
     """How far the Raft term rose."""
     cpu_percent: float
-    """Of the whole machine."""
+    """The share is of the whole machine's CPU time."""
     audit: sessions.Audit
 
 

@@ -89,7 +89,7 @@ def _committed(kv: Client, kind: str) -> int:
 
 
 def _process_of(cluster: Cluster, kind: str, target: str) -> int:
-    """One of this process's descendants; 0 if there is none to kill right now."""
+    """Return the ID of the target, a descendant of this process, or 0 if there is none to kill right now."""
     ours = descendants(os.getpid())
     if target == "worker":
         for process in ours:

@@ -27,7 +27,7 @@ from etcray_bench.report.measures import (
 from etcray_bench.results.records import Run
 
 LINES_MAX: Final = 8
-"""As many as there are colours. Further variables get panels of their own."""
+"""A panel has at most as many lines as there are colours. Further variables get panels of their own."""
 PANELS_MAX: Final = 12
 """Panels of one plot. The tables have every point."""
 
@@ -40,7 +40,7 @@ class Chart:
     panel: Panel
     finding: Finding
     omitted: int = 0
-    """On the last panel of a plot: how many more there would be."""
+    """The last panel of a plot counts here the panels that were left out."""
 
 
 def built_in(run: Run) -> Experiment | None:

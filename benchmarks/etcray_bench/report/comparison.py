@@ -22,7 +22,7 @@ VERDICTS: Final = {
     UNCLEAR: "with no clear difference",
     UNKNOWN: "with too few repetitions to judge",
 }
-"""In the order of the table, each with its words in the summary."""
+"""Each verdict's words in the summary, in the order of the table."""
 TITLE: Final = "Geometric means and their ratio; up to 1 in 20 unchanged figures differs by chance"
 HEADINGS: Final = ("experiment", "point", "measure", "before", "after", "ratio", "95 % CI", "verdict")
 

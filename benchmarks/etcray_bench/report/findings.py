@@ -58,7 +58,7 @@ class Finding:
     sentences: Sequence[str]
     """The first is the headline."""
     pairs: Sequence[Pair] = ()
-    """For the table of ratios."""
+    """The table of ratios shows these pairs."""
 
 
 def quantity_of(plot: Plot) -> Quantity:

@@ -71,7 +71,7 @@ class Estimate:
     interval: tuple[float, float] | None
     """The 95 % confidence interval; None from a single repetition."""
     is_too_wide: bool = False
-    """Its ends are more than `WIDEST` times apart, so that they say nothing."""
+    """Whether the interval's ends differ by a factor above `WIDEST`, which makes it useless."""
 
 
 def estimate(values: Sequence[float]) -> Estimate:

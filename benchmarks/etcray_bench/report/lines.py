@@ -17,7 +17,7 @@ class Mark:
 
     x: Value
     variables: Variables
-    """Only the variables that the run varies."""
+    """These are only the variables that the run varies."""
     values: tuple[float, ...]
     samples: tuple[Sample, ...]
 
@@ -144,7 +144,8 @@ def only(variables: Variables, names: Sequence[str]) -> dict[str, Value]:
 
 
 def label(variables: Mapping[str, Value], names: Sequence[str]) -> str:
-    """For a legend: `put, clients 64`. A word needs no name before it."""
+    """Return the text for a legend, such as `put, clients 64`. A value that is a word stands without its
+    name."""
     return ", ".join(
         value if isinstance(value, str) else f"{name.replace('_', ' ')} {shown(value)}"
         for name, value in only(variables, names).items()

@@ -67,8 +67,8 @@ def title_of(name: str) -> str:
 
 
 def better_when(name: str, plan: Plan) -> str:
-    """As the experiment declares. Otherwise HIGHER for a rate, LOWER for a time, a size or failures, and
-    empty if the name does not say."""
+    """The experiment's declaration decides. Without one, the result is HIGHER for a rate, LOWER for a time, a
+    size or failures, and empty if the name does not say."""
     if name in (*plan.higher_is_better, *plan.lower_is_better):
         return HIGHER if name in plan.higher_is_better else LOWER
     words = set(name.split("_"))

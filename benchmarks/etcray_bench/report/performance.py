@@ -17,7 +17,7 @@ def is_of(run: Run) -> bool:
 
 
 def table(run: Run) -> Table:
-    """Nothing that was tried is left out. Further variables, from --set, get rows of their own."""
+    """Every point that was tried is in the table. Further variables, from --set, get rows of their own."""
     clusters = values_of(run, "cluster")
     rows: dict[tuple[str, str], dict[object, Point]] = {}
     for row in values_of(run, "row"):

@@ -48,7 +48,7 @@ class Drawn:
     details: Sequence[str]
     """Further findings."""
     note: str
-    """What is drawn."""
+    """A description of what is drawn."""
     svg: str
 
 
@@ -191,7 +191,7 @@ def _draw_bars(
 
 
 def ratios(axes: Axes, panel: Panel, plot: Plot) -> str:
-    """Each line as a multiple of the first one."""
+    """Draw each line as a multiple of the first one."""
     first, *others = panel.lines
     base = {mark.x: mark.values for mark in first.marks}
     found = [
@@ -359,4 +359,4 @@ KINDS: Final[Mapping[str, Callable[[Axes, Panel, Plot], str]]] = {
     "ratios": ratios,
     "heatmap": heatmap,
 }
-"""Each draws into the axes, and returns what it drew in words."""
+"""Each function draws into the axes, and returns a description of what it drew."""

@@ -48,7 +48,7 @@ def change_cells(contrast: Contrast) -> tuple[str, str]:
 
 
 def setting(name: str, value: Value) -> str:
-    """`3 members`, `etcd`, `transport=direct`."""
+    """Format a setting, such as `3 members`, `etcd` or `transport=direct`."""
     if name in COUNTS and type(value) is int:
         return f"{shown(value)} {name[:-1] if value == 1 else name}"
     text = shown(value) if isinstance(value, bool) else str(value)
@@ -60,7 +60,7 @@ def settings(variables: Variables) -> str:
 
 
 def listed(parts: Sequence[str]) -> str:
-    """`a, b and c`."""
+    """Join the parts as in `a, b and c`."""
     return f"{', '.join(parts[:-1])} and {parts[-1]}" if len(parts) > 1 else "".join(parts)
 
 

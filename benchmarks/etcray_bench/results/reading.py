@@ -51,7 +51,7 @@ def read_newest(path: Path) -> list[Run]:
 
 
 def parse_source(text: str) -> tuple[Path, int | None]:
-    """`FILE` or `FILE#RUN`."""
+    """Parse `FILE` or `FILE#RUN`."""
     name, mark, number = text.rpartition("#")
     if mark and number.isdecimal():
         return Path(name), int(number)

@@ -18,7 +18,7 @@ Variables = Mapping[str, Value]
 
 
 def canonical(variables: Variables) -> str:
-    """Equal variables have equal text."""
+    """Encode the variables as JSON with sorted keys, so that the text identifies a point."""
     return msgspec.json.encode(variables, order="sorted").decode()
 
 
@@ -37,7 +37,7 @@ class Slice:
     """A short interval within a sample."""
 
     at_seconds: float
-    """Its beginning, counted from the beginning of the measured time."""
+    """The start of the slice, counted from the start of the measurement."""
     slice_seconds: float
     requests: int
     failures: int = 0
@@ -117,13 +117,13 @@ class Plan:
     etcd: str = ""
     """The choice of etcd to compare with; empty if there is none."""
     given: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """By system: the endpoints of an external cluster."""
+    """The endpoints of each system's external cluster."""
     variables: tuple[str, ...] = ()
     """The names of the variables, in the order of their declaration."""
     options: Mapping[str, Variables] = field(default_factory=dict)
-    """By canonical point: the options of the cluster and the load that do not have their defaults."""
+    """The options of the cluster and the load that differ from their defaults, by canonical point."""
     networks: Mapping[str, str] = field(default_factory=dict)
-    """By canonical point: its encoded network, if it has one."""
+    """The encoded network of each canonical point that has one."""
     question: str = ""
     """Empty for a built-in experiment."""
     caption: str = ""
@@ -131,7 +131,7 @@ class Plan:
     """The fields of each `Plot` that a user's experiment declares."""
     higher_is_better: tuple[str, ...] = ()
     lower_is_better: tuple[str, ...] = ()
-    """Names of figures."""
+    """These are names of figures."""
     digest: str = ""
     """A hash of the user's code, so that a run is not resumed after that has changed."""
 

@@ -101,7 +101,7 @@ class ResultsWriter:
     left_behind: int | None = None
     """A run of the same plan that was not finished, and is not resumed: the source has changed."""
     done: dict[str, Stored] = field(default_factory=dict)
-    """By canonical variables: the points that the run has begun."""
+    """The points that the run has begun, by their canonical variables."""
 
     @classmethod
     def begin(cls, path: Path, plan: Plan, environment: Environment, *, fresh: bool = False) -> ResultsWriter:

@@ -31,7 +31,7 @@ class Observer:
 
     def __init__(self) -> None:
         self._ray = [os.getpid(), os.getppid()]
-        """This process, the raylet, and the GCS if it is here."""
+        """The IDs of this process, the raylet, and the GCS if it runs on this node."""
         self._ray += [one.pid for one in psutil.process_iter(["name"]) if one.info["name"] == "gcs_server"]
 
     def use_of(self, processes: Sequence[int]) -> RoleUse:

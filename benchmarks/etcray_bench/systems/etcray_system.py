@@ -24,14 +24,16 @@ from etcray_bench.systems.spec import SystemSpec
 from etcray_bench.systems.system import WORKING_ROLES, Process, System, SystemFailedError
 
 START_SECONDS_MAX: Final = 180.0
-"""For what a launch does not wait for: the history, and members beyond a quorum."""
+"""This limits the wait for what a launch does not wait for: the history, and members beyond a quorum."""
 STOP_SECONDS_MAX: Final = 180.0
-"""Longer than `Cluster.stop` can take: killing the host would leave its actors in a joined Ray."""
+"""This is longer than `Cluster.stop` can take, because killing the host would leave its actors in a joined
+Ray."""
 PROGRESS_SECONDS: Final = 1.0
 
 
 class EtcraySystem(System):
-    """With an `address`, it runs in that Ray cluster. Raises SystemFailedError if it does not start."""
+    """With an `address`, the system runs in that Ray cluster. Raises SystemFailedError if it does not
+    start."""
 
     def __init__(self, spec: SystemSpec, directory: Path, address: str = "") -> None:
         super().__init__(spec)
@@ -69,7 +71,7 @@ class EtcraySystem(System):
         return self._host.ask(do, **arguments)
 
     def status(self) -> dict[str, Any]:
-        """As `etcray status --json`."""
+        """The result is what `etcray status --json` prints."""
         found: dict[str, Any] = self.ask("status")["status"]
         return found
 

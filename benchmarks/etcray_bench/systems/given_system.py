@@ -24,7 +24,8 @@ class GivenSystem(System):
         """Does nothing: its processes are unknown."""
 
     def readings(self, load: Load) -> list[Reading]:
-        """No readings: its processes cannot be told from other programs."""
+        """There are no readings, because the system's processes cannot be distinguished from other
+        programs."""
         return []
 
     def find(self, role: str) -> Process:

@@ -56,9 +56,9 @@ class Host:
     def __init__(self, cluster: Cluster, spec: SystemSpec, *, is_joined: bool) -> None:
         self._cluster, self._spec, self._is_joined = cluster, spec, is_joined
         self._observers: dict[str, Any] = {}
-        """By node."""
+        """The observer of each node."""
         self._generators: dict[tuple[int, str], Any] = {}
-        """By part and node. They are kept for the next load."""
+        """The generators by part and node. They are kept for the next load."""
         self._generating: dict[Process, Any] = {}
         """The generators of the current load."""
         self._paused: set[Process] = set()
@@ -181,7 +181,7 @@ def check_input(*_: object) -> None:
 
 
 def get(references: list[Any], seconds_max: float = CALL_SECONDS_MAX) -> list[Any]:
-    """As `ray.get`, with `check_input`."""
+    """Wait for the results like `ray.get`, but exit if the experiment ends meanwhile."""
     import ray
 
     deadline = time.monotonic() + seconds_max

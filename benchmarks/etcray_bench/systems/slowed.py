@@ -126,7 +126,7 @@ FACTORIES: Final[tuple[Callable[[], type[Any]], Callable[[], type[Any]], Callabl
     lambda: SlowedGatewayActor,
     lambda: SlowedHistoryActor,
 )
-"""For `Cluster.launch_with`."""
+"""These are passed to `Cluster.launch_with`."""
 
 
 class Control:
@@ -136,7 +136,7 @@ class Control:
         self._cluster = cluster
         self._chosen: Wiring | None = None
         self._slowed: dict[str, MemberReport] = {}
-        """By role: the member that `slow` has slowed. It may have another role by now."""
+        """The member that `slow` has slowed, by the role that it had then."""
 
     def set_network(self, network: str) -> None:
         """Apply a network from `Network.encode()`, or none if empty, and move the leader to its site. Raises

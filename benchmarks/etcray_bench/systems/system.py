@@ -35,7 +35,7 @@ class Process(NamedTuple):
 
     id: int
     node: str = ""
-    """Its Ray node, if it has one."""
+    """The process's Ray node, if it has one."""
 
 
 class System(ABC):
@@ -53,7 +53,7 @@ class System(ABC):
 
     @property
     def name(self) -> str:
-        """etcd or etcray."""
+        """The name is etcd or etcray."""
         return self.spec.system
 
     def client(self, timeout: float = HEAL_SECONDS_MAX, endpoints: Sequence[str] = ()) -> Client:
@@ -98,7 +98,8 @@ class System(ABC):
         return [read_machine([os.getpid(), *descendants(os.getpid())], workers)]
 
     def private_bytes(self) -> Mapping[str, int]:
-        """By role: the memory that its processes share with no other. Only where they run on this machine."""
+        """The memory that each role's processes share with no other process. It is known only if they run on
+        this machine."""
         return {role: sum(map(private_bytes, processes)) for role, processes in self.processes().items()}
 
     def places(self) -> str:

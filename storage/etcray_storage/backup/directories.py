@@ -36,7 +36,7 @@ GENERATION: Final = "generation-"
 
 
 class Directory:
-    """On a file system. Names are relative to it. Not thread-safe."""
+    """A backup location on a file system. Names are relative to it. It is not thread-safe."""
 
     is_remote = False
 
@@ -122,7 +122,7 @@ class Directory:
         copy_part(source, self.path / PARTS / part.name, part)
 
     def remove(self, names: Iterable[str]) -> None:
-        """Durable on return."""
+        """The removal is durable when this returns."""
         paths = [self.path / name for name in names]
         with translated(f"clean {self}"):
             for path in paths:
@@ -207,7 +207,7 @@ class _Listing:
 
 
 class RemoteDirectory(Directory):
-    """In an object store. Its methods also raise ObjectStoreError."""
+    """A backup location in an object store. Its methods also raise ObjectStoreError."""
 
     is_remote = True
 

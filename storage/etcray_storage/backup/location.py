@@ -40,7 +40,7 @@ class NotFoundError(DataDirectoryError):
 
 
 class Location:
-    """Not thread-safe. Methods raise DataDirectoryError if the location cannot be used."""
+    """A location is not thread-safe. Its methods raise DataDirectoryError if it cannot be used."""
 
     def __init__(self, root: Directory, name: str, cluster_id: str, receipts: Receipts | None = None) -> None:
         """`name` is the path or the URL of `root`."""

@@ -49,7 +49,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
 
     format: int
     number: int
-    """Increases with every backup."""
+    """The number increases with every backup."""
     cluster: str
     cluster_id: str
     revision: int
@@ -60,9 +60,9 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     gaps: tuple[Gap, ...]
     compactions: tuple[Compaction, ...]
     leases: tuple[Lease, ...]
-    """As of the end of the backup."""
+    """The leases at the end of the backup."""
     users: Users = Users()
-    """As of the end of the backup."""
+    """The authentication state at the end of the backup."""
     erasures: tuple[Erasure, ...] = ()
     current_values: Part | None = None
     """The values of redacted keys at `revision`, read from the members. In `parts` they are NULL."""

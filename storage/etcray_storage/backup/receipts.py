@@ -28,7 +28,7 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True):
     """The newest backup that was found in one location."""
 
     location: str
-    """See `key_of`."""
+    """The location's key, as `key_of` returns it."""
     generation: int = 0
     number: int = 1
     host: str = ""
@@ -52,7 +52,7 @@ def key_of(location: str) -> str:
 
 
 class Receipts:
-    """Thread-safe."""
+    """This class is thread-safe."""
 
     def __init__(self, directory: Path) -> None:
         """A damaged file counts as empty, and sets `damage`. Raises DataDirectoryError for a newer format."""

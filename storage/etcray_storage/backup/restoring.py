@@ -198,7 +198,7 @@ def _compacted_at(found: Found) -> int:
 
 
 def _fill_users(auth: Auth, known: Users) -> None:
-    """With a new secret, so that tokens of the original cluster are invalid."""
+    """The store gets a new token secret, so that tokens of the original cluster are invalid."""
     users, roles = map(User.FromString, known.users), map(Role.FromString, known.roles)
     auth.adopt(users, roles, known.revision, known.is_enabled, secrets.token_bytes(SECRET_BYTES))
 

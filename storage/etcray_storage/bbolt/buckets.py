@@ -144,7 +144,7 @@ def auth_pairs(is_enabled: bool, revision: int) -> list[tuple[bytes, bytes]]:
 
 
 def named_pairs(messages: Iterable[User] | Iterable[Role]) -> list[tuple[bytes, bytes]]:
-    """Users or roles."""
+    """The messages are users or roles."""
     return sorted((message.name, message.SerializeToString()) for message in messages)
 
 

@@ -29,7 +29,7 @@ META: Final = 0x04
 FREELIST: Final = 0x10
 BRANCH: Final = 0x01
 LEAF: Final = 0x02
-"""Kinds of pages."""
+"""These are the kinds of pages."""
 
 BUCKET: Final = 1
 """The flag of a leaf's element whose value is a bucket."""
@@ -84,7 +84,7 @@ class Page(NamedTuple):
 
 
 def checksum(content: bytes) -> int:
-    """FNV-1a with 64 bits."""
+    """The checksum is FNV-1a with 64 bits."""
     value = _FNV_OFFSET
     for byte in content:
         value = (value ^ byte) * _FNV_PRIME & _UINT64

@@ -83,7 +83,6 @@ class Database:
 
     @property
     def descriptor(self) -> int:
-        """The open file's descriptor."""
         return self._file.fileno()
 
     def pairs(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:

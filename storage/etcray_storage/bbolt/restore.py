@@ -70,7 +70,7 @@ class Restored(NamedTuple):
     """What the file held."""
 
     revision: int
-    """Before any bump."""
+    """The file's revision, before any bump."""
     revisions_count: int
     """The number of key versions."""
     has_authentication: bool
@@ -220,7 +220,7 @@ def _leases(database: Database, attached: set[int]) -> list[tuple[int, int, int]
 
 
 def _fill_users(auth: Auth, database: Database) -> None:
-    """With a new secret, so that tokens of the original cluster are invalid."""
+    """The store gets a new token secret, so that tokens of the original cluster are invalid."""
     is_enabled, revision = buckets.read_auth(dict(database.pairs(buckets.AUTH)))
     users = buckets.read_named(User, database.pairs(buckets.AUTH_USERS))
     roles = buckets.read_named(Role, database.pairs(buckets.AUTH_ROLES))
@@ -234,7 +234,7 @@ class FirstState:
         self._machine = StateMachine(NoRows(), members[:1])
         self._time_ms = time_ms
         self.users = Auth()
-        """For the caller to fill. Not created by entries, which would change the auth revision."""
+        """The caller fills this in directly, because log entries would change the auth revision."""
         for member in members[1:]:
             command = MemberAdd(member.id, member.name, member.peer_urls, member.is_learner)
             self._apply([(CommandKind.MEMBER_ADD, encode_member_command(command))], EntryKind.MEMBERSHIP)

@@ -23,16 +23,18 @@ class Offer(msgspec.Struct, frozen=True):
 
 
 def extent_of(position: int, parts: Sequence[Part], gaps: Sequence[Gap]) -> Extent:
-    """The extent of a history with these parts and gaps. The first gap counts as made by retention if it
-    starts at revision 1 and the parts begin with a base, or begin after the cut because no key existed
-    there."""
+    """Return the extent of a history with these parts and gaps.
+
+    A gap from revision 1 is either a loss or what retention dropped. Retention leaves a base part with the
+    keys that existed at the end of the gap. If there were no keys, it leaves no base, and the first part
+    starts later than the revision after the gap. In both cases the gap is reported as dropped."""
     is_dropped = bool(gaps and parts) and gaps[0].first == 1
     is_dropped = is_dropped and (parts[0].base or parts[0].first_revision > gaps[0].last + 1)
     return Extent(position, tuple(gaps), gaps[0].last if is_dropped else 0)
 
 
 def newest_erasure(erasures: Sequence[Erasure]) -> tuple[Erasure, ...]:
-    """Empty if there is none. A copy that knows it also knows the earlier ones in the log."""
+    """The result is empty if there is no erasure. A copy that knows the newest also knows the earlier ones."""
     return tuple(one for one in erasures if one.kind == "erase")[-1:]
 
 

@@ -43,13 +43,13 @@ class Erasure(ErasureRecord, frozen=True, kw_only=True):
         return (not end or self.key < end) and (not self.range_end or start < self.range_end)
 
     def has_keys(self, rows: pa.Table) -> pa.ChunkedArray:
-        """For each row, whether its key is in the range."""
+        """Return for each row whether its key is in the range."""
         if self.is_prefix:
             return compute.starts_with(rows["key"], self.key)
         return compute.equal(rows["key"], self.key)
 
     def covers(self, rows: pa.Table) -> pa.ChunkedArray:
-        """For each row, whether it is in the range and old enough."""
+        """Return for each row whether it is in the range and old enough."""
         return compute.and_(self.has_keys(rows), compute.less(rows["main"], self.before))
 
     def cut_at(self, revision: int) -> Erasure:
@@ -62,7 +62,7 @@ class Erasure(ErasureRecord, frozen=True, kw_only=True):
 
 
 def without_values(rows: pa.Table, mask: pa.ChunkedArray) -> pa.Table:
-    """With NULL for the values that the mask selects. The result's buffers do not hold their bytes."""
+    """Set the values that the mask selects to NULL. The result's buffers do not hold their bytes."""
     if not compute.any(mask).as_py():
         return rows
     kept = compute.invert(mask).combine_chunks()
@@ -80,7 +80,8 @@ def redacted(rows: pa.Table, erasures: Iterable[Erasure]) -> pa.Table:
 
 
 def at_position(erasures: Iterable[Erasure], position: int) -> tuple[Erasure, ...]:
-    """For a history whose position may have gone back: the members send erased values again."""
+    """Adjust the erasures to a history whose position may have gone back, because the members then send
+    erased values again."""
     return tuple(
         msgspec.structs.replace(one, state="repeat")
         if one.kind == "erase" and one.state == "done" and position < one.revision

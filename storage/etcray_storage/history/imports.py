@@ -27,7 +27,7 @@ class Mark(NamedTuple):
     """A row of the marker key."""
 
     create_revision: int
-    """0 for its deletion."""
+    """It is 0 if the change deletes the marker."""
     revision: int
 
 

@@ -53,13 +53,13 @@ class Manifest(msgspec.Struct, frozen=True):
     sequence: int
     """Number of the tail. Grows with every seal, so no file name is used twice."""
     parts: tuple[Part, ...] = ()
-    """In order of their revisions, without overlap. A base, if there is one, is the first."""
+    """The parts are in revision order and do not overlap. A base, if there is one, is the first."""
     gaps: tuple[Gap, ...] = ()
-    """In order, without overlap, all below the position."""
+    """The gaps are in order, do not overlap, and are all below the position."""
     compactions: tuple[Compaction, ...] = ()
     """Known when the tail was begun; later ones are in the tail."""
     erasures: tuple[Erasure, ...] = ()
-    """Oldest first."""
+    """The oldest erasure comes first."""
 
     @property
     def is_erasing(self) -> bool:

@@ -169,7 +169,6 @@ def newest_of_each(rows: pa.Table) -> pa.Table:
 
 
 def without_deletions(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Drop the tombstones."""
     for table in tables:
         yield table.filter(compute.invert(table["tombstone"]))
 

@@ -78,7 +78,7 @@ class RequestLog:
             return Requests([str(path) for path in self._files], pa.concat_tables(tables))
 
     def close(self) -> None:
-        """Idempotent."""
+        """This is idempotent."""
         with suppress(OSError):
             self._writer.close()
             self._file.close()

@@ -71,7 +71,7 @@ class HistoryBatch(NamedTuple):
     after_revision: int
     through_revision: int
     rows: pa.Table
-    """In ROWS_SCHEMA."""
+    """The rows have ROWS_SCHEMA."""
     compactions: list[Compaction]
     """The compactions noticed since the last batch. A batch may have compactions and no rows."""
 
@@ -99,7 +99,7 @@ class Requests(NamedTuple):
 
     files: list[str]
     rows: pa.Table
-    """In REQUESTS_SCHEMA, newer than the files."""
+    """The rows have REQUESTS_SCHEMA, and are newer than those in the files."""
     are_kept: bool = True
 
 
@@ -107,7 +107,7 @@ class MemberLogs(NamedTuple):
     """The log entries that a query asked for."""
 
     rows: pa.Table
-    """In `raft_log.LOG_ROWS_SCHEMA`."""
+    """The rows have `raft_log.LOG_ROWS_SCHEMA`."""
     has_payloads: bool
 
 
@@ -115,9 +115,9 @@ class SideTables(NamedTuple):
     """Tables without a history, which are sent with every query."""
 
     leases: pa.Table
-    """In LEASES_SCHEMA."""
+    """The table has LEASES_SCHEMA."""
     members: pa.Table
-    """In MEMBERS_SCHEMA."""
+    """The table has MEMBERS_SCHEMA."""
     requests: Requests
     are_known: bool = True
     """False if no member reported the leases and members."""

@@ -52,8 +52,6 @@ _NUMBER: Final = "[0-9]" * 8
 
 
 class StoreStatus(msgspec.Struct, frozen=True):
-    """The store in numbers."""
-
     position: int
     first_revision: int
     """The oldest revision whose state is known. Later ones are known except for `gaps`."""
@@ -86,7 +84,7 @@ class Snapshot:
         self.erasures: Final = manifest.erasures
         self.is_erasing: Final = manifest.is_erasing
         self.may_spill = False
-        """Its reader may copy values to temporary files."""
+        """Whether the snapshot's reader may copy values to temporary files."""
         self._stretches: Final = store.stretches
 
     def stretches(self) -> list[Stretch]:
@@ -115,7 +113,7 @@ class HistoryStore:
         self.directory: Final = directory
         self.retention = Retention()
         self.ancestors: tuple[Ancestor, ...] = ()
-        """From the cluster's spec, which outlives the loss of this directory."""
+        """The ancestors come from the cluster's spec, which survives the loss of this directory."""
         self.damage = damage
         """Descriptions of damaged files that were dropped. Their rows are fetched again from the members."""
         self._lock_file = lock
@@ -452,8 +450,8 @@ class HistoryStore:
         return [mark for of_part in self._marks.values() for mark in of_part]
 
     def snapshot_to_copy(self) -> Snapshot:
-        """As `snapshot`, for repeated copying. A large tail is sealed first, so most rows are copied only
-        once, in a part."""
+        """Take a snapshot for a caller that copies repeatedly. A large tail is sealed first, so most rows are
+        copied only once, in a part."""
         with self.changing:
             tail = self._tail
             if (
@@ -464,7 +462,7 @@ class HistoryStore:
             return self.snapshot()
 
     def unpin(self, snapshot: Snapshot) -> None:
-        """A snapshot has ended."""
+        """A snapshot calls this when it is released."""
         with self._mutex:
             self._pins.subtract(snapshot.names)
             self._snapshots.discard(snapshot)

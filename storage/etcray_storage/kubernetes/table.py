@@ -51,7 +51,7 @@ VARINT: Final = 0
 FIXED_64: Final = 1
 DELIMITED: Final = 2
 FIXED_32: Final = 5
-"""Protobuf's wire types."""
+"""These are protobuf's wire types."""
 
 
 @final
@@ -79,7 +79,7 @@ class Field:
         self.kind = kind
         self.label = label
         self.message = message
-        """Only meaningful if `kind` is MESSAGE."""
+        """This is only meaningful if `kind` is MESSAGE."""
 
 
 @final

@@ -30,7 +30,8 @@ ENTRY_SCHEMA: Final = pa.schema(
 )
 
 KINDS: Final = {kind.name.lower(): kind for kind in EntryKind}
-"""By their text in the column `kind`. Segments store these names: do not rename an `EntryKind`."""
+"""The entry kinds by their text in the column `kind`. Segments store these names: do not rename an
+`EntryKind`."""
 
 _KIND_NAMES: Final = {kind: name for name, kind in KINDS.items()}
 _LEADER: Final = "leader"
@@ -59,7 +60,8 @@ _decode_batch = msgspec.msgpack.Decoder(_BatchHead).decode
 
 
 def entry_row(entry: Entry, *, with_payload: bool = True) -> EntryRow:
-    """Never fails: the log stores any bytes. Data that does not decode has no time, origin or commands."""
+    """This never fails, because the log stores any bytes. Data that does not decode has no time, origin or
+    commands."""
     data = entry.data
     time_ms, origin, commands = _summary(data) if data else (None, _LEADER, 0)
     payload = data if with_payload else None

@@ -47,7 +47,7 @@ class Journal:
         self.number = number
         self.path = journal_path(directory, number)
         self.bytes = 0
-        """Sum of the payloads."""
+        """The total size of the payloads."""
         self._descriptor = descriptor
         self._starts = array("q", [0])
         """Where each row begins, and where the next one will."""

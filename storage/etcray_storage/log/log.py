@@ -84,15 +84,15 @@ class Log:
         self._is_synced = is_synced
         self._mark_file = mark_file
         self._database = database
-        """Used only under `_read_lock`."""
+        """It is used only under `_read_lock`."""
         self._segment_writer = SegmentWriter(directory)
-        """Used only under `_files_lock`."""
+        """It is used only under `_files_lock`."""
         self._append_lock = threading.Lock()
         self._files_lock = threading.Lock()
         self._read_lock = threading.Lock()
         self._lock = threading.Lock()
         self._failure: BaseException | None = None
-        """Once set, the files' state is unknown, and every call raises."""
+        """Once this is set, the files' state is unknown, and every call raises."""
         self._closed = False
         self._positions = recovered.positions
         self._replacements = 0
@@ -224,7 +224,8 @@ class Log:
         return entries
 
     def _read(self, first: Index, last: Index, bytes_max: int, replacements: int) -> list[Entry]:
-        """Some of the entries from `first` on, from disk; none if some were replaced."""
+        """Read some of the entries from `first` on from disk. The result is empty if entries were replaced
+        meanwhile."""
         with self.locate(first, last, bytes_max, replacements) as (file, places):
             if not places:
                 return []
@@ -358,7 +359,8 @@ class Log:
 
     @contextmanager
     def reading_files(self) -> Iterator[list[Journal | Segment] | None]:
-        """For the verifier: all files, ascending, or None if the log is closed. Reads and removals wait."""
+        """Give the verifier all files in ascending order, or None if the log is closed. Reads and removals
+        wait meanwhile."""
         with self._read_lock:
             with self._lock:
                 files = None if self._closed else list(self._files.values())

@@ -88,7 +88,7 @@ class Segment:
         self.name = f"log_{number}"
         self.rows = 0
         self.bytes = 0
-        """Sum of the payloads."""
+        """The total size of the payloads."""
         self._engine = engine
         engine.attach(self.path, self.name)
         tables = engine.query("SELECT table_name FROM duckdb_tables() WHERE database_name = ?", (self.name,))

@@ -56,7 +56,8 @@ class Access:
         self.by: ByUser | None = None
         """None for an anonymous request."""
         self._lease_writers: dict[int, str] = {}
-        """For each lease, a user who may write all its keys. Valid until another user attaches a key."""
+        """This caches, for each lease, a user who may write all its keys. An entry is valid until another
+        user attaches a key."""
         self._lease_revision = 0
         """The auth revision for which `_lease_writers` is valid."""
 

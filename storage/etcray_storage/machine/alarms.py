@@ -34,7 +34,7 @@ history raises and clears it, and the leader then refuses writes before they ent
 PART = "alarm"
 
 Alarm = tuple[int, int]
-"""Kind, member id."""
+"""An alarm is its kind and a member ID."""
 
 _BY_HAND = b""
 _BY_REPORT = b"\x01"
@@ -128,6 +128,6 @@ def _key(alarm: Alarm) -> bytes:
 
 
 def _response(alarms: Iterable[Alarm]) -> bytes:
-    """Sorted for determinism."""
+    """The alarms are sorted, so that all members give the same response."""
     members = [wire.varint_field(1, member) + wire.varint_field(2, kind) for kind, member in sorted(alarms)]
     return wire.repeated_bytes_field(2, members)

@@ -64,7 +64,7 @@ class Auth:
         self.revision = FIRST_REVISION
         self._secret = b""
         self._users: dict[str, User] = {}
-        """In an order that may differ between members, like `_roles`."""
+        """The order of the users, like that of `_roles`, may differ between members."""
         self._credentials: dict[str, int] = {}
         self._roles: dict[str, Role] = {}
         self._rights: dict[str, Rights] = {}
@@ -176,7 +176,7 @@ class Auth:
         return b""
 
     def delete_role(self, request: rpc_pb2.AuthRoleDeleteRequest) -> bytes:
-        """Also revokes the role from all users. Raises INVALID_AUTH_MGMT, ROLE_NOT_FOUND."""
+        """This also revokes the role from all users. Raises INVALID_AUTH_MGMT, ROLE_NOT_FOUND."""
         if self.is_enabled and request.role == ROOT:
             raise error_by_number(errors.INVALID_AUTH_MGMT.number)
         self._role(request.role)

@@ -27,7 +27,7 @@ class Clock:
 
     def __init__(self) -> None:
         self.time_ms = 0
-        """Milliseconds since 1970."""
+        """The time is in milliseconds since 1970."""
         self._taken_ms = 0
 
     def advance(self, time_ms: int, version: int) -> None:

@@ -253,8 +253,8 @@ class Handlers:
         return self._answer_as(by, self._commands, by.kind, by.request)
 
     def unchecked_txn(self, txn: PlainTxn, time_ms: int) -> tuple[int, bytes]:
-        """As `command`, for a plain transaction. Call it only while no permission, alarm or quota could
-        refuse the transaction."""
+        """This works like `command`, for a plain transaction. Call it only while no permission, alarm or
+        quota could refuse the transaction."""
         self.txns += 1
         self._store.begin(time_ms)
         try:
@@ -265,7 +265,7 @@ class Handlers:
         return 0, self._store.marked(references.TXN, body)
 
     def read(self, kind: int, data: bytes) -> tuple[int, bytes]:
-        """As `command`."""
+        """The result has the same form as that of `command`."""
         if kind not in _READ_WRAPPERS:
             return self._answer(self._reads, kind, data)
         by = _decode_by_user(data)

@@ -47,7 +47,7 @@ class Lease(msgspec.Struct, gc=False):
     """One lease, as all members know it."""
 
     ttl_seconds: int
-    """As granted."""
+    """The TTL with which the lease was granted."""
     remaining_ms: int
     """The remaining time at the last checkpoint, or the whole TTL. The next leader gives the lease this long,
     counted from the start of its leadership."""
@@ -55,7 +55,7 @@ class Lease(msgspec.Struct, gc=False):
     """The index of its grant, which distinguishes it from an earlier lease with the same ID."""
 
     def packed(self) -> bytes:
-        """As it is stored."""
+        """Encode the lease for storage."""
         return _VALUE.pack(self.ttl_seconds, self.remaining_ms, self.granted_index)
 
 

@@ -93,7 +93,7 @@ class StateMachine:
         self._flushed_index = Index(0)
         self._store = Store(reader, cache_bytes)
         self.leases = Leases(self._store)
-        """Read-only for other classes."""
+        """Other classes must not change the leases."""
         self._sessions = Sessions()
         self._alarms = Alarms()
         self._members = Members(founders)
@@ -404,7 +404,7 @@ class StateMachine:
         return needed_ranges(batch, not self._answers_by_reference())
 
     def entry_needs(self, entry: Entry) -> list[KeyRange]:
-        """As `needs`, for all batches of an entry."""
+        """Return the `needs` of all batches of an entry."""
         batches = [_decode_batch(data) for data in decode_payload(entry.data).batches] if entry.data else []
         return [one for batch in batches if batch is not None for one in self.needs(batch)]
 

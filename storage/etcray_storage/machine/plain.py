@@ -56,7 +56,7 @@ class PlainCompare:
         self.result = result
         self.expected = expected
         self.expected_value = expected_value
-        """In place of `expected`, if the target is the value."""
+        """This replaces `expected` if the target is the value."""
 
 
 @final
@@ -88,15 +88,15 @@ class PlainTxn:
         return max(len(self.compares), branch)
 
     def has_put(self) -> bool:
-        """As `validate.has_put`."""
+        """The result equals that of `validate.has_put`."""
         return any(operation.kind == PUT for operation in self.success + self.failure)
 
     def is_read_only(self) -> bool:
-        """As `validate.is_read_only_txn`."""
+        """The result equals that of `validate.is_read_only_txn`."""
         return all(operation.kind == RANGE for operation in self.success + self.failure)
 
     def is_serializable(self) -> bool:
-        """As `validate.is_serializable_txn`."""
+        """The result equals that of `validate.is_serializable_txn`."""
         return all(operation.is_serializable for operation in self.success + self.failure)
 
 

@@ -52,7 +52,8 @@ class Session(msgspec.Struct, array_like=True):
     """Batches up to this sequence are no longer applied: they were acknowledged, or their answers were
     evicted."""
     answers: dict[int, BatchAnswer] = {}
-    """By sequence, in the order in which they were applied; all above `floor`."""
+    """The answers by sequence number, in the order in which they were applied. All numbers are above
+    `floor`."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -60,7 +61,7 @@ _decode = msgspec.msgpack.Decoder(Session).decode
 
 
 class Sessions:
-    """All sessions, the longest unused first."""
+    """All sessions, the least recently used first."""
 
     def __init__(self) -> None:
         self._sessions: OrderedDict[int, Session] = OrderedDict()

@@ -45,7 +45,7 @@ class Path:
     succeeded: bool
     ops: Sequence[RequestOp]
     nested: list[Path] = field(default_factory=list)
-    """One for each nested transaction among `ops`, in order."""
+    """There is one path for each nested transaction among `ops`, in order."""
 
 
 class _Operations(NamedTuple):

@@ -138,7 +138,8 @@ class Chunk:
     def __init__(self, count: i64, columns: list[tuple[bytes, ...]]) -> None:
         self.count = count
         self.columns = columns
-        """In the order of a `RevisionRow`, each as Arrow's buffers: offsets, if it has some, and content."""
+        """The columns are in the order of a `RevisionRow`. Each is a tuple of Arrow buffers: its offsets, if
+        it has any, and its content."""
 
     def main(self, row: i64) -> i64:
         return read_i64_le(self.columns[0][0], row * 8)

@@ -20,8 +20,8 @@ class Flush(NamedTuple):
     revision: int
     """The store's current main revision."""
     compact_revision: int
-    """-1: never compacted."""
+    """It is -1 if the store was never compacted."""
     rows: Rows
     items: list[StateItem]
     membership: Membership
-    """As of `applied_index`."""
+    """The membership at `applied_index`."""

@@ -24,11 +24,10 @@ _VALUE_TAG: Final = 0x2A
 _LEASE_TAG: Final = 0x30
 _SIZE_TAG: Final = 0x38
 _NEGATIVE_BYTES: Final = 11
-"""The size of a field with a negative number; all others are shorter."""
+"""A negative number takes a tag and a varint of ten bytes. No other number takes as many."""
 
 
 def key(pair: bytes) -> bytes:
-    """The key."""
     start = end_of_number(pair, 1)
     return pair[start : start + number_at(pair, 1)]
 
@@ -39,7 +38,6 @@ def create_revision(pair: bytes) -> i64:
 
 
 def mod_revision(pair: bytes) -> i64:
-    """In which revision this pair was written."""
     return number_at(pair, end_of_number(pair, _numbers_begin(pair) + 1) + 1)
 
 
@@ -108,7 +106,7 @@ def write_reference(
 
 
 def without_value(pair: bytes, keep_lease: bool) -> bytes:
-    """As a keys-only range returns it."""
+    """Return the pair as a keys-only range shows it."""
     numbers = pair[: _value_field(pair)]
     return numbers + pair[_value_place(pair)[1] :] if keep_lease else numbers
 

@@ -16,7 +16,7 @@ class RevisionRow(NamedTuple):
     sub: int
     key: bytes
     value: bytes
-    """Empty for a tombstone."""
+    """The value of a tombstone is empty."""
     create_revision: int
     """0 for a tombstone, like version and lease."""
     version: int
@@ -35,7 +35,7 @@ earlier versions write none, so it is part of neither the state hash nor HashKV.
 OBSERVED_AUTHOR: Final = "\0observed"
 """The author of a change that was copied from a source. Its time is when it arrived, within seconds."""
 LATE_AUTHOR: Final = "\0late"
-"""As OBSERVED_AUTHOR, for a change that arrived an unknown time after its commit."""
+"""This author replaces OBSERVED_AUTHOR for a change that arrived an unknown time after its commit."""
 
 
 class LoadedRows(NamedTuple):
@@ -104,5 +104,5 @@ class ValueReader(Protocol):
         ...
 
     def references(self, points: list[Point]) -> list[bytes]:
-        """As `rows`, but returns references (see `pair`) and reads no value."""
+        """This works like `rows`, but returns references (see `pair`) and reads no value."""
         ...

@@ -243,7 +243,7 @@ class QueryEngine:
             raise failed(e) from e
 
     def create_enum(self, name: str, values: Sequence[str]) -> None:
-        """`name` is trusted."""
+        """The name is put into SQL unchecked, so it must not come from a user."""
         self._connection.execute(f"CREATE TYPE {name} AS ENUM (SELECT unnest($1::VARCHAR[]))", [list(values)])
 
     def moment(self, text: str) -> str | None:

@@ -117,7 +117,7 @@ class Run(msgspec.Struct, frozen=True):
     has_logs: bool = False
     has_payloads: bool = False
     erasures: list[Erasure] = []
-    """Those that the user may see, if the statement may name their table."""
+    """The erasures that the user may see, if the statement may name their table."""
     imports: list[Gap] = []
     lineage: Lineage = Lineage()
     part_ranges: list[tuple[int, int]] = []

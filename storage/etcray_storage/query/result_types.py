@@ -18,7 +18,7 @@ import pyarrow as pa
 from etcray_storage.timeline import Timeline
 
 REVISION: Final = b"etcray.revision"
-"""In the metadata of a result's schema: the revision at which it was answered."""
+"""This key of a result's schema metadata holds the revision at which the query was answered."""
 TIME_ZONE: Final = b"etcray.time_zone"
 """Schema metadata: the zone in which the query read times without one."""
 LOCAL_TIMES: Final = b"etcray.local_times"
@@ -49,11 +49,11 @@ class SqlType(Protocol):
     def id(self) -> str: ...
     @property
     def children(self) -> list[tuple[str, Any]]:
-        """For a nested type: the names and types of its children, and other properties."""
+        """Return the names and types of a nested type's children, and its other properties."""
 
 
 def timeline_in(metadata: Mapping[bytes, bytes] | None) -> Timeline:
-    """From the metadata of a result's schema."""
+    """Read the timeline from the metadata of a result's schema."""
     return msgspec.json.decode((metadata or {}).get(TIMELINE, b"{}"), type=Timeline)
 
 

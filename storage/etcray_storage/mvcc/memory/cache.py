@@ -26,7 +26,7 @@ _EVICTED_BYTES_MAX: Final = 512 * KIB
 
 @final
 class ValueCache:
-    """Not thread-safe; changed only by `Store`."""
+    """The cache is not thread-safe, and only `Store` changes it."""
 
     def __init__(self, index: KeyIndex, bytes_max: i64) -> None:
         self._index = index

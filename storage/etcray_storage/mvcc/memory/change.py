@@ -187,7 +187,7 @@ class ChangeWriter:
 
 
 def _write_delete_event(writer: BytesWriter, key: bytes, main: i64) -> None:
-    """As `wire.delete_event`, without its temporary objects."""
+    """Write the same bytes as `wire.delete_event`, without its temporary objects."""
     wire.write_number(writer, 0x08, 1)
     wire.write_number(writer, 0x12, wire.number_bytes(len(key)) + len(key) + wire.number_bytes(main))
     wire.write_number(writer, 0x0A, len(key))

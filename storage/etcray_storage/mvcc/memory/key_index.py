@@ -29,8 +29,8 @@ from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows, RevisionRow
 
 UNBOUNDED: Final = b"\x00"
-"""As a range end: every key from the range's start on. A real end can never be it, because only the
-empty key sorts before it."""
+"""This range end means every key from the range's start on. It is never a real end, because only the empty
+key sorts before it."""
 
 AHEAD: Final = 64
 """The keys that `prefetch` loads at once; their data must fit into the CPU's first-level caches."""
@@ -140,7 +140,7 @@ class KeyIndex:
         return records
 
     def get(self, key: bytes) -> KeyRecord | None:
-        """As `pair`, but returns a record; None if the key does not exist."""
+        """Return the key's newest pair as a record, or None if the key does not exist."""
         pair = self.pair(key)
         return KeyRecord(key, pair) if pair else None
 
@@ -149,7 +149,8 @@ class KeyIndex:
         return list(islice(_between(self._live, key, range_end), limit))
 
     def pairs(self, key: bytes, range_end: bytes, limit: int | None = None) -> list[bytes]:
-        """As `keys`, but returns pairs. `range_end` must not be empty: use `pair` for a single key."""
+        """Return the pairs of the keys that `keys` returns. `range_end` must not be empty: use `pair` for a
+        single key."""
         found: list[bytes] = []
         newest = self._newest
         for name in islice(_between(self._live, key, range_end), limit):
@@ -160,7 +161,7 @@ class KeyIndex:
         return found
 
     def records(self, key: bytes, range_end: bytes) -> list[KeyRecord]:
-        """As `keys`, but returns records."""
+        """Return the records of the keys that `keys` returns."""
         names = self.keys(key, range_end)
         return [KeyRecord(name, pair) for name, pair in zip(names, self.pairs(key, range_end), strict=True)]
 

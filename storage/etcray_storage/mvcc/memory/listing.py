@@ -32,7 +32,8 @@ class Piece:
     def __init__(self, offset: int, texts: list[bytes], found: list[bytes]) -> None:
         self.offset = offset
         self.texts = texts
-        """As in `references.Parts`. Empty: the pairs are those of a RangeResponse."""
+        """These mean the same as in `references.Parts`. If there are none, the pairs are those of a
+        RangeResponse."""
         self.pairs = found
 
     def references(self) -> list[bytes]:
@@ -90,7 +91,7 @@ class Listing:
             self._add([], run, size)
 
     def add_keys(self, found: list[bytes], keep_lease: bool) -> None:
-        """As `add_pairs`, for a keys-only range."""
+        """This works like `add_pairs`, for a keys-only range."""
         keys = [pairs.without_value(pair, keep_lease) for pair in found]
         self.add_text(wire.repeated_bytes_field(_PAIRS_FIELD, keys))
 

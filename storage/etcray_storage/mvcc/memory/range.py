@@ -37,7 +37,7 @@ class Selection(NamedTuple):
 
     request: RangeRequest
     revision: int
-    """For the response's header."""
+    """The revision in the response's header."""
     pairs: list[bytes]
     """Whole or references (see `pair`); all whole if they are to be sorted by value."""
     count: int  # type: ignore[assignment]  # the response's name for it

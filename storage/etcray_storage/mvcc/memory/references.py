@@ -30,9 +30,9 @@ class Parts(NamedTuple):
     """A response body: the first text, the first pair with its value, the second text, and so on."""
 
     texts: list[bytes]
-    """One more than there are pairs."""
+    """There is one more text than there are pairs."""
     pairs: list[bytes]
-    """References."""
+    """Each pair is a reference."""
     size: int
     """The size of the body with all its values."""
 

@@ -39,7 +39,7 @@ RECENT_BYTES: Final = 16 * MIB
 meanwhile, which would cost milliseconds a page from the tables. The event ring shares these objects."""
 
 WHOLE: Final = -1
-"""As `Store.inline_bytes`: responses hold no references."""
+"""With this value of `Store.inline_bytes`, responses hold no references."""
 FEW_ROWS: Final = 16
 """Up to this many old revisions are read together with their values. More are first read as references."""
 
@@ -147,8 +147,8 @@ class Store:
         return self._pending.so_far().find(pending) if pending else {}
 
     def in_memory(self, found: list[bytes]) -> list[bytes]:
-        """These pairs, each made whole if that needs no call of the reader. Any row that is still missing
-        afterwards has been handed to the tables."""
+        """Return these pairs, with the value of each that needs no call of the reader. Any row that is still
+        missing afterwards has been handed to the tables."""
         result = found.copy()
         missing: list[int] = []
         for place in range(len(found)):
@@ -199,7 +199,7 @@ class Store:
         return result
 
     def one_for_response(self, pair: bytes) -> bytes:
-        """As `for_response`, for a single pair."""
+        """This works like `for_response`, for a single pair."""
         held = pairs.held_bytes(pair)
         if self.inline_bytes == WHOLE:
             return self.whole([pair])[0] if held < 0 else pair

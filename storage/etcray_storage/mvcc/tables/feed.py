@@ -29,7 +29,7 @@ class FeedRows(NamedTuple):
     """A piece of all revisions, ordered by (main, sub)."""
 
     rows: pa.Table
-    """With the columns of `schema.REVISIONS_ARROW`."""
+    """The rows have the columns of `schema.REVISIONS_ARROW`."""
     through: int
     """The rows up to this revision are complete."""
 
@@ -43,7 +43,7 @@ def read_feed(engine: Engine, first: int, last: int, bytes_max: int) -> FeedRows
 
 
 def feed_staged(staged: Sequence[Flush], first: int, last: int, bytes_max: int) -> FeedRows:
-    """As `read_feed`, but from the staged flushes in memory."""
+    """This works like `read_feed`, but reads the staged flushes in memory."""
     rows = Rows([chunk for flush in staged if flush.revision >= first for chunk in flush.rows.chunks])
     begin = rows.place(first)
     end = rows.end_of_piece(begin, last, min(bytes_max, STAGED_PIECE_BYTES))

@@ -29,7 +29,7 @@ class KvHash(NamedTuple):
     """The hash of all keys as they were at a revision."""
 
     hash: int
-    """CRC-32."""
+    """The hash is a CRC-32."""
     revision: int
     compact_revision: int
     """The tables' compact revision, or -1. The hash does not depend on it."""

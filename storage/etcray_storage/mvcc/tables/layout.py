@@ -77,7 +77,7 @@ def insert_revisions(engine: Engine, rows: pa.Table) -> None:
 
 
 def append_revisions(engine: Engine, rows: Sequence[RevisionRow]) -> None:
-    """As `insert_revisions`, but cheaper for a few rows."""
+    """This has the effect of `insert_revisions`, and is cheaper for a few rows."""
     engine.append("revisions", rows)
     engine.append("value_sizes", [(len(row.value),) for row in rows])
 

@@ -20,7 +20,7 @@ from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.mvcc.tables.schema import REVISIONS
 
 SINGLY_MAX: Final = 3
-"""Up to this many rows, a statement for each is faster."""
+"""For up to this many rows, one statement for each row is faster than one for all."""
 LISTED_KEY_BYTES_MAX: Final = 1024
 """Longer keys are looked up by their digests: DuckDB takes 50 ms for each megabyte of a list parameter."""
 _BATCH_ROWS: Final = 256
@@ -48,7 +48,7 @@ def read_rows(engine: Engine, points: Collection[Point]) -> dict[Point, Revision
 
 
 def read_references(engine: Engine, points: Collection[Point]) -> dict[Point, bytes]:
-    """As `read_rows`, but returns references (see `pair`) and reads no value."""
+    """This works like `read_rows`, but returns references (see `pair`) and reads no value."""
     writer = BytesWriter()
     found = _with_column(engine, points, "size FROM value_sizes")
     return {

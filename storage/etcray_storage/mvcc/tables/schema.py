@@ -64,7 +64,7 @@ SIZED: Final = """(
 """The revisions with the size of each value in place of the value."""
 
 WITHOUT_VALUES: Final = f"SELECT main, sub, key, create_revision, version, lease, size FROM {SIZED}"
-"""All rows, in order."""
+"""This selects all rows in order, without their values."""
 
 EVENTS: Final = f"{REVISIONS} main BETWEEN ? AND ?"
 """Narrowed to keys by `events_of`."""

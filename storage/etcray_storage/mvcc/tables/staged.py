@@ -65,7 +65,7 @@ def insert_staged(engine: Engine, staged: Sequence[Flush]) -> None:
 
 
 def large_bytes_of(staged: Sequence[Flush]) -> int:
-    """As `layout.large_bytes`."""
+    """Count the bytes of the staged flushes in the same way as `layout.large_bytes`."""
     sizes = (
         (chunk.bytes_before(chunk.count), chunk.count) for flush in staged for chunk in flush.rows.chunks
     )

@@ -46,7 +46,7 @@ class TableFile:
         self.readers = 0
         """Reads under way on connections of their own; changed under the tables' read lock."""
         self.is_retired = False
-        """No new read may begin, and the last reader closes the file."""
+        """Once this is set, no new read may begin, and the last reader closes the file."""
 
     def new_cursor(self) -> Engine:
         """A new connection, which the caller closes."""

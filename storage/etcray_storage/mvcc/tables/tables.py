@@ -91,8 +91,8 @@ class Tables:
         self._complete_from = schema.read_complete_from(file.writer)
         """Advanced before the file is swapped for one with fewer rows."""
         self._staged: tuple[Flush, ...] = ()
-        """In order of their applied index, all above `_meta`'s. Replaced as a whole, never changed,
-        so that a reader may look at it without a lock."""
+        """The flushes are ordered by applied index, and all are newer than `_meta`. The tuple is replaced and
+        never changed, so that a reader needs no lock."""
         self._staged_lock = Lock()
         self._write_lock = Lock()
         self._maintenance_lock = Lock()
@@ -293,7 +293,7 @@ class Tables:
         return self._find(points, lambda row: row, read_rows)
 
     def references(self, points: list[Point]) -> list[bytes]:
-        """As `rows`, but returns references (see `pair`) and reads no value."""
+        """This works like `rows`, but returns references (see `pair`) and reads no value."""
         return self._find(points, reference_of, read_references)
 
     def _find(

@@ -52,9 +52,9 @@ class Allowed(NamedTuple):
     names: frozenset[str]
     """Tables and table functions that it names, in lower case."""
     lists_tables: bool
-    """It is SHOW TABLES."""
+    """Whether the statement is SHOW TABLES."""
     texts: frozenset[str] = frozenset()
-    """Its string literals."""
+    """The statement's string literals."""
     log_calls: tuple[list[dict[str, Any]], ...] = ()
     """The arguments of each call of raft_log, as they are in the tree."""
 

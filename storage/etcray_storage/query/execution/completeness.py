@@ -31,7 +31,7 @@ PROBES_MAX: Final = 4
 """The most small queries for one statement. Beyond them it gets the warning."""
 
 _KEY_COLUMNS: Final = frozenset({"key", "key_text", "kind", "namespace", "name"})
-"""All rows of a key have the same values in these."""
+"""All rows of a key have the same values in these columns."""
 
 _FROM_CREATION: Final = """SELECT bool_and(version = 1)
     FROM (SELECT arg_min(version, mod_revision) AS version FROM {source} GROUP BY key)"""
@@ -52,7 +52,7 @@ class Asked(NamedTuple):
     earliest_ms: int = -NO_TIME_MS
     latest_ms: int = NO_TIME_MS
     is_exact: bool = True
-    """All bounds could be evaluated."""
+    """Whether all bounds could be evaluated."""
     until_ms: int = NO_TIME_MS
     """The value of `Reference.until`."""
     limited_first: int = 0

@@ -56,14 +56,14 @@ class Ask(Protocol):
 
 class Narrowed(NamedTuple):
     reference: Reference
-    """With the lower bound that a LIMIT implies."""
+    """The statement's reference, with the lower bound that a LIMIT implies."""
     parts: list[str]
     pairs: pa.Table | None = None
     """All rows of `history_with_previous` that the statement can select, with `PAIR_COLUMNS`."""
 
 
 class Narrowing:
-    """For a statement that reads the history's rows through one reference only."""
+    """This applies to a statement that reads the history's rows through one reference only."""
 
     def __init__(self, run: Run, parser: Parser, ask: Ask, reference: Reference) -> None:
         assert reference.select is not None, "a reference without a SELECT"

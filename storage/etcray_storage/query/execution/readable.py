@@ -35,7 +35,7 @@ _BOUNDS: Final = pa.list_(pa.binary())
 COMPARISONS_MAX: Final = 64
 """Up to this many intervals become comparisons. With more, each key is looked up."""
 _READ_AHEAD: Final = {"batch_readahead": 0, "fragment_readahead": 0}
-"""Without this, Arrow would read hundreds of MiB ahead."""
+"""Without these options, Arrow would read hundreds of MiB ahead."""
 
 
 class _Parts(dataset.FileSystemDataset):  # type: ignore[misc]
@@ -55,7 +55,7 @@ def readable_parts(paths: Sequence[str], intervals: Intervals, through: int) -> 
 
 
 def readable_rows(rows: pa.Table, intervals: Intervals, through: int) -> dataset.Dataset:
-    """As `readable_parts`, for an in-memory table."""
+    """This works like `readable_parts`, for an in-memory table."""
     return dataset.InMemoryDataset(rows.drop_columns(HIDDEN)).filter(_condition(intervals, through))
 
 

@@ -111,7 +111,7 @@ class Sandbox:
     def __init__(self) -> None:
         self._parser = Parser()
         self._engine: QueryEngine | None = None
-        """While a query runs; `interrupt` is called from another thread."""
+        """It is set while a query runs, so that another thread can call `interrupt`."""
         self._interrupted = False
         self._described: dict[str, list[tuple[str, str]]] = {}
         """The columns of the tables that statements of the PostgreSQL port have named."""
@@ -473,7 +473,7 @@ class Sandbox:
 def _needed(
     relations: Mapping[str, pa.Table | Dataset], made: Sequence[str]
 ) -> dict[str, pa.Table | Dataset]:
-    """Only the relations that the statements use, because registering one takes time."""
+    """Keep only the relations that the statements use, because registering one takes time."""
     return {
         name: table for name, table in relations.items() if any(f"{SCHEMA}.{name}" in one for one in made)
     }

@@ -11,10 +11,10 @@ class PostgresType(NamedTuple):
     oid: int
     array_oid: int
     name: str
-    """As in pg_type."""
+    """The name is the one in pg_type."""
     sql_name: str
     size: int
-    """In bytes; -1 if it varies."""
+    """The size is in bytes, or -1 if it varies."""
     category: str
     stands_for: tuple[str, ...] = ()
     """DuckDB's types. A parameter gets the first."""
@@ -81,7 +81,8 @@ def postgres_type(duckdb_name: str) -> tuple[PostgresType, bool]:
 
 
 def parse_array(text: str) -> list[Any]:
-    """From PostgreSQL's text, such as {a,"b c",NULL}: nested lists of text and None. Raises ValueError."""
+    """Parse PostgreSQL's text, such as {a,"b c",NULL}, into nested lists of text and None. Raises
+    ValueError."""
     outer: list[Any] = []
     open_lists, position, text = [outer], 0, text.strip()
     while item := _ARRAY_ITEM.match(text, position):
@@ -106,7 +107,7 @@ def parse_array(text: str) -> list[Any]:
 
 
 def parse_bytea(text: bytes) -> bytes:
-    """From PostgreSQL's hex or escape format. Raises ValueError."""
+    """Parse PostgreSQL's hex or escape format. Raises ValueError."""
     if text.startswith(b"\\x"):
         return bytes.fromhex(text[2:].decode())
     if b"\\" in _ESCAPED_BYTE.sub(b"", text):

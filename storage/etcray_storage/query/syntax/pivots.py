@@ -34,7 +34,7 @@ Node = dict[str, Any]
 class WithEnums(NamedTuple):
     sql: str
     enums: dict[str, str]
-    """By enum name, the subquery that the user gave for its values; empty if there is none."""
+    """This maps each enum's name to the subquery that the user gave for its values, or to an empty string."""
 
 
 def with_enums(sql: str) -> WithEnums:
@@ -136,7 +136,7 @@ def _pivots(value: Any, scopes: Scopes) -> Iterator[tuple[Node, Node, Scopes]]:
 
 
 def _substituted(value: Any, expression: Node) -> Any:
-    """With the expression in place of every column reference."""
+    """Replace every column reference in the value by the expression."""
     if isinstance(value, list):
         return [_substituted(item, expression) for item in value]
     if not isinstance(value, dict):

@@ -49,12 +49,12 @@ class TimeUse(Flag):
     """What a statement does with the times of changes."""
 
     SHOWN = auto()
-    """It returns them by name, without the column `time_source`."""
+    """The statement returns the times by name, without the column `time_source`."""
     BOUNDED = auto()
-    """It compares them with the constants in `Reference.earliest` and `Reference.latest`."""
+    """The statement compares the times with the constants in `Reference.earliest` and `Reference.latest`."""
     ORDERED = auto()
     COMPUTED = auto()
-    """Anything else."""
+    """The statement uses the times in any other way."""
 
 
 class Reference(NamedTuple):
@@ -85,7 +85,7 @@ class Reference(NamedTuple):
 
 
 def nodes_in(tree: Any) -> Iterator[Node]:
-    """Without recursion, because a tree may be deep."""
+    """The walk is not recursive, because a tree may be deep."""
     stack = [tree]
     while stack:
         value = stack.pop()

@@ -73,7 +73,7 @@ Edit = tuple[int, int, str]
 
 
 def tokenize(sql: str) -> list[Token]:
-    """Without white space and comments. An unterminated string or comment extends to the end."""
+    """White space and comments are left out. An unterminated string or comment extends to the end."""
     tokens: list[Token] = []
     position = depth = 0
     while match := _TOKEN.match(sql, position):

@@ -50,7 +50,7 @@ class Contents(NamedTuple):
     left_out: list[Gap]
     """Revisions that the history had, but that were not exported. If there are any, no state is known."""
     no_rows: pa.Table
-    """With the columns of `schema.EXPORT_COLUMNS`."""
+    """An empty table with the columns of `schema.EXPORT_COLUMNS`."""
     sides: Mapping[str, pa.Table]
     unknown_times: Sequence[UnknownTime]
     url: str = ""

@@ -85,7 +85,7 @@ NAMES: Final = frozenset({*TABLES, *(name.partition("(")[0] for name in TABLE_FU
 
 ROOT_ONLY: Final = frozenset({"requests", "raft_log"})
 NOT_EXPORTED: Final = frozenset({"change_log"})
-"""It compares values in Python."""
+"""An export lacks `change_log`, because that compares values in Python."""
 
 OF_REVISIONS: Final = frozenset(
     {"history", "history_with_previous", "history_of", "prefixes", "lifetimes", "kubernetes_history"}

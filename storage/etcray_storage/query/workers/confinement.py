@@ -45,7 +45,7 @@ _LANDLOCK_RULE_PATH_BENEATH: Final = 1
 _READ_FILE: Final = 1 << 2
 _READ_DIR: Final = 1 << 3
 _SPILL_RIGHTS: Final = 1 << 1 | _READ_FILE | _READ_DIR | 1 << 5 | 1 << 8 | 1 << 14
-"""Also write, remove, create and truncate a plain file."""
+"""Beyond reading, a worker may write, remove, create and truncate plain files in its spill directory."""
 _FILE_RIGHTS_BY_VERSION: Final = {1: 13, 2: 14, 3: 15, 4: 15, 5: 16}
 """The number of access rights by Landlock version; later versions have as many as the last."""
 _TCP_RIGHTS: Final = 0b11

@@ -50,7 +50,7 @@ HISTORY_CANCEL_SECONDS: Final = 1.0
 """The worker of a cancelled query is killed if the query has not ended after this long."""
 
 _RESTART_SECONDS: Final = 1.0
-"""Between two attempts to start a worker that does not start."""
+"""The pause between two attempts to start a worker that fails to start."""
 
 IDLE_SECONDS: Final = 60.0
 """A worker ends if the pool has not needed it for this long."""
@@ -116,11 +116,11 @@ class QueryPool:
         self._mutex = threading.Condition()
         """Guards `_jobs`, `_processes`, `_ready` and `_closed`. Slots without a worker wait on it."""
         self._needed_at = [0.0] * workers
-        """By slot: when a query last ended while there were enough for that slot."""
+        """For each slot, this is when a query last ended while the load was high enough to need that slot."""
         self._jobs: dict[str, _Job] = {}
-        """By query id: waiting and running."""
+        """The waiting and running queries, by ID."""
         self._processes: dict[int, WorkerProcess] = {}
-        """By slot. A slot without one is about to start it."""
+        """The processes by slot. A slot without a process is about to start one."""
         self._ready: set[int] = set()
         """Slots whose worker has started and takes queries, or runs one."""
         self._closed = False

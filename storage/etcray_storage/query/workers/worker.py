@@ -66,7 +66,8 @@ class Worker:
         self._sandbox = Sandbox()
         self._tail = TailCache()
         self._runs: queue.SimpleQueue[tuple[Run, bytes]] = queue.SimpleQueue()
-        """At most one: the pool sends the next query only when it has the answer to the last."""
+        """The queue holds at most one run: the pool sends the next query only when it has the answer to the
+        last."""
         self._current = ""
         """The query that was received last. Written by the reader only."""
 

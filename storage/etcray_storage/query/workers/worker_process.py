@@ -77,9 +77,9 @@ class WorkerProcess:
         self._tail_through = 0
         """The newest revision of the tail that the worker has."""
         self._mapped_bytes = 0
-        """Its address space when it was ready."""
+        """The size of the worker's address space when it became ready."""
         self.errors = ""
-        """Its standard error, once it has ended; at most a pipe's buffer."""
+        """The worker's standard error, once it has ended. It is at most as long as a pipe's buffer."""
 
     @property
     def process_id(self) -> int:

@@ -56,7 +56,7 @@ class Built(NamedTuple):
 
     meta: SnapshotMeta
     path: Path
-    """For `Tables.open_installed`."""
+    """The caller passes this path to `Tables.open_installed`."""
 
 
 class _Begin(msgspec.Struct, frozen=True):

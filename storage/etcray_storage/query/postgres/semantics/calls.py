@@ -245,7 +245,7 @@ class Call:
         return None
 
     def extreme(self) -> Value | None:
-        """GREATEST and LEAST."""
+        """Translate GREATEST and LEAST."""
         kind = common_kind(self._kinds)
         if kind in (*_UNORDERED, "interval"):  # here DuckDB takes 36 hours for less than a day
             return None
@@ -464,7 +464,7 @@ class Call:
         return documents.relate(self._builder, first, second, "@>")
 
     def to_json(self) -> Value | None:
-        """Also `json_build_object`, which `dialect` has renamed."""
+        """This also translates `json_build_object`, which `dialect` has renamed."""
         if FOREIGN in self._kinds:
             return self.foreign()
         if self._name == "json_object" and not self._node["schema"]:  # PostgreSQL's takes arrays

@@ -166,7 +166,7 @@ def _strings(value: Any, steps: list[str]) -> Iterator[tuple[str, str]]:
 
 
 def relate(builder: Builder, first: Value, second: Value, operator: str) -> Value:
-    """`=` or `@>`."""
+    """Translate the operator `=` or `@>`."""
     filters: list[tuple[str, str]] = []
     with suppress(ValueError):
         filters += _strings(_loaded(second.text or ""), [])

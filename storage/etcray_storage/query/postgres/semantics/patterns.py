@@ -56,7 +56,7 @@ def _member(found: re.Match[str]) -> str:
 
 
 def regex(pattern: str) -> str:
-    """For RE2. It finds a match if PostgreSQL does, but see `matched_regex`."""
+    """Translate a pattern for RE2. The result finds a match if PostgreSQL does, but see `matched_regex`."""
     flags = "(?si)" if pattern.startswith("(?i)") else "(?s)"
     pieces = []
     for kind, text in _pieces(pattern.removeprefix("(?i)")):

@@ -47,7 +47,7 @@ PYTHON_FUNCTIONS: Final = {
     "postgres_json_part": _strict(documents.part),
     "postgres_json_relates": _strict(documents.relates),
 }
-"""What translated statements call."""
+"""Translated statements call these functions."""
 
 _UNSUPPORTED: Final = re.compile(r"convert string '(.* is not supported)' to BOOL|UnsupportedError: (.*)")
 _FOREIGN: Final = (Column("", ANY_NAME, FOREIGN),)

@@ -48,7 +48,7 @@ class Value(NamedTuple):
     kind: str
     """Its PostgreSQL type, as `signatures` names it."""
     text: str | None = None
-    """Its value, if it is a quoted literal or a parameter with text."""
+    """The expression's value, if it is a quoted literal or a parameter with text."""
     plain: Node | None = None
     """The expression as DuckDB means it, for DuckDB's own functions; None if that is `node`."""
     parts: tuple[Value, ...] = ()
@@ -119,7 +119,7 @@ class Builder:
     """Builds the expressions of one statement."""
 
     def __init__(self, parser: Parser, *, is_strict: bool) -> None:
-        """Unless it `is_strict`, what is not supported keeps DuckDB's meaning."""
+        """Without `is_strict`, an unsupported expression keeps DuckDB's meaning."""
         self.parser = parser
         self.is_strict = is_strict
 
