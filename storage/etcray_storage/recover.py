@@ -115,7 +115,7 @@ def survey(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember
         )
         try:
             with _keeping_times(path / "log"):
-                return _look(directory, founders)._replace(epoch=cluster_ids.index(cluster_id))
+                return _inspect(directory, founders)._replace(epoch=cluster_ids.index(cluster_id))
         finally:
             directory.close()
     except DataDirectoryInUseError:
@@ -144,7 +144,7 @@ def stored_revision(path: Path) -> int:
     return max((row[0] for file in newest for row in peek(file, "SELECT revision FROM meta")), default=0)
 
 
-def _look(directory: DataDirectory, founders: list[ListedMember]) -> Survivor:
+def _inspect(directory: DataDirectory, founders: list[ListedMember]) -> Survivor:
     name, member_id = directory.identity.member_name, MemberId(int(directory.identity.member_id, 16))
     with _Opened(directory.path, founders) as opened:
         time_ms = opened.apply_all()

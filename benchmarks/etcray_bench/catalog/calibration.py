@@ -15,21 +15,21 @@ from etcray_bench.systems.system import System
 
 COUNTED: Final = f"{machines.PREFIX}counted."
 """The name prefix of the figures that a fit reads. Reports do not show them."""
-SETTLE_SECONDS: Final = 2.0
+WARM_UP_SECONDS: Final = 2.0
 """A new cluster still preallocates its logs and starts the history."""
 
 _COMMON: Final[Mapping[str, Value]] = {"keys": 1_000, "can_be_slowed": True}
-_settled: Final[WeakSet[System]] = WeakSet()
+_warmed_up: Final[WeakSet[System]] = WeakSet()
 
 
-def _settle(trial: Trial) -> None:
-    if trial.system not in _settled:
-        _settled.add(trial.system)
-        time.sleep(SETTLE_SECONDS)
+def _warm_up(trial: Trial) -> None:
+    if trial.system not in _warmed_up:
+        _warmed_up.add(trial.system)
+        time.sleep(WARM_UP_SECONDS)
 
 
 def _count(trial: Trial) -> Iterator[None]:
-    _settle(trial)
+    _warm_up(trial)
     edges: list[dict[str, float]] = []
     trial.at_edges.append(lambda: edges.append(trial.system.counts()))
     yield
@@ -98,7 +98,7 @@ VALIDATE = Experiment(
     "How close are predictions to measurements that were not used for the fit?",
     variables={"configuration": list(HELD_OUT)},
     options=lambda point: HELD_OUT[point["configuration"]],
-    setup=_settle,
+    setup=_warm_up,
     interleaved=False,
     plots=[Plot("bars", x="configuration"), Plot("bars", x="configuration", y="latency_ms_p50")],
     caption="`etcray experiment predict --results FILE` adds the predictions. CPU quotas need root.",

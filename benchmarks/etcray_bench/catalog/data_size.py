@@ -155,24 +155,24 @@ def _short_log(etcd: Path | None) -> dict[str, str]:
     return {flag: str(count // probes.TXN_KEYS) for flag, count in counts.items() if flag in known}
 
 
-def _load_and_restart(store: Store, keys: int, tell: Reporter) -> dict[str, float]:
+def _load_and_restart(store: Store, keys: int, report: Reporter) -> dict[str, float]:
     launch_until_ready(store)
     await_history(store)
-    tell(f"writing {keys:,} keys")
+    report(f"writing {keys:,} keys")
     begun = time.perf_counter()
     probes.fill(store.endpoints, keys)
     figures = {"fill_mb_per_second": keys * probes.VALUE_BYTES / MB / (time.perf_counter() - begun)}
     figures["member_anon_mib"] = _anon_mib(store)
-    tell("restarting")
+    report("restarting")
     store.stop(orderly=True)
     figures["restart_seconds"] = launch_until_ready(store)
     return figures
 
 
-def _reads(store: Store, keys: int, tell: Reporter) -> dict[str, float]:
+def _reads(store: Store, keys: int, report: Reporter) -> dict[str, float]:
     endpoints, figures = store.endpoints, dict[str, float]()
     _await_all_members(store)
-    tell("gets")
+    report("gets")
     numbers = random.Random(1).sample(range(keys), min(keys, GETS))
     for name in ("cold", "warm"):
         seconds = probes.time_gets(endpoints, numbers)
@@ -188,7 +188,7 @@ def _reads(store: Store, keys: int, tell: Reporter) -> dict[str, float]:
         "lists": lambda: probes.time_lists(endpoints, first(LIST_MB), clients=LISTERS),
     }
     for name, measure in lists.items():
-        tell(name.replace("_", " "))
+        report(name.replace("_", " "))
         with probes.Writer(endpoints) as writer:
             figures[f"{name}_seconds"] = measure()
         figures[f"{name}_writer_wait_seconds"] = max(writer.waits)
@@ -196,14 +196,14 @@ def _reads(store: Store, keys: int, tell: Reporter) -> dict[str, float]:
     return figures
 
 
-def _changes(store: Store, keys: int, seconds: float, tell: Reporter) -> dict[str, float]:
+def _changes(store: Store, keys: int, seconds: float, report: Reporter) -> dict[str, float]:
     figures: dict[str, float] = {}
     follower = _follower(store)
     staying = [one for place, one in enumerate(store.endpoints) if place != follower]
     with probes.Writer(staying) as writer:
         time.sleep(seconds)
     figures["put_ms_p99"] = 1_000 * probes.percentile(writer.waits, 0.99)
-    tell("replacing a member")
+    report("replacing a member")
     with probes.Writer(staying) as writer:
         begun = time.perf_counter()
         if isinstance(store, EtcdCluster):
@@ -213,21 +213,21 @@ def _changes(store: Store, keys: int, seconds: float, tell: Reporter) -> dict[st
         figures["replace_seconds"] = time.perf_counter() - begun
     figures["replace_mb_per_second"] = keys * probes.VALUE_BYTES / MB / figures["replace_seconds"]
     figures["replace_put_ms_p99"] = 1_000 * probes.percentile(writer.waits, 0.99)
-    tell("defragmenting")
+    report("defragmenting")
     with probes.Writer(staying) as writer:
         probes.defragment(store.endpoints[follower if isinstance(follower, int) else 0])
     figures["defragment_put_ms_p99"] = 1_000 * probes.percentile(writer.waits, 0.99)
-    tell("deleting all keys")
+    report("deleting all keys")
     with probes.Writer(store.endpoints) as writer:
         probes.delete_all(store.endpoints)
         time.sleep(min(seconds, 2.0))  # for what is written to disk afterwards
     figures["delete_writer_wait_seconds"] = max(writer.waits)
-    tell("compacting")
+    report("compacting")
     with probes.Writer(store.endpoints) as writer:
         probes.compact_all(store.endpoints)
         time.sleep(seconds)  # for what is removed in the background
     figures["compact_put_ms_p99"] = 1_000 * probes.percentile(writer.waits, 0.99)
-    tell("puts of 1 MB")
+    report("puts of 1 MB")
     figures["large_puts_per_second"] = probes.large_puts_per_second(store.endpoints, seconds)
     return figures
 

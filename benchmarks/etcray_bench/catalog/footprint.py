@@ -22,7 +22,7 @@ from etcray_bench.results.records import Sample
 from etcray_bench.results.store import now
 from etcray_bench.systems.spec import ETCD, ETCRAY, SystemSpec
 
-SETTLE_SHARE: Final = 2 / 3
+WARM_UP_SHARE: Final = 2 / 3
 """The warm-up before a measurement lasts this share of the measured time."""
 INSTALL_SECONDS_MAX: Final = 3_600.0
 MIB: Final = 2**20
@@ -93,7 +93,7 @@ def footprint_of(
     def processes() -> list[int]:
         return [one for root in store.process_ids for one in (root, *descendants(root))]
 
-    wait(SETTLE_SHARE * seconds)
+    wait(WARM_UP_SHARE * seconds)
     before, begun = {one: cpu_seconds(one) for one in processes()}, time.monotonic()
     wait(seconds)
     after = processes()

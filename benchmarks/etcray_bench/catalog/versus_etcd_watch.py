@@ -7,7 +7,7 @@ from typing import Final
 
 from etcray_bench.experiments.experiment import Experiment, Plot
 from etcray_bench.experiments.trial import Settings, Trial
-from etcray_bench.load.watch_idle import SETTLE_SECONDS, run_idle
+from etcray_bench.load.watch_idle import PAUSE_SECONDS, run_idle
 from etcray_bench.results.records import Sample
 from etcray_bench.results.store import now
 from etcray_bench.systems.system import System
@@ -45,7 +45,7 @@ def _idle_memory(trial: Trial) -> dict[str, float]:
     def memory() -> dict[str, int]:
         return {role: size for role, size in system.private_bytes().items() if role in SERVING_ROLES}
 
-    found = run_idle(system.endpoints, watchers, min(IDLE_STREAMS, watchers), memory, SETTLE_SECONDS)
+    found = run_idle(system.endpoints, watchers, min(IDLE_STREAMS, watchers), memory, PAUSE_SECONDS)
     grown = {role: found.bytes_after[role] - before for role, before in found.bytes_before.items()}
     return {
         "bytes_per_watcher": sum(grown.values()) / watchers,

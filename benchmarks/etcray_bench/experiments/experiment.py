@@ -355,7 +355,7 @@ class Experiment:
                 {**self.load(point), "seconds": trial.seconds},
                 seconds=trial.seconds,
                 warmup_seconds=trial.settings.warmup_seconds,
-                tell=trial.tell,
+                report=trial.tell,
                 on_edge=on_edge,
                 own=None if function is None else (pickled(function), dict(trial.point)),
                 events=schedule.events,

@@ -52,7 +52,7 @@ def measure_load(
     *,
     seconds: float,
     warmup_seconds: float,
-    tell: Callable[[str], None] = lambda doing: None,
+    report: Callable[[str], None] = lambda doing: None,
     on_edge: Callable[[], None] = lambda: None,
     own: tuple[bytes, Mapping[str, Any]] | None = None,
     events: Sequence[Event] = (),
@@ -81,7 +81,7 @@ def measure_load(
     def on_progress(progress: Progress) -> None:
         rate = f", {progress.operations_per_second:,.0f}/s" if progress.operations_per_second else ""
         of_seconds = f" {progress.seconds:.0f} of {progress.of_seconds:.0f} s" if progress.of_seconds else ""
-        tell(f"{progress.phase}{of_seconds}{rate}")
+        report(f"{progress.phase}{of_seconds}{rate}")
 
     with RaftWatcher(system, polls=has_faults or load.tolerate_failures) as raft:
         if own is None:

@@ -84,7 +84,7 @@ def sweep(
 
 
 def measure_once(
-    experiment: Experiment, point: PointValues, settings: Settings, clusters: Clusters, tell: Reporter
+    experiment: Experiment, point: PointValues, settings: Settings, clusters: Clusters, report: Reporter
 ) -> Point:
     """Measure one repetition. After an error, the point has no sample and its cluster is stopped."""
     started_at, load, spec = now(), load_average(), experiment.spec(point)
@@ -92,13 +92,13 @@ def measure_once(
     problem = ""
     try:
         if experiment.measures_alone:
-            samples = (experiment.measure_alone(point, settings, tell),)
+            samples = (experiment.measure_alone(point, settings, report),)
         else:
             system = clusters.get(spec)
             if spec.can_be_slowed:
                 system.set_network(experiment.network_at(point))
             with using(system.access):
-                samples = (experiment.measure(system, point, settings, tell),)
+                samples = (experiment.measure(system, point, settings, report),)
             system.collect_failures()
         clusters.watch.check()
         conditions = {**_conditions_of(experiment, point, settings), **samples[0].conditions}
@@ -134,9 +134,9 @@ def _conditions_of(experiment: Experiment, point: PointValues, settings: Setting
 class Clusters(AbstractContextManager["Clusters"]):
     """The running clusters, by their specs."""
 
-    def __init__(self, settings: Settings, tell: Reporter, warn: Reporter = lambda warning: None) -> None:
+    def __init__(self, settings: Settings, report: Reporter, warn: Reporter = lambda warning: None) -> None:
         self.settings = settings
-        self._tell, self._warn = tell, warn
+        self._report, self._warn = report, warn
         self.watch = failures.Watch()
         self._running: dict[SystemSpec, tuple[System, ExitStack]] = {}
 
@@ -148,7 +148,7 @@ class Clusters(AbstractContextManager["Clusters"]):
     def get(self, spec: SystemSpec) -> System:
         """The cluster for the spec, which is started if necessary. Raises SystemFailedError."""
         if spec not in self._running:
-            self._tell(f"starting {spec.name}")
+            self._report(f"starting {spec.name}")
             with ExitStack() as stack:
                 parent = Path(spec.data_dir).expanduser() if spec.data_dir else self.settings.directory
                 parent.mkdir(parents=True, exist_ok=True)
@@ -159,7 +159,7 @@ class Clusters(AbstractContextManager["Clusters"]):
                 for warning in system.warnings:
                     self._warn(warning)
                 if spec.preload_keys:
-                    self._tell(f"writing {spec.preload_keys:,} keys")
+                    self._report(f"writing {spec.preload_keys:,} keys")
                     with using(system.access):
                         write_keys(system.endpoints, spec.preload_keys)
                 self._running[spec] = system, stack.pop_all()
@@ -177,7 +177,7 @@ class Clusters(AbstractContextManager["Clusters"]):
         """Stop it and remove its data, if it runs."""
         if spec in self._running:
             with self._running.pop(spec)[1]:  # also if the terminal is gone
-                self._tell(f"stopping {spec.name}")
+                self._report(f"stopping {spec.name}")
 
     def __enter__(self) -> Self:
         return self

@@ -27,7 +27,7 @@ from etcray_storage.proto import rpc_pb2
 WARM_UP_WATCHERS: Final = 500
 CREATIONS_UNDER_WAY: Final = 100
 """Create requests in flight on one stream."""
-SETTLE_SECONDS: Final = 3.0
+PAUSE_SECONDS: Final = 3.0
 SAMPLE_KEYS: Final = 50
 LATE_SECONDS: Final = 0.5
 """How long to wait for events, including unexpected ones."""
@@ -80,10 +80,10 @@ def run_idle(
     watchers: int,
     streams: int,
     memory: Callable[[], dict[str, int]] = dict,
-    settle_seconds: float = 0.0,
+    pause_seconds: float = 0.0,
 ) -> IdleResult:
     """Create, measure and check; raises CheckFailedError. `memory` is asked when nothing has happened for
-    `settle_seconds`."""
+    `pause_seconds`."""
     assert 1 <= streams <= watchers, f"{watchers} watchers on {streams} streams"
 
     async def run() -> IdleResult:
@@ -91,14 +91,14 @@ def run_idle(
         try:
             warm_up = [b"bench/idle/warm-up/%08d" % number for number in range(WARM_UP_WATCHERS)]
             await _create(connections, _distribute(warm_up, min(streams, WARM_UP_WATCHERS)))
-            await asyncio.sleep(settle_seconds)
+            await asyncio.sleep(pause_seconds)
             before = memory()
             keys = [b"bench/idle/%08d" % number for number in range(watchers)]
             created = _distribute(keys, streams)
             started = time.perf_counter()
             await _create(connections, created)
             elapsed = time.perf_counter() - started
-            await asyncio.sleep(settle_seconds)
+            await asyncio.sleep(pause_seconds)
             after = memory()
             checked = await _check(endpoints, created, keys)
         finally:

@@ -76,8 +76,8 @@ def panels(run: Run, plot: Plot) -> list[Panel]:
             lines = found.setdefault(tuple(map(variables.get, apart)), {})
             lines.setdefault(tuple(map(variables.get, in_lines)), []).append(mark)
     tried = {point.variables.get(plot.x, "") for point in run.points}
-    foreseen = {one.x for one in _predicted(run, plot, {})}
-    xs = tuple(x for x in dict.fromkeys([*values_of(run, plot.x), ""]) if x in tried | foreseen)
+    predicted_xs = {one.x for one in _predicted(run, plot, {})}
+    xs = tuple(x for x in dict.fromkeys([*values_of(run, plot.x), ""]) if x in tried | predicted_xs)
 
     def line_of(marks: list[Mark]) -> Line:
         marks.sort(key=lambda mark: xs.index(mark.x))

@@ -55,7 +55,7 @@ class Location:
         self._compared: Backup | None = None
         self.is_confirmed = True
         """False from `add` until the next `confirm`."""
-        self.lasting_warning = ""
+        self.persistent_warning = ""
         self.warnings: list[str] = []
         """The damage and the losses that were found. The caller empties the list."""
         self.retention_warnings: list[str] = []
@@ -75,7 +75,7 @@ class Location:
             raise LostError(self._lost("does not exist any more"))
         generations = Generations(self.root)
         generations.check_not_superseded(self._cluster_id, receipt.generation if receipt else None)
-        self.lasting_warning = receipt.warning if receipt else ""
+        self.persistent_warning = receipt.warning if receipt else ""
         if receipt is None or self._recognizes(generations, receipt):
             return generations
         loss = self._lost("has none of the backups that this cluster made there")
@@ -84,7 +84,7 @@ class Location:
         elif is_from_here:
             raise LostError(loss)
         else:  # the path may be meant to be on each machine's own disk, so the backups go on
-            self.lasting_warning = (
+            self.persistent_warning = (
                 f"{loss} from {receipt.host}. Use shared storage, or accept backups on several machines with "
                 "`etcray backup --take-over`"
             )
@@ -151,7 +151,7 @@ class Location:
         return found
 
     def _keep_receipt(self, generation: int, number: int) -> None:
-        key, warning = key_of(self._name), self.lasting_warning
+        key, warning = key_of(self._name), self.persistent_warning
         receipt = Receipt(
             location=key, generation=generation, number=number, host=self._host, warning=warning
         )
@@ -217,7 +217,7 @@ class Location:
                     f"that this one lacks. They stay in {generations.current.directory}. If it still runs, "
                     "it now refuses writes: stop it"
                 )
-        self.lasting_warning = ""
+        self.persistent_warning = ""
         written = self._note(begin_generation(generations, content, own or 0))
         self.retain(self.read_back(), content, keep)
         return written._replace(warnings=[*self.warnings, *self.retention_warnings])

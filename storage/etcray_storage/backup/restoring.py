@@ -58,12 +58,12 @@ def restore_backup(
     tables: Path,
     members: Sequence[ListedMember],
     time_ms: int,
-    tell: Callable[[int], None] = lambda revisions: None,
+    on_progress: Callable[[int], None] = lambda revisions: None,
     *,
     bump_revision: int = 0,
 ) -> RestoredLeases:
-    """Fill an empty directory with the tables of the first of these members. `tell` is called with the number
-    of rows read so far, and may raise. For `bump_revision` see `FirstState.publish`.
+    """Fill an empty directory with the tables of the first of these members. `on_progress` is called with the
+    number of rows read so far, and may raise. For `bump_revision` see `FirstState.publish`.
 
     Raises StorageCorruptError or StorageFullError; the directory's content is unusable then."""
     compact_revision = max(_compacted_at(found), erased_through(found))
@@ -75,7 +75,7 @@ def restore_backup(
             for part in found.backup.parts:
                 if part.base or part.first_revision <= found.revision:
                     rows += loaded.insert("revisions", _sorted(loaded, part, found))
-                    tell(rows)
+                    on_progress(rows)
         builder = Builder(tables, "restore")
         try:
             # Deletions that close a gap (sub < 0) only served to exclude the rows before them.
@@ -100,7 +100,7 @@ def restore_history(
     history: Path,
     cluster_id: str,
     time_ms: int,
-    tell: Callable[[int], None] = lambda revisions: None,
+    on_progress: Callable[[int], None] = lambda revisions: None,
     *,
     bump_revision: int = 0,
 ) -> None:
@@ -115,7 +115,7 @@ def restore_history(
     backup = found.backup
     manifest = Manifest(FORMAT, cluster_id, 0, backup.parts, backup.gaps, tuple(compactions), found.erasures)
     deleted = deletions(found.lost_keys, found.revision + 1, time_ms)
-    copy_history(found.directory, manifest, found.revision, history, position, tell, deleted)
+    copy_history(found.directory, manifest, found.revision, history, position, on_progress, deleted)
 
 
 def bump_of(found: Found, bump_revision: int) -> int:
@@ -135,7 +135,7 @@ def copy_history(
     revision: int,
     history: Path,
     position: int,
-    tell: Callable[[int], None] = lambda revisions: None,
+    on_progress: Callable[[int], None] = lambda revisions: None,
     later_rows: pa.Table | None = None,
 ) -> None:
     """Create a history at `position` with the rows up to `revision`, which is in no gap, and `later_rows`.
@@ -147,7 +147,7 @@ def copy_history(
         for part in manifest.parts:
             if part.first_revision <= revision:
                 parts += filter(None, [_copy_through(source, part, revision, history)])
-                tell(sum(one.rows for one in parts))
+                on_progress(sum(one.rows for one in parts))
         store.commit(tuple(parts), tuple(gap for gap in manifest.gaps if gap.last < revision), revision)
         with store.changing:
             store.amend(erasures=tuple(one.cut_at(revision) for one in manifest.erasures))

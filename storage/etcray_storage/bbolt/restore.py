@@ -82,17 +82,17 @@ def restore(
     tables: Path,
     members: Sequence[ListedMember],
     time_ms: int,
-    tell: Callable[[int], None] = lambda revisions: None,
+    on_progress: Callable[[int], None] = lambda revisions: None,
     *,
     bump_revision: int = 0,
     accept_data_loss: bool = False,
 ) -> Restored:
     """Fill an empty directory with the tables of the first of these members. The file may be compressed.
-    `tell` is called with the number of revisions read so far, and may raise. For `bump_revision` see
+    `on_progress` is called with the number of revisions read so far, and may raise. For `bump_revision` see
     `FirstState.publish`.
 
     Raises ForeignFileError, OSError or StorageFullError; the directory's content is unusable then."""
-    with unpacked(path, tables, lambda: tell(0)) as plain, Database(plain) as database:
+    with unpacked(path, tables, lambda: on_progress(0)) as plain, Database(plain) as database:
         _refuse_in_use(database)
         warnings = tuple(_warnings(database, accept_data_loss))
         if not {buckets.KEY, buckets.META} <= database.buckets.keys():
@@ -101,7 +101,7 @@ def restore(
         compact_revision = buckets.compact_revision(meta)
         builder = Builder(tables, "restore")
         try:
-            rows = _Rows(database.pairs(buckets.KEY), time_ms, tell)
+            rows = _Rows(database.pairs(buckets.KEY), time_ms, on_progress)
             count = builder.insert("revisions", rows.batches())
             revision = max(1, rows.revision, compact_revision)
             state = FirstState(members, time_ms)
@@ -142,11 +142,11 @@ class _Rows:
     """The revisions of a file as rows of the table, in their order."""
 
     def __init__(
-        self, pairs: Iterable[tuple[bytes, bytes]], time_ms: int, tell: Callable[[int], None]
+        self, pairs: Iterable[tuple[bytes, bytes]], time_ms: int, on_progress: Callable[[int], None]
     ) -> None:
         self._pairs = pairs
         self._time_ms = time_ms
-        self._tell = tell
+        self._on_progress = on_progress
         self.revision = 0
         """The newest that was seen."""
 
@@ -161,7 +161,7 @@ class _Rows:
                 if len(rows) >= _BATCH_ROWS or size >= _BATCH_BYTES:
                     yield _batch(rows)
                     count += len(rows)
-                    self._tell(count)
+                    self._on_progress(count)
                     rows, size = [], 0
         if rows:
             yield _batch(rows)

@@ -56,11 +56,11 @@ class Saving:
             self._process.communicate()
             raise SaveFailedError(f"it was not written within {SAVE_SECONDS_MAX:.0f} s") from error
         status = self._process.returncode
-        told = errors.decode(errors="replace").strip().rpartition("\n")[2]
+        message = errors.decode(errors="replace").strip().rpartition("\n")[2]
         if status == FULL_STATUS:
-            raise StorageFullError(told)
+            raise StorageFullError(message)
         if status:
-            raise SaveFailedError(told or f"its process ended with status {status}")
+            raise SaveFailedError(message or f"its process ended with status {status}")
         return self._snapshot.with_name(DATABASE)
 
     def kill(self) -> None:

@@ -58,10 +58,10 @@ def is_refusal(text: str) -> bool:
 
 def failure(what: str, error: BaseException, otherwise: type[Exception] = StorageFatalError) -> Exception:
     """The exception for an error during the operation `what`: a full disk, damage, or else `otherwise`."""
-    told = f"{what.split(chr(10))[0][:120]}: {error}"
+    message = f"{what.split(chr(10))[0][:120]}: {error}"
     if is_full(error):
-        return StorageFullError(f"no space left ({told})")
-    return StorageCorruptError(told) if is_damage(error) else otherwise(told)
+        return StorageFullError(f"no space left ({message})")
+    return StorageCorruptError(message) if is_damage(error) else otherwise(message)
 
 
 def refusal(path: Path, error: BaseException) -> OperatingError:

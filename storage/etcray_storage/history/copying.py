@@ -34,7 +34,7 @@ def extent_of(position: int, parts: Sequence[Part], gaps: Sequence[Gap]) -> Exte
 
 
 def newest_erasure(erasures: Sequence[Erasure]) -> tuple[Erasure, ...]:
-    """The result is empty if there is no erasure. A copy that knows the newest also knows the earlier ones."""
+    """The result is empty if there is none. A copy that knows the newest also knows the earlier ones."""
     return tuple(one for one in erasures if one.kind == "erase")[-1:]
 
 

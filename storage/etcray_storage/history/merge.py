@@ -39,7 +39,7 @@ _BUFFER_BYTES: Final = 256 * KIB
 def side_by_side(paths: Sequence[Path]) -> int:
     """How many of the first parts `newest_rows` can merge at once; at least two."""
     size = 0
-    with _damage_is_told():
+    with _reporting_damage():
         for count, path in enumerate(paths[:HISTORY_MERGE_PARTS]):
             metadata = parquet.read_metadata(path)
             size += max(metadata.row_group(n).total_byte_size for n in range(metadata.num_row_groups))
@@ -52,7 +52,7 @@ def newest_rows(paths: Sequence[Path], schema: pa.Schema = ROWS_SCHEMA) -> Itera
     """Each key's newest row, deletions included; with the columns of a schema that has `key` and `main`.
     Raises StorageCorruptError for what cannot be read."""
     assert len(paths) <= HISTORY_MERGE_PARTS, f"{len(paths)} parts side by side"
-    with _damage_is_told(), ExitStack() as files:
+    with _reporting_damage(), ExitStack() as files:
         readers = [_Reader(path, schema, files) for path in paths]
         while True:
             unfinished = [reader for reader in readers if not reader.has_ended]
@@ -65,7 +65,7 @@ def newest_rows(paths: Sequence[Path], schema: pa.Schema = ROWS_SCHEMA) -> Itera
 
 
 @contextmanager
-def _damage_is_told() -> Iterator[None]:
+def _reporting_damage() -> Iterator[None]:
     """Arrow raises the same errors for a damaged file as for other failures."""
     try:
         yield

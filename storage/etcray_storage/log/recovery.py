@@ -137,8 +137,8 @@ def _read_files(
         except (AssertionError, MemoryError, _RefusedError):
             raise
         except StorageCorruptError as e:
-            told = str(e) if str(path) in str(e) else f"{path} cannot be read: {e}"
-            raise StorageCorruptError(f"{told}. {_REMEDY}") from e
+            message = str(e) if str(path) in str(e) else f"{path} cannot be read: {e}"
+            raise StorageCorruptError(f"{message}. {_REMEDY}") from e
         except OperatingError:
             raise
         except OSError as e:

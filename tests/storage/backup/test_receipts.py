@@ -51,9 +51,9 @@ def test_after_a_failover_to_a_machine_with_its_own_disk_backups_go_on_with_a_wa
     Receipts(store.directory).adopt([Receipt(location=str(tmp_path / "b"), number=7, host="the-other")])
     for _ in range(2):
         location = back_up(store, tmp_path / "b")
-        assert "made there from the-other. Use shared storage" in location.lasting_warning
+        assert "made there from the-other. Use shared storage" in location.persistent_warning
     location.take_over(Content(CLUSTER, store.snapshot(), 2))
-    assert back_up(store, tmp_path / "b").lasting_warning == ""
+    assert back_up(store, tmp_path / "b").persistent_warning == ""
 
 
 def test_only_later_receipts_are_adopted_and_only_so_many(tmp_path: Path) -> None:

@@ -201,7 +201,7 @@ class Schedule:
         location.warnings[:] = list(dict.fromkeys(location.warnings))[-WARNINGS_MAX:]
         earlier = *location.warnings, *location.retention_warnings
         incomplete = _incomplete(generations)
-        warning = "; ".join(filter(None, [location.lasting_warning, incomplete, *earlier]))
+        warning = "; ".join(filter(None, [location.persistent_warning, incomplete, *earlier]))
         problem = "" if is_recovered else before.problem
         if found is None or not self._is_usable(found):
             self.status = BackupStatus(problem=problem, warning=warning)

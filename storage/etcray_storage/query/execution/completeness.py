@@ -26,7 +26,7 @@ from etcray_storage.query.syntax.references import (
 from etcray_storage.query.views.schema import OF_REVISIONS, TIME_COLUMNS, WITH_TIMES, GapTime
 from etcray_storage.timeline import Late
 
-GAPS_TOLD_MAX: Final = 5
+GAPS_LISTED_MAX: Final = 5
 PROBES_MAX: Final = 4
 """The most small queries for one statement. Beyond them it gets the warning."""
 
@@ -45,7 +45,7 @@ Probe = Callable[[str], tuple[Any, ...] | None]
 """Returns the one row of a query over the statement's tables, or None if the query fails."""
 
 
-class Asked(NamedTuple):
+class TableUse(NamedTuple):
     """A use of a table that reads the history's rows, with its times evaluated."""
 
     reference: Reference
@@ -69,7 +69,7 @@ class Asked(NamedTuple):
 class Completeness:
     """The warnings of one statement."""
 
-    def __init__(self, run: Run, asked: Sequence[Asked], parser: Parser, probe: Probe) -> None:
+    def __init__(self, run: Run, asked: Sequence[TableUse], parser: Parser, probe: Probe) -> None:
         self._run, self._asked, self._parser, self._probe = run, asked, parser, probe
         self._of_changes = [one for one in asked if one.reference.table in OF_REVISIONS]
         self._probes = 0
@@ -87,7 +87,7 @@ class Completeness:
         """Whether revisions that the history does not have yet could change the result."""
         return not all(map(self._is_past, self._asked))
 
-    def _is_past(self, asked: Asked) -> bool:
+    def _is_past(self, asked: TableUse) -> bool:
         run, reference = self._run, asked.reference
         if reference.table in OF_REVISIONS:
             # An export asks for revision 0 to learn whether the copy is behind its source.
@@ -114,11 +114,11 @@ class Completeness:
             found += self._affecting(one, merged(gap for gap in known if _reaches(one, gap, gap_times)))
         if not (gaps := merged(found)):
             return []
-        told = ", ".join(f"{gap.first} to {gap.last}" for gap in gaps[:GAPS_TOLD_MAX])
-        more = f" and {len(gaps) - GAPS_TOLD_MAX} more gaps" if len(gaps) > GAPS_TOLD_MAX else ""
-        return [f"the history lacks revisions {told}{more}: see the table gaps"]
+        listed = ", ".join(f"{gap.first} to {gap.last}" for gap in gaps[:GAPS_LISTED_MAX])
+        more = f" and {len(gaps) - GAPS_LISTED_MAX} more gaps" if len(gaps) > GAPS_LISTED_MAX else ""
+        return [f"the history lacks revisions {listed}{more}: see the table gaps"]
 
-    def _affecting(self, asked: Asked, gaps: list[Gap]) -> list[Gap]:
+    def _affecting(self, asked: TableUse, gaps: list[Gap]) -> list[Gap]:
         """Leave out the gaps in which the selected keys lost nothing.
 
         The history begins after a gap at its start. That concerns a query for certain keys only if it lacks
@@ -130,7 +130,7 @@ class Completeness:
         is_start = gaps[0].first <= 2 and not reference.has_bounds
         if is_start and self._ask(_FROM_CREATION.format(source=source)) == (True,):
             gaps = gaps[1:]
-        closed = [gap for gap in gaps if gap.first > 2 and gap.last < self._run.position][-GAPS_TOLD_MAX:]
+        closed = [gap for gap in gaps if gap.first > 2 and gap.last < self._run.position][-GAPS_LISTED_MAX:]
         if not closed or not reference.has_one_key:
             return gaps
         checks = ", ".join(_UNBROKEN.format(first=gap.first, last=gap.last) for gap in closed)
@@ -161,7 +161,7 @@ class Completeness:
                 if one.reference.table in WITH_TIMES
                 for span in suspect.unknown_times
             )
-        ][-GAPS_TOLD_MAX:]
+        ][-GAPS_LISTED_MAX:]
 
     def _of_late_changes(self, time_use: TimeUse) -> list[str]:
         found = []
@@ -172,9 +172,9 @@ class Completeness:
                     f"the times of some changes are not known: revisions {revisions} reached this copy late, "
                     "and committed_at has the time of their arrival (time_source = 'late')"
                 )
-        return found[:GAPS_TOLD_MAX]
+        return found[:GAPS_LISTED_MAX]
 
-    def _late_revisions(self, asked: Asked, runs: Sequence[Late]) -> str:
+    def _late_revisions(self, asked: TableUse, runs: Sequence[Late]) -> str:
         """The range of the late revisions that the statement's other conditions select; empty for none."""
         first, last = runs[0].first, runs[-1].last
         source = self._source(asked.reference, TIME_COLUMNS.isdisjoint)
@@ -213,7 +213,7 @@ class Completeness:
         return self._probe(sql) if self._probes <= PROBES_MAX else None
 
 
-def _is_affected(asked: Asked, late: Late, time_use: TimeUse) -> bool:
+def _is_affected(asked: TableUse, late: Late, time_use: TimeUse) -> bool:
     """Bounds that enclose all times at which these revisions may have been committed select them rightly."""
     table = asked.reference.table
     if table not in WITH_TIMES or not asked.reaches(late.first, late.last):
@@ -226,7 +226,7 @@ def _is_affected(asked: Asked, late: Late, time_use: TimeUse) -> bool:
     return not is_enclosed or bool(time_use & (TimeUse.SHOWN | TimeUse.COMPUTED))
 
 
-def _reaches(asked: Asked, gap: Gap, gap_times: Sequence[GapTime]) -> bool:
+def _reaches(asked: TableUse, gap: Gap, gap_times: Sequence[GapTime]) -> bool:
     """Whether the query's bounds reach into the gap. The revision just after a gap counts too: its state is
     known, but not all changes that led to it."""
     return asked.reaches(gap.first, gap.last + 1) and all(

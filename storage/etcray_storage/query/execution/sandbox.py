@@ -35,7 +35,7 @@ from etcray_storage.query.engine import (
     Resources,
     failed,
 )
-from etcray_storage.query.execution.completeness import Asked, Completeness
+from etcray_storage.query.execution.completeness import Completeness, TableUse
 from etcray_storage.query.execution.narrowing import Narrowed, Narrowing
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
 from etcray_storage.query.execution.readable import readable_parts, readable_rows
@@ -356,10 +356,10 @@ class Sandbox:
         readable = self._readable(run, relations, tables)
         return self._begin(run, readable, [*define((), gap_times=gap_times), *more], ())
 
-    def _asked(self, engine: QueryEngine, run: Run, reference: Reference, limited_first: int) -> Asked:
+    def _asked(self, engine: QueryEngine, run: Run, reference: Reference, limited_first: int) -> TableUse:
         """A bound that cannot be evaluated is ignored."""
         if not (run.unknown or run.timeline.unknown_times or run.timeline.late or run.query.warning):
-            return Asked(reference)
+            return TableUse(reference)
 
         def evaluated(expressions: Sequence[Node]) -> Iterator[int]:
             for expression in expressions[:TIME_BOUNDS_MAX]:
@@ -369,7 +369,7 @@ class Sandbox:
                     yield from found[0].drop_null().to_pylist()
 
         earliest, latest = list(evaluated(reference.earliest)), list(evaluated(reference.latest))
-        return Asked(
+        return TableUse(
             reference,
             max(earliest, default=-NO_TIME_MS),
             min(latest, default=NO_TIME_MS),
