@@ -17,7 +17,7 @@ Layers, from the disk up:
 
 `commands`, `types`, `errors`, `limits`, `versions`, `wire` and `proto` are shared definitions. `recover`
 turns one member's directory into a one-member cluster after the loss of a quorum. The small helpers are
-`allocator`, `child_environment`, `compiled`, `gil`, `histogram` and `progress`.
+`child_environment`, `compiled`, `gil`, `histogram` and `progress`.
 
 The log is the truth: an entry that is in the log of a majority has happened. The tables hold the result of
 applying the log. They are written in the background, each time together with the index of the last entry that

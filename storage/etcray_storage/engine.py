@@ -28,6 +28,7 @@ The rest of storage relies on these rules and workarounds:
 
 from __future__ import annotations
 
+import ctypes
 import sys
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -40,12 +41,26 @@ from typing import Any, Final, TypeVar
 import duckdb
 import pyarrow as pa
 
-from etcray_storage.allocator import reuse_freed_memory
 from etcray_storage.errors import StorageMemoryError
 from etcray_storage.files.file_errors import failure, is_damage, is_full, refusal
 
 Row = tuple[Any, ...]
 _Batch = TypeVar("_Batch", list[Row], pa.RecordBatch)
+
+_PURGED_AT_ONCE_BYTES: Final = 1 << 30
+
+
+def _reuse_freed_memory() -> None:
+    """Where the process runs with jemalloc, let large free regions decay like small ones.
+
+    Its first arena returns every free region of 8 MiB to the system at once, whatever `oversize_threshold`
+    says, so `MALLOC_CONF` cannot change this. Copying large values then costs a page fault for every 4 KiB: a
+    third of a leader's CPU time."""
+    mallctl = getattr(ctypes.CDLL(None), "mallctl", None)
+    if mallctl is not None:
+        size = ctypes.c_size_t(_PURGED_AT_ONCE_BYTES)
+        length = ctypes.c_size_t(ctypes.sizeof(size))
+        mallctl(b"arena.0.oversize_threshold", None, None, ctypes.byref(size), length)
 
 
 def configure_arrow() -> None:
@@ -53,13 +68,13 @@ def configure_arrow() -> None:
 
     Arrow uses the system's allocator, because its own keeps memory that one thread allocated and another
     freed: 545 MiB on a leader after 1,000,000 puts. If that allocator is jemalloc, it is also tuned for large
-    values: see `allocator`.
+    values.
 
     Arrow is also kept from importing pandas, which it would do for its first array, at a cost of 0.3 s of CPU
     and tens of MiB in each member. Other code may still import pandas.
     """
     pa.set_memory_pool(pa.system_memory_pool())
-    reuse_freed_memory()
+    _reuse_freed_memory()
     if "pandas" not in sys.modules:
         absence = _PandasIsAbsent()
         sys.meta_path.insert(0, absence)
