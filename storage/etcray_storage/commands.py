@@ -97,7 +97,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Commands of one gateway, applied one after the other in this order, each atomic on its own."""
 
     session: int
-    """Chosen at random by the gateway when it starts; 64 bits."""
+    """The gateway chooses these 64 bits at random when it starts."""
     sequence: int
     """0 opens the session; then 1, 2, 3 ... in the order in which the gateway made the batches.
     They may arrive, and be applied, in another order."""
@@ -203,9 +203,9 @@ class MemberAdd(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A new member. It has no name until it has started and published itself."""
 
     id: MemberId
-    """Chosen by the proposer. It must be new: a removed ID is refused for ever."""
+    """The proposer chooses the ID. It must be new: a removed ID is refused for ever."""
     name: str
-    """Usually empty; a caller that starts the member itself may set it."""
+    """The name is usually empty. A caller that starts the member itself may set it."""
     peer_urls: tuple[str, ...]
     is_learner: bool
     is_replica: bool = False
@@ -252,7 +252,7 @@ class ByUser(msgspec.Struct, frozen=True, array_like=True, gc=False):
     in the command's rows."""
 
     user: str
-    """Empty for an anonymous client."""
+    """The name is empty for an anonymous client."""
     credentials: int
     """The user's `Credentials.credentials` when the simple token was issued; a token from before a password
     change is refused. 0 for a certificate or a JWT."""
@@ -382,7 +382,8 @@ class Right(IntEnum):
     ADMIN = 3
     """The right to do what only users with the role root may do."""
     SIGNED_IN = 4
-    """To be authenticated, which suffices for a member's status, alarms and granting a lease."""
+    """The client must only be authenticated. That suffices for a member's status, alarms and granting a
+    lease."""
     RENEW = 5
     """The right to renew a lease, which requires the right to write all its keys."""
 

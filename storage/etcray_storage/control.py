@@ -45,7 +45,7 @@ class ErasureRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def identity(self) -> tuple[int, str, bytes]:
-        """IDs come from several clocks, so two requests may share one."""
+        """The ID alone is not unique, because IDs come from several clocks."""
         return self.id, self.kind, self.key
 
     @property
@@ -71,9 +71,9 @@ class Control(msgspec.Struct, frozen=True, kw_only=True):
     """All control records. Lists are ordered by ID."""
 
     version: int = 0
-    """Incremented with every change of a record."""
+    """Every change of a record increments the version."""
     settings_version: int = 0
-    """0 until the settings are first stored."""
+    """It is 0 until the settings are first stored."""
     settings: bytes = b""
     """An encoded `etcray.protocol.settings.Settings`."""
     erasures: tuple[ErasureRecord, ...] = ()

@@ -104,7 +104,7 @@ BATCH_ROWS: Final = 64
 """The default number of rows that are converted to Python objects at once."""
 
 WIDE_BATCH_ROWS: Final = 128
-"""So many of the largest keys or values fit into an Arrow array, which holds 2 GiB."""
+"""This many of the largest keys or values fit into an Arrow array, which holds 2 GiB."""
 
 ROW_GROUP_ROWS: Final = 122_880
 """This is DuckDB's default."""
@@ -247,8 +247,8 @@ class Engine:
         return self._fetch_all(sql, lambda: self._connection.execute(sql, parameters).fetchall())
 
     def query_often(self, sql: str, parameters: Sequence[object]) -> list[Row]:
-        """As `query`, but caches the parsed statement, which saves a quarter of the cost of reading
-        one row."""
+        """This works like `query`, but caches the parsed statement, which saves a quarter of the cost of
+        reading one row."""
 
         def fetch() -> list[Row]:
             if sql not in self._parsed:
@@ -456,7 +456,7 @@ def _beyond(batches: Iterator[_Batch], count: int) -> Iterator[_Batch]:
 
 
 def _is_out_of_memory(error: Exception) -> bool:
-    """Arrow's reader reports it as an OSError."""
+    """Arrow's reader reports a lack of memory as an OSError."""
     return isinstance(error, duckdb.OutOfMemoryException) or (
         isinstance(error, OSError) and "Out of Memory" in str(error)
     )

@@ -25,7 +25,7 @@ are requested."""
 CONTEXT_CHARACTERS: Final = 30
 """A long text is shown from this many characters before its first difference."""
 ALIGNED_MAX: Final = 2_000
-"""More differing lines or items than this are not aligned, which takes quadratic time."""
+"""Alignment takes quadratic time, so it is skipped if more lines or items than this differ."""
 
 IDENTIFIERS: Final = (
     "name", "mountPath", "devicePath", "type", "uid", "id", "key", "ip", "containerPort", "port",
@@ -51,7 +51,7 @@ class Field(msgspec.Struct, frozen=True):
     old: str | None = None
     new: str | None = None
     lines: list[str] | None = None
-    """Instead of `old` and `new`: the lines that differ, each after `- ` or `+ `."""
+    """If set, this replaces `old` and `new`: the lines that differ, each after `- ` or `+ `."""
 
 
 class Compared(msgspec.Struct, frozen=True):
@@ -139,7 +139,8 @@ def _of_lists(path: str, old: list[Any], new: list[Any]) -> Iterator[_Difference
 
 
 def _by_identifier(items: list[Any], name: str) -> dict[str, Any] | None:
-    """None unless each item has another text or number in this member."""
+    """Index the items by this member. The result is None unless each item has a different text or number in
+    it."""
     found = {}
     for item in items:
         value = item.get(name) if isinstance(item, dict) else None

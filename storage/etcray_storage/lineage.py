@@ -17,7 +17,7 @@ ANCESTORS_MAX: Final = 64
 
 ALL_REVISIONS: Final = 2**63 - 1
 NO_TIME_MS: Final = 1 << 62
-"""Later than any time; negated, earlier than any."""
+"""This is later than any real time, and its negation is earlier than any."""
 
 IMPORT_MARKER: Final = b"\0etcray-migrate"
 """This key exists while `etcray migrate` copies. The source never had the states in which it exists."""
@@ -34,7 +34,7 @@ class Ancestor(msgspec.Struct, frozen=True, omit_defaults=True):
     """A cluster from which this one was restored, directly or not."""
 
     cluster_id: str
-    """Empty for a snapshot file, which does not name its cluster."""
+    """The ID is empty for a snapshot file, which does not name its cluster."""
     revision: int
     """The last revision that both clusters share."""
     known_ms: int

@@ -22,4 +22,5 @@ class QueryLimits(msgspec.Struct, frozen=True, kw_only=True):
     seconds: int = HISTORY_QUERY_MILLISECONDS_MAX // 1000
     """A longer timeout is cut to this."""
     spill_bytes: int = 4096 * MIB
-    """Temporary files in the history's directory, or less if its disk is short of space. 0: none."""
+    """This limits a query's temporary files in the history's directory. A nearly full disk lowers the limit,
+    and 0 forbids such files."""

@@ -60,7 +60,7 @@ class Survivor(NamedTuple):
     name: str
     member_id: MemberId
     problem: str
-    """Why it cannot be used. If set, the fields below are meaningless."""
+    """The reason why the directory cannot be used. If it is set, the fields below are meaningless."""
     epoch: int = 0
     """The number of recoveries that the cluster had been through when this member last ran."""
     last_term: Term = Term(0)
@@ -126,7 +126,8 @@ def survey(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember
 
 @contextmanager
 def _keeping_times(log: Path) -> Iterator[None]:
-    """Opening a log touches its files, and their time is what users are told of a cluster's last write."""
+    """Restore the files' modification times afterwards. Opening a log changes them, and users see them as the
+    time of a cluster's last write."""
     last_ns = max((file.stat().st_mtime_ns for file in log.glob("*")), default=0)
     try:
         yield

@@ -33,7 +33,7 @@ CLOCK_SKEW_MS: Final = 5_000
 """Clocks that differ by no more than this count as equal."""
 DAY_MS: Final = 86_400_000
 PAUSE_MS_MAX: Final = 3_653 * DAY_MS
-"""Ten years. Before a longer pause the clock was not set, as after a boot in 1970."""
+"""This is ten years. A longer pause means that the clock was not set before it, as after a boot in 1970."""
 SUSPECTS_MAX: Final = 64
 """The most ranges of suspect revisions. The oldest ones are joined, with the revisions between them."""
 LATE_MAX: Final = 256
@@ -115,7 +115,7 @@ class Timeline(msgspec.Struct, frozen=True):
 
 
 def timeline_of(stretches: Sequence[Stretch], now_ms: int, ancestors: Iterable[Ancestor] = ()) -> Timeline:
-    """`stretches` are all of a history, in order."""
+    """`stretches` must be all stretches of a history, in order."""
     end = Stretch(ALL_REVISIONS, ALL_REVISIONS, now_ms + CLOCK_SKEW_MS, now_ms + CLOCK_SKEW_MS)
     trusted = _trusted([*stretches, end])
     suspects = tuple(_suspects([*stretches, end], set(trusted)))

@@ -62,7 +62,7 @@ def scrubbed(text: str, location: str) -> str:
 
 
 def _divided(location: str) -> tuple[str, list[str]]:
-    """What may be shown, and the secrets."""
+    """Split a location into the text that may be shown and its secrets."""
     if (found := _SCHEME.match(location) or _COLLAPSED.match(location)) is None:
         return location, []
     public, rest, secrets = found[0], location[found.end() :], []

@@ -18,7 +18,7 @@ from etcray_bench.systems.spec import ETCD, TRANSPORTS
 CLUSTERS: Final = (ETCD, *(f"{transport}-{gateways}" for transport in TRANSPORTS for gateways in (1, 3, 16)))
 CATCH_UP_SECONDS_MAX: Final = 300.0
 FAULT_SECONDS_MIN: Final = 12.0
-"""Leaves time for several split votes, each of which takes etcd up to 2 s."""
+"""This leaves time for several split votes, each of which takes etcd up to 2 s."""
 
 
 class Row(NamedTuple):

@@ -112,7 +112,7 @@ def defragment(endpoint: str) -> None:
 
 
 def large_puts_per_second(endpoints: Sequence[str], seconds: float) -> float:
-    """Acknowledged puts; a failed one does not count."""
+    """Only acknowledged puts count."""
     begun = time.perf_counter()
 
     def write(number: int) -> int:

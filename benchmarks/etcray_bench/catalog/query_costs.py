@@ -103,7 +103,7 @@ _ROWS: Final = f"""WITH numbered AS (
 
 
 def fill(store: HistoryStore, changes: int, value_bytes: int) -> None:
-    """One change a millisecond, in parts of the size that a running history seals."""
+    """Write one change for each millisecond, in parts of the size that a running history seals."""
     step = min(HISTORY_TAIL_ROWS_MAX, HISTORY_TAIL_BYTES_MAX // (value_bytes + 100))
     with duckdb.connect(config={"threads": 1}) as connection:
         for first in range(2, changes + 2, step):

@@ -103,7 +103,8 @@ class Plot:
     y_label: str = ""
     """Empty: made from `y`."""
     ideal: str = ""
-    """linear: proportional to x. flat: independent of x. Drawn from the first point."""
+    """The reference line, drawn from the first point: `linear` is proportional to x, and `flat` is
+    independent of x."""
 
     def __post_init__(self) -> None:
         if self.kind not in KINDS:
@@ -138,23 +139,24 @@ class Experiment:
     faults: ByPoint[Sequence[Fault]] = ()
     network: ByPoint[Network | None] = None
     measures: Measures = {}  # noqa: RUF012
-    """Computed after each repetition: functions by name, or one function that returns numbers by name."""
+    """These are computed after each repetition: functions by name, or one function that returns numbers by
+    name."""
     higher_is_better: Sequence[str] = ()
     lower_is_better: Sequence[str] = ()
-    """Names of measures, for reports."""
+    """The names of the measures for which reports treat a lower value as better."""
     repetitions: int | None = None
-    """None: 5, and 3 for a built-in experiment."""
+    """None means 5, or 3 for a built-in experiment."""
     quick_repetitions: int = 1
     seconds: float = 5.0
     quick_seconds: float = 2.0
     seconds_min: float = 0.0
     """A shorter measurement is extended to this."""
     interleaved: bool = True
-    """False: all repetitions on one cluster come before the next cluster, which saves restarts."""
+    """If this is False, all repetitions on one cluster come before the next cluster, which saves restarts."""
     caption: str = ""
     """Further information for a reader of the plots."""
     plots: Sequence[Plot] = ()
-    """Empty: reports choose them from the results."""
+    """If there are none, reports choose plots from the results."""
     measures_alone: bool = False
     """Whether it starts its own processes, in `measure_alone`, and needs no cluster."""
     command: str = ""

@@ -19,7 +19,7 @@ LINE_SECONDS: Final = 20.0
 
 
 class Progress:
-    """Shown on standard error: the standard output is for results."""
+    """Progress is shown on standard error, because the standard output is for results."""
 
     def __init__(self) -> None:
         self._console = Console(stderr=True, highlight=False, soft_wrap=True)

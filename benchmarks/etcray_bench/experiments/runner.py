@@ -34,7 +34,7 @@ REPETITIONS_MAX: Final = 10_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """How to run an experiment. None: as the experiment says."""
+    """The options of one run. An option that is None takes the experiment's own value."""
 
     results: Path
     quick: bool = False

@@ -34,7 +34,7 @@ class Fault:
     _: KW_ONLY
     at: Time
     stop: Action | None = None
-    """Undoes it at `until`, or else at the end of the measurement."""
+    """This undoes the fault at `until`, or else at the end of the measurement."""
     until: Time | None = None
     detail: str = ""
     options: Mapping[str, Value] = field(default_factory=_TOLERANT.copy)
@@ -79,7 +79,7 @@ def kill(role: str, *, at: Time) -> Fault:
 
 
 def pause(role: str, *, at: Time, until: Time | None = None) -> Fault:
-    """SIGSTOP, and later SIGCONT, to the process that has the role at the start."""
+    """Send SIGSTOP, and later SIGCONT, to the process that has the role at the start."""
     paused: list[Process] = []
 
     def start(trial: Trial) -> None:
@@ -93,12 +93,12 @@ def pause(role: str, *, at: Time, until: Time | None = None) -> Fault:
 
 
 def slow_disk(role: str, ms: float, *, at: Time, until: Time | None = None) -> Fault:
-    """Each write to the log of the leader, or of a follower, takes so much longer."""
+    """Each write to the log of the leader, or of a follower, takes `ms` longer."""
     return _slow("slow disk", role, ms, 0.0, at, until)
 
 
 def slow_peer(role: str, ms: float, *, at: Time, until: Time | None = None) -> Fault:
-    """Each round trip to the leader, or to a follower, takes so much longer."""
+    """Each round trip to the leader, or to a follower, takes `ms` longer."""
     return _slow("slow peer", role, 0.0, ms, at, until)
 
 

@@ -192,7 +192,7 @@ def _defaults() -> dict[str, Value]:
 
 
 def load_conditions(load: Load) -> dict[str, Value]:
-    """Every option of the load, with the values that the open ones took."""
+    """Return every option of the load. Those that were left unset have the values that were used."""
     least, most = load.value_sizes
     found = msgspec.structs.asdict(load) | {"value_bytes": least, "value_bytes_max": most}
     found |= {"distribution": load.key_distribution, "preload": load.is_preloaded}

@@ -185,7 +185,8 @@ class Connection(asyncio.Protocol):
         return self._out
 
     def begin_next(self, call: Call, path: str, message: bytes) -> None:
-        """As `begin`, for a short message on a stream of the call's own, which stays open for the next."""
+        """This works like `begin`, for a short message on the call's own stream, which stays open for its
+        next message."""
         if len(message) + GRPC_PREFIX_BYTES > self._credit:
             self.begin(call, path, message)
             return

@@ -54,7 +54,8 @@ class Histogram:
         return 0
 
     def encode(self) -> str:
-        """Base64. Counts are ZigZag varints, and a negative one stands for so many zeros."""
+        """Encode the histogram in base64. Counts are ZigZag varints, and a negative one stands for that many
+        zeros."""
         counts, expected = bytearray(), 0
         for index in sorted(self._counts):
             if index > expected:

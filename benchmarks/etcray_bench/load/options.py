@@ -61,7 +61,8 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     """HOST:PORT. Connections are spread over them in turns."""
     workload: str = "put"
     clients: int = 64
-    """Operations in flight: exactly so many in a closed loop, and at most so many in an open one."""
+    """The number of operations in flight: exactly this many in a closed loop, and at most this many in an
+    open one."""
     rate: float | None = None
     """Operations begun in a second, by all processes together. None: a closed loop."""
     arrivals: Arrivals = "poisson"
@@ -74,13 +75,13 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     preload: bool | None = None
     """Whether all keys are written before the load starts. None: only if the workload reads."""
     key_bytes: int | None = None
-    """None: the prefix and eight digits."""
+    """None means the length of the prefix and eight digits."""
     value_bytes: int | None = None
-    """None: 256, and for kubernetes 1,024 to 4,096."""
+    """None means 256, or 1,024 to 4,096 for the workload kubernetes."""
     value_bytes_max: int | None = None
     """Sizes are spread evenly from value_bytes up to this."""
     distribution: Distribution | None = None
-    """None: zipfian or latest where YCSB says so, else uniform."""
+    """None means zipfian or latest where YCSB says so, and otherwise uniform."""
     zipfian_theta: float = 0.99
     keys_per_range: int = 1
     read_ratio: float = 0.5
@@ -91,7 +92,8 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     """All keys under it are deleted first."""
     seed: int = 1
     tolerate_failures: bool = False
-    """Connect again and go on. A write without an answer may then have happened or not."""
+    """If set, clients reconnect after a failure and continue. The outcome of a write without an answer is
+    then unknown."""
     request_seconds_max: float = 10.0
 
     def __post_init__(self) -> None:

@@ -24,7 +24,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     """A progress report."""
 
     phase: str
-    """preload, warm-up, run, drain or check."""
+    """The phase is preload, warm-up, run, drain or check."""
     seconds: float = 0.0
     """Seconds since the phase began."""
     of_seconds: float = 0.0
@@ -98,7 +98,7 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def latency_ms(self) -> dict[str, float]:
-        """Empty if nothing was timed."""
+        """The result is empty if nothing was timed."""
         found = self.latency
         if not found.count:
             return {}

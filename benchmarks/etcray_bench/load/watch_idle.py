@@ -50,7 +50,7 @@ class IdleStream:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._keys = keys
         self._requests = [watch(key) for key in keys]
-        """Encoded in advance, so that only the servers are timed."""
+        """The requests are encoded in advance, so that only the servers are timed."""
         self._created = 0
         self._stream: OpenStream | None = None
 

@@ -64,7 +64,7 @@ class Emulator:
         self._member = member
         self._gateway = gateway
         self.wiring: Wiring | None = None
-        """May be replaced at any time; applies to the messages that are sent from then on."""
+        """This may be replaced at any time, and applies to the messages that are sent from then on."""
         self.envelopes = 0
         """The number of envelopes sent to peers so far."""
 
@@ -126,7 +126,7 @@ class _Connection:
 
 
 class EmulatedTransport:
-    """Another carrier, behind the emulated network."""
+    """This wraps another transport, and passes its messages through the emulated network."""
 
     def __init__(self, carrier: PeerTransport, emulator: Emulator) -> None:
         self._transport = carrier

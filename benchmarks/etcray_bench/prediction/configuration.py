@@ -74,7 +74,7 @@ class Configuration:
     cores: int = 4
     """The cores of each machine."""
     cpu_speed: float = 1.0
-    """Relative to the machine of the fit."""
+    """The speed is relative to the machine on which the model was fitted."""
     sync_ms: float | None = None
     """For this and `disk_mb_per_second`, None means the fitted value."""
     disk_mb_per_second: float | None = None

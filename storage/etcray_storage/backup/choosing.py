@@ -36,9 +36,10 @@ class Found(NamedTuple):
     """What a restore will use."""
 
     directory: Path
-    """Has the verified parts. For an object store, the staging directory to which they were downloaded."""
+    """This directory has the verified parts. For an object store, it is the staging directory to which they
+    were downloaded."""
     backup: Backup
-    """Supplies keys, history and leases."""
+    """This backup supplies the keys, the history and the leases."""
     revision: int
     time_ms: int
     """A time at which that revision was the current one."""

@@ -89,7 +89,7 @@ class Directory:
             raise DataDirectoryError(f"cannot read {self.path / name}: {error.strerror}") from error
 
     def write(self, name: str, content: msgspec.Struct) -> None:
-        """JSON with a checksum. Durable on return."""
+        """Write the content as JSON with a checksum. It is durable when this returns."""
         write_checked(self.path / name, content)
 
     @property

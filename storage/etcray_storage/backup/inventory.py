@@ -46,7 +46,8 @@ class Inventory:
         self._directory.write(NAME, _Content(sorted(self._files)))
 
     def add(self, files: set[str]) -> None:
-        """Durable on return. Names that an earlier backup recorded but never created are forgotten."""
+        """The record is durable when this returns. Names that an earlier backup recorded but never created
+        are forgotten."""
         if not files <= self._files:
             self._save(self._files & self._listed() | files)
 

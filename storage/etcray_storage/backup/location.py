@@ -54,12 +54,12 @@ class Location:
         """The last backup that this object wrote."""
         self._compared: Backup | None = None
         self.is_confirmed = True
-        """False from `add` until the next `confirm`."""
+        """It is False from `add` until the next `confirm`."""
         self.persistent_warning = ""
         self.warnings: list[str] = []
         """The damage and the losses that were found. The caller empties the list."""
         self.retention_warnings: list[str] = []
-        """Why the last `retain` kept more than it was told to."""
+        """The reasons why the last `retain` kept more backups than its limits allow."""
 
     @property
     def _receipt(self) -> Receipt | None:

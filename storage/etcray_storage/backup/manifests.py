@@ -53,7 +53,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     cluster: str
     cluster_id: str
     revision: int
-    """Complete through this revision, except for the gaps."""
+    """The backup is complete through this revision, except for the gaps."""
     time_ms: int
     """Every write that was acknowledged before this time is included."""
     parts: tuple[Part, ...]
@@ -68,7 +68,8 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     """The values of redacted keys at `revision`, read from the members. In `parts` they are NULL."""
     ancestors: tuple[Ancestor, ...] = ()
     is_continuous: bool = False
-    """Made between two scheduled backups. It does not count for `keep`, and is soon removed."""
+    """Whether the backup was made between two scheduled ones. If so, it does not count for `keep`, and is
+    soon removed."""
     inline: builtins.bytes = b""
     """If not empty, the content of the last of `parts`, which then has no file. No other backup shares it."""
     settings: builtins.bytes = b""
@@ -181,12 +182,12 @@ class Checker:
         self._known: dict[Part, str] = {}
 
     def why_damaged(self, backup: Backup) -> str:
-        """Empty if the backup is intact."""
+        """The result is empty if the backup is intact."""
         # Newest first: a running cluster soon replaces those.
         return next(filter(None, map(self.check, reversed(backup.files))), "")
 
     def check(self, part: Part) -> str:
-        """Empty if the part is intact."""
+        """Describe the part's damage. The result is empty if it is intact."""
         if part not in self._known:
             self._known[part] = self._verify(part)
         return self._known[part]

@@ -204,7 +204,8 @@ def _fill_users(auth: Auth, known: Users) -> None:
 
 
 def _leases(found: Found, attached: set[int]) -> list[tuple[int, int, int]]:
-    """Id, TTL and remaining TTL. Leases without keys are known only for the end of a backup."""
+    """Return each lease's ID, TTL and remaining TTL. Leases without keys are known only for the end of a
+    backup."""
     known = {lease.id: lease.ttl_seconds for lease in found.backup.leases}
     there = attached | known.keys() if found.revision == found.backup.revision else attached
     return [

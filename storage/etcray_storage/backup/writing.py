@@ -259,7 +259,8 @@ class _Copier:
         return tuple(parts)
 
     def copy_values(self, tables: Iterable[pa.Table]) -> Part | None:
-        """None if there are no rows. Shared with the previous backup if they have not changed."""
+        """The result is None if there are no rows. The previous backup's part is reused if the rows have not
+        changed."""
         revision = self._snapshot.position
         written = write_part(tables, self._directory.path, self._name(0, revision), 0, revision)
         if written is None:

@@ -134,7 +134,7 @@ def member_pairs(members: Iterable[ListedMember]) -> list[tuple[bytes, bytes]]:
 
 
 def removed_pairs(removed: Iterable[MemberId]) -> list[tuple[bytes, bytes]]:
-    """Ids that may never be used again."""
+    """Encode the IDs of removed members, which may never be used again."""
     return sorted((b"%x" % member, b"removed") for member in removed)
 
 
@@ -201,7 +201,7 @@ def read_auth(auth: Mapping[bytes, bytes]) -> tuple[bool, int]:
 
 
 def read_named(kind: type[NamedT], pairs: Iterable[tuple[bytes, bytes]]) -> list[NamedT]:
-    """Users or roles. Raises ForeignFileError."""
+    """Decode users or roles. Raises ForeignFileError."""
     found = []
     for name, value in pairs:
         try:

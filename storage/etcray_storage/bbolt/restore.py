@@ -240,7 +240,7 @@ class FirstState:
             self._apply([(CommandKind.MEMBER_ADD, encode_member_command(command))], EntryKind.MEMBERSHIP)
 
     def grant(self, leases: Sequence[tuple[int, int, int]]) -> None:
-        """Leases: id, TTL and what is left of it, in seconds."""
+        """Each lease is its ID, its TTL and its remaining TTL, in seconds."""
         self._apply(
             [
                 (CommandKind.LEASE_GRANT, LeaseGrantRequest(ID=lease, TTL=ttl).SerializeToString())
@@ -255,7 +255,7 @@ class FirstState:
         self._apply([(CommandKind.LEASE_CHECKPOINT, encode_lease_command(left))])
 
     def raise_alarms(self, keys: Iterable[bytes]) -> None:
-        """Alarms as etcd stores them."""
+        """The keys are alarms as etcd stores them."""
         requests = []
         for alarm in map(buckets.read_alarm, keys):
             request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=alarm.memberID, alarm=alarm.alarm)

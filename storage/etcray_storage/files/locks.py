@@ -17,7 +17,7 @@ def open_lock_file(path: Path) -> int:
 
 
 def take_lock(descriptor: int, *, shared: bool = False, wait: bool = False) -> bool:
-    """False if another descriptor holds a conflicting lock, unless `wait` is set."""
+    """Without `wait`, return False if another descriptor holds a conflicting lock."""
     try:
         fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | (0 if wait else fcntl.LOCK_NB))
     except BlockingIOError:

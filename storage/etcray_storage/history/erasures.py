@@ -24,7 +24,7 @@ class Erasure(ErasureRecord, frozen=True, kw_only=True):
     """A request to remove values, and one copy's progress with it."""
 
     state: Literal["pending", "done", "repeat"] = "pending"
-    """`repeat`: its values were counted before, and it runs again on other files."""
+    """`repeat` means that the erasure runs again on other files, and that its values were already counted."""
 
     @property
     def time_ms(self) -> int:
@@ -32,7 +32,7 @@ class Erasure(ErasureRecord, frozen=True, kw_only=True):
 
     @property
     def range_end(self) -> bytes:
-        """Exclusive; empty if no key is beyond the range."""
+        """The end is exclusive, and empty if no key is beyond the range."""
         if not self.is_prefix:
             return self.key + b"\0"
         trimmed = self.key.rstrip(b"\xff")
@@ -72,7 +72,7 @@ def without_values(rows: pa.Table, mask: pa.ChunkedArray) -> pa.Table:
 
 
 def redacted(rows: pa.Table, erasures: Iterable[Erasure]) -> pa.Table:
-    """New rows as they may be stored."""
+    """Apply the redactions to new rows before they are stored."""
     for erasure in erasures:
         if erasure.kind == "redact" and rows.num_rows:
             rows = without_values(rows, compute.and_not(erasure.covers(rows), rows["tombstone"]))

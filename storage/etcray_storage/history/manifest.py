@@ -51,13 +51,13 @@ class Manifest(msgspec.Struct, frozen=True):
     format: int
     cluster_id: str
     sequence: int
-    """Number of the tail. Grows with every seal, so no file name is used twice."""
+    """The number of the tail. It grows with every seal, so no file name is used twice."""
     parts: tuple[Part, ...] = ()
     """The parts are in revision order and do not overlap. A base, if there is one, is the first."""
     gaps: tuple[Gap, ...] = ()
     """The gaps are in order, do not overlap, and are all below the position."""
     compactions: tuple[Compaction, ...] = ()
-    """Known when the tail was begun; later ones are in the tail."""
+    """The compactions that were known when the tail was begun. Later ones are in the tail."""
     erasures: tuple[Erasure, ...] = ()
     """The oldest erasure comes first."""
 

@@ -61,7 +61,7 @@ def make_offer(store: HistoryStore) -> Offer:
 
 
 def read_piece(store: HistoryStore, part: Part, offset: int) -> bytes | None:
-    """None if the store no longer has this part. Empty if its file is damaged."""
+    """The result is None if the store no longer has this part, and empty if its file is damaged."""
     snapshot = store.snapshot()
     try:
         if part not in snapshot.sealed:
@@ -108,7 +108,7 @@ class Receiver:
 
     @property
     def wanted(self) -> Part | None:
-        """None when all have arrived."""
+        """Return the next part to fetch, or None when all have arrived."""
         return self._missing[-1] if self._missing else None
 
     def add(self, piece: bytes) -> None:

@@ -35,7 +35,7 @@ _NUMBER: Final = "[0-9]" * 10
 
 
 class RequestLog:
-    """Used by one process at a time, from any of its threads."""
+    """One process at a time may use the log, from any of its threads."""
 
     def __init__(self, directory: Path, bytes_max: int) -> None:
         """Open the log in a history's directory, with the requests of earlier processes. Raises

@@ -125,11 +125,12 @@ class HistoryStore:
         """The wall clock and the monotonic clock when retention first read them, or last saw a jump."""
         self.stretches: Final = StretchCache()
         self.forgetting = threading.RLock()
-        """Held while parts are dropped. Taken before `changing`."""
+        """This lock is held while parts are dropped. It is taken before `changing`."""
         self.changing = threading.RLock()
-        """Held while the tail or the manifest is written."""
+        """This lock is held while the tail or the manifest is written."""
         self._mutex = threading.Lock()
-        """Held to publish a change of manifest or tail, to copy both, and for the three fields below."""
+        """This lock is held to publish a change of manifest or tail, to copy both, and to access the three
+        fields below."""
         self._snapshots: set[Snapshot] = set()
         self._pins: Counter[str] = Counter()
         """The number of snapshots that use each part."""

@@ -125,7 +125,8 @@ class Tail:
         sync_file(self.path)
 
     def close(self) -> None:
-        """Idempotent. A full disk is ignored here, because the affected `append` has already failed."""
+        """This is idempotent. A full disk is ignored here, because the affected `append` has already
+        failed."""
         with suppress(OSError):
             self._file.close()
 

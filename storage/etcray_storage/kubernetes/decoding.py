@@ -70,7 +70,8 @@ def object_json(value: bytes, revision: int = 0) -> str | None:
 
 
 def identity_json(value: bytes) -> str | None:
-    """As `object_json`, but only API version, kind, name and namespace, which is much faster."""
+    """This works like `object_json`, but decodes only API version, kind, name and namespace, which is much
+    faster."""
     try:
         found, start, end = _envelope(value)
         start, end = _span(value, start, end, 1)

@@ -56,7 +56,7 @@ class HighWaterMarkFile:
     def __init__(self, descriptor: int, mark: HighWaterMark, write_number: int, log_format: int) -> None:
         self._format = log_format
         self._required_format = SEGMENT_FORMAT_BLOB
-        """Known to be durable in both slots."""
+        """This format is known to be durable in both slots."""
         self._descriptor = descriptor
         self._write_number = write_number
         """Counts writes, and picks the slot. The slot with the higher number is the newer one."""

@@ -62,7 +62,7 @@ class Row(NamedTuple):
     commit: Index
     first_index: Index
     last_index: Index
-    """first_index - 1 in a row without entries."""
+    """In a row without entries, this is first_index - 1."""
     checksum: Checksum
     payload: bytes
 

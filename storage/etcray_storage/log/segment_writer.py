@@ -54,16 +54,19 @@ _CREATE_RECORDS: Final = "CREATE TABLE spare.records (record BLOB USING COMPRESS
 
 
 class SegmentWriter:
-    """Has a DuckDB instance of its own, so that readers never wait for it. One thread at a time."""
+    """The writer has its own DuckDB instance, so that readers never wait for it. One thread at a time may use
+    it."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._engine: Engine | None = None
-        """Kept between segments: a new instance, with new memory, doubles the cost of one."""
+        """The instance is kept between segments, because a new one, with new memory, doubles the cost of a
+        segment."""
         self._used_at = 0.0
 
     def write(self, journal: Journal, segment_format: int) -> None:
-        """Durable on return. Raises StorageFullError, and StorageCorruptError for a damaged journal."""
+        """The segment is durable when this returns. Raises StorageFullError, and StorageCorruptError for a
+        damaged journal."""
         spare = self._directory / SPARE_NAME
         remove_database(spare)
         try:

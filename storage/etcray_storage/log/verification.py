@@ -38,7 +38,7 @@ class Verifier:
         self._file = 0
         """The number of the file being checked; 0 between two passes."""
         self._row = 0
-        """Position of the next row in it."""
+        """The position of the next row in the current file."""
         self._checksum = Checksum(0)
         """The checksum of the row before it."""
         self._goes_on = False

@@ -73,7 +73,7 @@ class LogWriter:
         """Called after a write that took longer than SLOW_WRITE_SECONDS, with how long."""
         self._jobs: Final[deque[_Job]] = deque()
         self._turn = threading.Lock()
-        """Held by the one thread that takes jobs and writes."""
+        """The one thread that takes jobs and writes holds this lock."""
         self._last_seconds = 0.0
         """The duration of the last write."""
         self.writes: Final = disk_histogram()

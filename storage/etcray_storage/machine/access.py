@@ -202,7 +202,8 @@ class Access:
             raise error_by_number(errors.PERMISSION_DENIED.number)
 
     def _to_attach(self, lease: int) -> None:
-        """As `_to_write_keys`, but cached, since a lease may get thousands of keys one after another."""
+        """This works like `_to_write_keys`, with a cache, since a lease may get thousands of keys one after
+        another."""
         writers = self._lease_writers
         if self._lease_revision != self._auth.revision or len(writers) >= LEASE_WRITERS_MAX:
             self._lease_revision = self._auth.revision

@@ -83,7 +83,7 @@ class Auth:
         return known is not None and role in known.roles
 
     def rights(self, user: str) -> Rights | None:
-        """None if there is no such user."""
+        """The result is None if there is no such user."""
         rights = self._rights.get(user)
         known = self._users.get(user)
         if rights is None and known is not None:
@@ -94,7 +94,8 @@ class Auth:
 
     # --- commands -----------------------------------------------------------------------------
     def enable(self, command: AuthEnable) -> bytes:
-        """Idempotent, and invalidates earlier tokens. Raises ROOT_USER_NOT_EXIST, ROOT_ROLE_NOT_EXIST."""
+        """This is idempotent, and invalidates earlier tokens. Raises ROOT_USER_NOT_EXIST,
+        ROOT_ROLE_NOT_EXIST."""
         if self.is_enabled:
             return b""
         if ROOT not in self._users:

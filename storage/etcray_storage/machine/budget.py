@@ -25,7 +25,7 @@ from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 
 KEY_BYTES: Final = 64
-"""Counted for each key, beside its length."""
+"""The budget counts this overhead for each key, in addition to its length."""
 
 READ_BYTES_MAX: Final = 256 * MIB
 """For one log entry, or one read-only transaction: the keys that its ranges list, the values by which they

@@ -12,11 +12,12 @@ PART: Final = "control"
 
 
 class ControlRecords:
-    """Changed only by `StateMachine`. They are left out of the state hash, which clients can read."""
+    """Only `StateMachine` changes the records. They are left out of the state hash, which clients can
+    read."""
 
     def __init__(self) -> None:
         self.value = self._taken = Control()
-        """Replaced as a whole, so other threads may read it without a lock."""
+        """The value is replaced as a whole, so other threads may read it without a lock."""
 
     def apply(self, change: SetSettings | AddRemovals, revision: int, time_ms: int) -> bytes:
         self.value = changed(self.value, change, revision, time_ms)

@@ -134,7 +134,7 @@ class StateMachine:
 
     @property
     def members(self) -> tuple[ListedMember, ...]:
-        """Ordered by id. May be read without the lock."""
+        """The members are ordered by id. This may be read without the lock."""
         return self._members.all
 
     @property

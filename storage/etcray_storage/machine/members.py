@@ -44,7 +44,7 @@ class ListedMember(msgspec.Struct, frozen=True, array_like=True):
 
     id: MemberId
     name: str
-    """Empty: it was added, and has not started yet."""
+    """The name is empty if the member was added and has not started yet."""
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
     is_learner: bool = False
@@ -75,7 +75,7 @@ class Members:
         self.removed: frozenset[MemberId] = frozenset()
         """Ids that may never be used again."""
         self.all: tuple[ListedMember, ...] = ()
-        """Ordered by id, as etcd lists them."""
+        """The members are ordered by id, as etcd lists them."""
         self.membership = Membership()
         self.list_body = b""
         """The body of a MemberListResponse."""

@@ -37,7 +37,7 @@ class PrefixUse(NamedTuple):
 
 
 class Quotas:
-    """Changed only by `StateMachine`. Without quotas, the only cost is a check of `is_limited`."""
+    """Only `StateMachine` changes the quotas. Without quotas, the only cost is a check of `is_limited`."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -49,7 +49,7 @@ class Quotas:
 
     @property
     def all(self) -> tuple[PrefixUse, ...]:
-        """May be read from any thread."""
+        """Any thread may read this."""
         used = self._store.used
         return tuple(PrefixUse(prefix, used.get(prefix, 0), n) for prefix, n in self._quotas.items())
 

@@ -82,7 +82,8 @@ class Sessions:
     def admit(
         self, session: int, sequence: int, acknowledged: int, index: int, place: int
     ) -> BatchAnswer | bool:
-        """True: apply the batch and `remember` its answer. False: refuse it. An answer: return that again."""
+        """Return True if the batch is to be applied and its answer passed to `remember`, False if it is
+        refused, or the earlier answer if it is a retry."""
         known = self._sessions.get(session)
         if known is None:
             return False

@@ -27,12 +27,12 @@ PART: Final = "source"
 
 class _Identity(msgspec.Struct, frozen=True, array_like=True):
     cluster_id: int
-    """0 until the source has been reached."""
+    """It is 0 until the source has been reached."""
     divergence: str
 
 
 class Source:
-    """Changed only by `StateMachine`. A cluster that never followed a source stores nothing."""
+    """Only `StateMachine` changes this state. A cluster that never followed a source stores nothing."""
 
     def __init__(self, store: Store, leases: Leases) -> None:
         self._store = store

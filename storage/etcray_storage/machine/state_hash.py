@@ -47,7 +47,8 @@ class StateHash:
 
     def __init__(self) -> None:
         self.value = _FIRST
-        """64 bits; `UNKNOWN`, or comparable with that of any member at the same index."""
+        """The hash has 64 bits. Unless it is `UNKNOWN`, it can be compared with that of any member at the
+        same index."""
         self._taken = _FIRST
 
     def advance(

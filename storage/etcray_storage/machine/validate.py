@@ -32,7 +32,7 @@ _SORT_ORDER_MAX = max(RangeRequest.SortOrder.values())
 _SORT_TARGET_MAX = max(RangeRequest.SortTarget.values())
 
 Interval = tuple[bytes, bytes]
-"""Start, end; the end is empty for a single key."""
+"""An interval is its start and its end. The end is empty for a single key."""
 
 
 def _refuse(error: EtcdError) -> NoReturn:

@@ -11,7 +11,8 @@ PART = "version"
 
 
 class Version:
-    """Changed only by `StateMachine`. At FIRST it stores nothing, so older releases open the tables."""
+    """Only `StateMachine` changes the version. At FIRST it stores nothing, so older releases open the
+    tables."""
 
     def __init__(self) -> None:
         self.value: int = versions.FIRST

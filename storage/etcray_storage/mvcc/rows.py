@@ -18,7 +18,7 @@ class RevisionRow(NamedTuple):
     value: bytes
     """The value of a tombstone is empty."""
     create_revision: int
-    """0 for a tombstone, like version and lease."""
+    """It is 0 for a tombstone, as are version and lease."""
     version: int
     lease: int
     tombstone: bool
@@ -57,7 +57,7 @@ class StateItem(NamedTuple):
     part: str
     key: bytes
     value: bytes | None
-    """None: the item is gone."""
+    """None means that the item was removed."""
 
 
 class Point(NamedTuple):
@@ -74,7 +74,7 @@ class RowsNeededError(Exception):
         super().__init__(f"{len(points)} rows are needed")
         self.points = points
         self.with_values = with_values
-        """False: their references are enough."""
+        """If this is False, the rows' references are enough."""
 
     def __reduce__(self) -> tuple[object, ...]:
         return RowsNeededError, (self.points, self.with_values)

@@ -41,27 +41,27 @@ class Query(msgspec.Struct, frozen=True):
     """One statement of a user."""
 
     query_id: str
-    """Chosen by the caller; unique among the queries that run."""
+    """The caller chooses the ID. It must be unique among the running queries."""
     sql: str
     parameters: list[Any] | dict[str, Any] = msgspec.field(default_factory=list)
-    """Bound to `?` and `$1`, or to `$name`: as `engine.bound` takes them."""
+    """The values for `?` and `$1`, or for `$name`, in the form that `engine.bound` takes."""
     timeout_ms: int = HISTORY_QUERY_MILLISECONDS
     rows_max: int = HISTORY_RESULT_ROWS
     bytes_max: int = HISTORY_RESULT_BYTES_MAX
     time_zone: str = "UTC"
-    """In which times without a zone are understood, and shown where SQL makes text of them."""
+    """The zone in which times without a zone are read, and in which SQL converts times to text."""
     readable: list[tuple[bytes, bytes]] | None = None
     """The keys that the user may read, as `readable.Intervals`; None: every one."""
     readable_through: int = 0
     """The revision at which `readable` was checked. Newer rows are hidden. Ignored without `readable`."""
     only_columns: bool = False
-    """Do not run it: the result has its columns, and no rows."""
+    """If set, the statement is not run: the result has its columns, and no rows."""
     withheld: str = ""
     """If set, a query that reads a value fails with this text."""
     postgres: dict[str, str] | None = None
     """The settings of the PostgreSQL session that it comes from, which also gives it PostgreSQL's catalog."""
     warning: str = ""
-    """Added to the warnings of a result that reads the history."""
+    """This is added to the warnings of a result that reads the history."""
 
 
 class LogRange(msgspec.Struct, frozen=True):
@@ -110,7 +110,7 @@ class Run(msgspec.Struct, frozen=True):
     sizes: list[int]
     memory_mib: int
     forgets: bool = False
-    """Retention is configured, so a gap at the beginning needs no warning."""
+    """Whether retention is configured. If so, a gap at the beginning needs no warning."""
     request_files: list[str] = []
     keeps_requests: bool = False
     knows_sides: bool = True
@@ -126,7 +126,7 @@ class Run(msgspec.Struct, frozen=True):
     spill_directory: str = ""
     spill_bytes: int = 0
     timeline: Timeline = Timeline()
-    """Empty unless the statement may use times."""
+    """The timeline is empty unless the statement may use times."""
 
     @property
     def unknown(self) -> list[Gap]:

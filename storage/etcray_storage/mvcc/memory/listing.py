@@ -70,7 +70,7 @@ class Listing:
         return self._pieces[bisect_right(self._offsets, offset) - 1]
 
     def add_text(self, text: bytes) -> None:
-        """Bytes that need no value."""
+        """Add bytes that are complete without reading a value."""
         for begin in range(0, len(text), self._piece_bytes):
             part = text[begin : begin + self._piece_bytes]
             self._add([part], [], len(part))

@@ -39,7 +39,7 @@ class Selection(NamedTuple):
     revision: int
     """The revision in the response's header."""
     pairs: list[bytes]
-    """Whole or references (see `pair`); all whole if they are to be sorted by value."""
+    """Each pair is whole or a reference (see `pair`). All are whole if they are to be sorted by value."""
     count: int  # type: ignore[assignment]  # the response's name for it
 
 
@@ -131,7 +131,7 @@ def _fetch(
 
 
 def _filter(found: list[bytes], request: RangeRequest) -> list[bytes]:
-    """Inclusive bounds; 0 means no bound."""
+    """The request's bounds are inclusive, and 0 means no bound."""
     if bound := request.max_mod_revision:
         found = [pair for pair in found if pairs.mod_revision(pair) <= bound]
     if bound := request.min_mod_revision:

@@ -241,7 +241,8 @@ class Store:
         self._sub += 1
 
     def put_copy(self, key: bytes, value: bytes, lease: i64, create: i64, version: i64) -> None:
-        """As `put`, with the create revision and the version that another cluster gave the pair."""
+        """This works like `put`, with the create revision and the version that another cluster gave the
+        pair."""
         self.puts += 1
         main, previous = self.revision + 1, self.index.pair(key)
         pair = wire.write_key_value(self._writer, key, create, main, version, value, lease)

@@ -40,7 +40,7 @@ class CurrentFile:
         self._is_closed = False
         self._long_readers = 0
         self.reopenings_when_full = 0
-        """Counted before the connections are closed."""
+        """A reopening is counted before the connections are closed."""
 
     @property
     def is_closed(self) -> bool:

@@ -67,7 +67,7 @@ WITHOUT_VALUES: Final = f"SELECT main, sub, key, create_revision, version, lease
 """This selects all rows in order, without their values."""
 
 EVENTS: Final = f"{REVISIONS} main BETWEEN ? AND ?"
-"""Narrowed to keys by `events_of`."""
+"""`events_of` adds the condition on keys."""
 
 REVISIONS_ARROW: Final = pa.schema(
     [

@@ -17,7 +17,7 @@ from etcray_storage.mvcc.tables.schema import REVISIONS_ARROW
 
 SMALL_INSERT_ROWS: Final = 128
 SMALL_INSERT_BYTES: Final = 1 * MIB
-"""Up to here DuckDB's appender is cheaper than Arrow, whose fixed cost is 1 to 2 ms."""
+"""Up to this size DuckDB's appender is cheaper than Arrow, whose fixed cost is 1 to 2 ms."""
 
 
 def as_arrow(rows: Rows, begin: int, end: int) -> pa.Table:

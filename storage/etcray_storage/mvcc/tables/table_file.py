@@ -81,7 +81,7 @@ class TableFile:
 
     @property
     def has_slow_values(self) -> bool:
-        """Many large values are compressed, so that reading one of them is slow."""
+        """Whether many large values are compressed, so that reading one of them is slow."""
         if not self.compresses_all:
             return False
         with self.cursor() as engine:

@@ -89,7 +89,7 @@ class Tables:
         self._meta = schema.read_meta(file.writer)
         """What is on disk. Replaced as a whole after each commit, under the write lock."""
         self._complete_from = schema.read_complete_from(file.writer)
-        """Advanced before the file is swapped for one with fewer rows."""
+        """This advances before the file is swapped for one with fewer rows."""
         self._staged: tuple[Flush, ...] = ()
         """The flushes are ordered by applied index, and all are newer than `_meta`. The tuple is replaced and
         never changed, so that a reader needs no lock."""

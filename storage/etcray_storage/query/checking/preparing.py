@@ -40,7 +40,7 @@ class Prepared(NamedTuple):
     tables: frozenset[str]
     """The names of `schema` that have to be defined for it."""
     definitions: list[str]
-    """Trusted statements that define what else it needs."""
+    """These trusted statements define the other objects that the statement needs."""
     enums: dict[str, str]
     """By name, the checked query for the values of each enum type that its PIVOTs need."""
     references: list[Reference]

@@ -214,7 +214,8 @@ class Completeness:
 
 
 def _is_affected(asked: TableUse, late: Late, time_use: TimeUse) -> bool:
-    """Bounds that enclose all times at which these revisions may have been committed select them rightly."""
+    """A statement is not affected if its bounds enclose all times at which these revisions may have been
+    committed."""
     table = asked.reference.table
     if table not in WITH_TIMES or not asked.reaches(late.first, late.last):
         return False

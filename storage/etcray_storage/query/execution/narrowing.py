@@ -107,7 +107,7 @@ class Narrowing:
         return start, max(start, sum(begin <= last for begin, _ in ranges))
 
     def _oldest_within_limit(self) -> int:
-        """0 if the statement may need all rows."""
+        """The result is 0 if the statement may need all rows."""
         rows = _newest_rows_wanted(self._select, self._run)
         if not rows or rows > WANTED_ROWS_MAX:
             return 0
@@ -167,7 +167,8 @@ def _backwards(start: int, end: int, size: int) -> Iterator[tuple[int, int]]:
 
 
 def _newest_rows_wanted(select: Node, run: Run) -> int | None:
-    """LIMIT plus OFFSET, if each row of the table gives one row, and the newest come first."""
+    """Return LIMIT plus OFFSET, if each row of the table gives one row of the result, and the newest come
+    first."""
     if [one["type"] for one in select["modifiers"]] != ["ORDER_MODIFIER", "LIMIT_MODIFIER"]:
         return None
     (order, *_), limit = select["modifiers"][0]["orders"], select["modifiers"][1]

@@ -38,7 +38,7 @@ class Locations:
         self._bytes = sql.encode()
 
     def span(self, node: Node) -> tuple[int, int] | None:
-        """None for a node that the parser made up."""
+        """The result is None for a node that the parser generated, and that has no text."""
         start = node.get("query_location", _NO_LOCATION)
         if start == _NO_LOCATION:
             return None
@@ -159,7 +159,8 @@ def _may_be_bytea(text: object) -> bool:
 
 
 def _bytes(text: str) -> bytes | None:
-    """None for what PostgreSQL refuses. That is left to DuckDB, which has escapes of its own."""
+    """The result is None for a text that PostgreSQL refuses. Such a text is left to DuckDB, which has its own
+    escapes."""
     with suppress(ValueError):
         return parse_bytea(text.encode())
     return None

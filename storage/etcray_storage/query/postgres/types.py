@@ -17,7 +17,7 @@ class PostgresType(NamedTuple):
     """The size is in bytes, or -1 if it varies."""
     category: str
     stands_for: tuple[str, ...] = ()
-    """DuckDB's types. A parameter gets the first."""
+    """The DuckDB types that map to this type. A parameter gets the first."""
 
 
 BOOL: Final = PostgresType(16, 1000, "bool", "boolean", 1, "B", ("BOOLEAN",))

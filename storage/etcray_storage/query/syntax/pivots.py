@@ -19,7 +19,7 @@ import msgspec
 from etcray_storage.query.syntax.sql_tokens import Edit, Token, closing_of, edited, tokenize
 
 PIVOT_VALUES_MAX: Final = 10_000
-"""Distinct values of one expression after ON."""
+"""A PIVOT may have this many distinct values of one expression after ON."""
 
 _ENUM: Final = "etcray_pivot_"
 _PIVOT: Final = ("pivot", "pivot_wider")

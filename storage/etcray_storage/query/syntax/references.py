@@ -171,7 +171,7 @@ def column_of(node: Node, select: Node) -> str:
 
 
 def parameter_value(node: Node, parameters: QueryParameters) -> Any:
-    """None if the node is no parameter, or has no value."""
+    """The result is None if the node is not a parameter, or has no value."""
     given = parameters.items() if isinstance(parameters, Mapping) else enumerate(parameters, 1)
     return next((value for name, value in given if str(name) == node.get("identifier")), None)
 

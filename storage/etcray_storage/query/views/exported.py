@@ -21,7 +21,7 @@ Connection: TypeAlias = duckdb.DuckDBPyConnection
 DuckDbError = duckdb.Error
 
 SIDE_TABLES: Final = ("leases", "members", "compactions", "erasures")
-"""Copied as they are at the time of the export."""
+"""An export copies these tables as they are at its time."""
 DIRECTORY_VARIABLE: Final = "export_directory"
 """A DuckDB variable that overrides the stored path, for an export that was moved."""
 

@@ -94,7 +94,7 @@ def _only_manager(entries: str) -> str:
 
 ENTRIES: Final = f"""{_ENTRIES.format("object")} AS entries,
     {_ENTRIES.format("previous_object")} AS previous_entries"""
-"""Two columns, from the columns `object` and `previous_object`."""
+"""This SQL computes two columns from the columns `object` and `previous_object`."""
 
 FIELD_MANAGER: Final = f"""CASE WHEN previous_object IS NULL THEN {_only_manager(_NEWEST)}
     WHEN entries = previous_entries THEN {_only_manager(_OWNERS)} ELSE {_only_manager(_WRITERS)} END"""

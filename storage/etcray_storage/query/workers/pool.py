@@ -128,7 +128,7 @@ class QueryPool:
         """Why the last worker did not start; empty if it did."""
         self._stopped = threading.Event()
         self._queue: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
-        """Bounded by what `run` lets in."""
+        """`run` limits the length of this queue."""
         self._jobs_max = workers + HISTORY_QUERIES_WAITING_MAX
         self._slots = [
             threading.Thread(target=self._serve, args=(slot,), name=f"query-slot-{slot}", daemon=True)
@@ -236,7 +236,7 @@ class QueryPool:
         return slot < max(self._kept, len(self._jobs))
 
     def _await_need(self, slot: int) -> bool:
-        """False once the pool is closed."""
+        """The result is False once the pool is closed."""
         with self._mutex:
             self._mutex.wait_for(lambda: self._closed or self._is_needed(slot))
             return not self._closed

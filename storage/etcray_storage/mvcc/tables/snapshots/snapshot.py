@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 FORMAT: Final = "etcray-snapshot"
 FORMAT_VERSION: Final = 2
-"""2: `items` may hold members and the state hash."""
+"""Since version 2, `items` may hold members and the state hash."""
 
 MANIFEST: Final = "manifest.json"
 REVISIONS: Final = "revisions.parquet"

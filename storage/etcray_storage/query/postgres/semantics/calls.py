@@ -237,7 +237,7 @@ class Call:
         return self.foreign() if self._kinds and not self._kinds[0].endswith("[]") else None
 
     def neighbour(self) -> Value | None:
-        """`lag` and `lead`. DuckDB would round the default to the decimal places of the value."""
+        """Translate `lag` and `lead`. DuckDB would round the default to the decimal places of the value."""
         if len(self._kinds) == 3 and common_kind(self._kinds[::2]) in ("int8", "numeric", "inexact"):
             value, offset, default = self._arguments
             widened = self._build("CASE WHEN true THEN a ELSE b END", value.kind, value, default)
@@ -256,7 +256,7 @@ class Call:
     # --- text -------------------------------------------------------------------------------------
 
     def concatenate(self) -> Value | None:
-        """Beside a text, any value but an array becomes text."""
+        """If one operand is a text, the other is cast to text, unless it is an array."""
         others = [kind for kind in self._kinds if kind not in ("text", UNKNOWN)]
         if len(others) == 2 and set(others) <= {"int4", "int8", "numeric", "bool", *_TIMES}:
             return self.foreign()
@@ -278,7 +278,7 @@ class Call:
         return Value(self._with([one.node for one in texts]), FOREIGN if FOREIGN in self._kinds else "text")
 
     def joined(self) -> Value | None:
-        """`string_agg` with NULL as the separator."""
+        """Translate `string_agg` with NULL as the separator."""
         if self._is("text", "text") and self._arguments[1].text is None:
             self._arguments = [self._arguments[0], self._build("coalesce(a, '')", "text", self._arguments[1])]
         return None
@@ -297,7 +297,8 @@ class Call:
         return self._build(f"postgres_{function}(a::VARCHAR)", "text", pattern)
 
     def matches(self) -> Value | None:
-        """`~` and `~*`. PostgreSQL's function of this name returns rows, so not even a condition."""
+        """Translate `~` and `~*`. DuckDB parses them as `regexp_matches`, which in PostgreSQL is a function
+        that returns rows."""
         if self._node["schema"] or len(self._kinds) < 2:
             return self.foreign(FOREIGN if FOREIGN in self._kinds else "set")
         text, _, *flags = self._arguments
@@ -422,7 +423,7 @@ class Call:
         return self._build("timezone(a::VARCHAR, b)", after, zone, self._builder.convert(value, before))
 
     def interval(self) -> Value | None:
-        """What the parser makes of INTERVAL '1' DAY."""
+        """Translate the call into which the parser turns INTERVAL '1' DAY."""
         return self.foreign("interval")
 
     # --- JSON -------------------------------------------------------------------------------------
@@ -439,7 +440,7 @@ class Call:
         return documents.extract(self._builder, document, key, is_path=is_path, as_text=as_text)
 
     def part_by_keys(self) -> Value | None:
-        """`json_extract_path`. With one key it may be DuckDB's."""
+        """Translate `json_extract_path`. With one key, the call may mean DuckDB's function of that name."""
         as_text = self._name.endswith("text")
         if (
             len(self._kinds) < 2

@@ -20,7 +20,7 @@ from etcray_storage.query.postgres.semantics.values import Builder, Value, const
 from etcray_storage.query.postgres.types import parse_array
 
 FILTERS_MAX: Final = 4
-"""So many strings of a constant are looked up in DuckDB, before Python checks containment."""
+"""DuckDB searches for at most this many strings of a constant, before Python checks containment."""
 EXPONENT_MAX: Final = 1_000
 
 _KEY: Final = re.compile(r"[\w .:/@-]+")
@@ -97,7 +97,7 @@ def _contains(a: Any, b: Any) -> bool:
 
 
 def relates(first: str, second: str, operator: str) -> str | None:
-    """`=` or `@>` of jsonb. It is NULL for what only DuckDB reads as JSON."""
+    """Evaluate `=` or `@>` of jsonb. The result is NULL for a text that only DuckDB reads as JSON."""
     with suppress(ValueError):
         a, b = _loaded(first), _loaded(second)
         if operator == "=":
@@ -131,7 +131,7 @@ def _constant_steps(key: Value, is_path: bool) -> list[Any] | None:
 
 
 def extract(builder: Builder, document: Value, key: Value, *, is_path: bool, as_text: bool) -> Value:
-    """`->`, `->>`, `#>` and `#>>`. A chain of them with constant keys reads the document once."""
+    """Translate `->`, `->>`, `#>` and `#>>`. A chain of them with constant keys reads the document once."""
     kind, is_jsonb = "text" if as_text else document.kind, document.kind == "jsonb"
     options, suffix = constant("b" * is_jsonb + "t" * as_text), "" if as_text else "::JSON"
     exact = f"postgres_json_part(a::VARCHAR, b::VARCHAR, c){suffix}"

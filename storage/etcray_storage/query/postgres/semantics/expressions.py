@@ -45,7 +45,7 @@ class Column(NamedTuple):
     name: str
     kind: str
     is_listed: bool = True
-    """`*` includes it. That is false for the columns that a join has merged."""
+    """Whether `*` includes the column. It does not include the columns that a join has merged."""
 
 
 Scope = Sequence[Sequence[Column]]

@@ -86,7 +86,8 @@ def _copied(node: Node) -> Node:
 
 
 def _encoded(tree: Node) -> str:
-    """Without the schema by which `dialect` marks calls, and the types of sort keys."""
+    """Encode the tree without the types of sort keys, and without the schema by which `dialect` marks
+    calls."""
     tree = _copied(tree)
     for node in nodes_in(tree):
         if "null_order" in node:
