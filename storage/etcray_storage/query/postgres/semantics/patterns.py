@@ -18,7 +18,11 @@ class UnsupportedError(Exception):
     """PostgreSQL's answer cannot be given."""
 
     def __init__(self, what: str, advice: str = "") -> None:
-        super().__init__(f"{what} is not supported on the PostgreSQL port{advice and ': '}{advice}")
+        super().__init__(what, advice)
+
+    def __str__(self) -> str:
+        what, advice = self.args
+        return f"{what} is not supported on the PostgreSQL port{advice and ': '}{advice}"
 
 
 _CLASSES: Final = {
