@@ -80,7 +80,7 @@ LOOK_SECONDS: Final = 0.5
 
 
 _launches: Final[dict[tuple[int, str], tuple[Cluster, LaunchOptions]]] = {}
-"""By process and name, the result of the last `Cluster.launch` and its options."""
+"""The result of the last `Cluster.launch` and its options, by process and name."""
 
 
 def _running_as(options: LaunchOptions) -> Cluster | None:

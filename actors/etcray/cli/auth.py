@@ -54,7 +54,7 @@ app.add_typer(auth_app, name="auth")
 
 
 class AsksForPassword(TyperCommand):
-    """Also accepts Go's spelling `--interactive=false`."""
+    """A command that also accepts Go's spelling `--interactive=false`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         written = {"--interactive=false": "--no-interactive", "--interactive=true": "--interactive"}

@@ -140,8 +140,9 @@ class Running(OutputOptions):
         return name
 
     def or_stored_in(self, data_dir: str) -> Self:
-        """For commands that also work on a stopped cluster. If the user chose a data directory, or it holds a
-        cluster named `default`, the name defaults to `default` instead of the only running cluster."""
+        """Return the options for a command that also works on a stopped cluster. If the user chose a data
+        directory, or it holds a cluster named `default`, the name defaults to `default` instead of the only
+        running cluster."""
         is_chosen = data_dir != "./etcray-data"
         is_stored = self.address is None and (is_chosen or (to_read(data_dir) / "default").is_dir())
         return replace(self, given_name="default") if self.given_name is None and is_stored else self

@@ -21,7 +21,7 @@ from etcray.support.terminal import harmless, harmless_json
 
 
 def print_json(content: Any) -> None:
-    """One JSON value on one line."""
+    """Print one JSON value on one line."""
     text = msgspec.json.encode(content).decode()
     sys.stdout.write((harmless_json(text) if sys.stdout.isatty() else text) + "\n")
     sys.stdout.flush()
@@ -67,7 +67,6 @@ def bytes_json(name: str, data: bytes) -> dict[str, str | None]:
 
 
 def result_json(result: OperationResult) -> dict[str, Any]:
-    """Any result as JSON."""
     match result:
         case PutResult():
             previous = pair_json(result.prev_kv) if result.prev_kv else None
@@ -84,7 +83,7 @@ def result_json(result: OperationResult) -> dict[str, Any]:
 
 
 def result_lines(result: OperationResult) -> list[bytes]:
-    """Any result as etcdctl prints it."""
+    """Format a result as etcdctl prints it."""
     match result:
         case PutResult():
             return [b"OK", *(pair_lines(result.prev_kv) if result.prev_kv else [])]

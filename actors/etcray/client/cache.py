@@ -39,7 +39,7 @@ from etcray_storage.errors import Code
 T = TypeVar("T")
 
 COPIES_MAX: Final = 64
-"""Copies in one process. A further one replaces the least recently read."""
+"""The most cached copies in one process. A further one replaces the least recently read."""
 IDLE_SECONDS: Final = 300.0
 IDLE_SECONDS_WITHOUT_STORE: Final = 10.0
 """A copy ends after so long without a read, but not before its largest `max_staleness`."""
@@ -48,7 +48,7 @@ REPEAT_SECONDS_FIRST: Final = 0.02
 REPEAT_SECONDS_MAX: Final = 1.0
 """The bounds of the pauses between progress requests, which a server may ignore, and between loads."""
 PROGRESS_SECONDS: Final = 0.1
-"""After so long without a progress notification, the mirror is compared with the store as well."""
+"""The mirror is also compared with the store if no progress notification arrives within this time."""
 
 _UNUSABLE: Final = (None, -math.inf)
 
@@ -76,7 +76,8 @@ class _SingleStreamWatch(Watch):
         super()._start(timeout)
 
     def take(self) -> WatchBatch | None:
-        """Like `next_batch(0)`, but the copies of this process are not told: no user has seen the events."""
+        """Like `next_batch(0)`, but this process's cached copies are not notified: no user has seen the
+        events."""
         return self._take(0)
 
     def set_callback(self, changed: Callable[[], None]) -> None:

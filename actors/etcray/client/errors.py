@@ -31,7 +31,7 @@ class UnavailableError(EtcrayError):
     def __init__(self, code: Code, message: str, *, is_passing: bool = True) -> None:
         super().__init__(code, message)
         self.is_passing = is_passing
-        """False if the cause is the configuration, so that a retry will not help."""
+        """Whether a retry may help. It is False if the cause is the configuration."""
 
 
 class StaleCacheError(UnavailableError):

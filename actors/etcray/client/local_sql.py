@@ -50,7 +50,8 @@ class LocalCopy:
             return connect(contents, copies_rows=not is_kept)
 
     async def run_in_thread(self, sql: Callable[..., Coroutine[Any, Any, SqlResult]]) -> Connection:
-        """As `run`, for a task. If that is cancelled, the export ends at its current or next query."""
+        """Run like `run`, but in a thread. If the task is cancelled, the export ends at its current or next
+        query."""
         loop = asyncio.get_running_loop()
         ended: concurrent.futures.Future[None] = concurrent.futures.Future()
 

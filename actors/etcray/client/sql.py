@@ -126,7 +126,7 @@ class SqlResult:
         return "\n".join([*lines, *self._notes()])
 
     def _repr_html_(self) -> str:
-        """How Jupyter and other notebooks show it."""
+        """Render the result for Jupyter and other notebooks."""
 
         def row(tag: str, cells: list[str]) -> str:
             return f"<tr>{''.join(f'<{tag}>{html.escape(cell)}</{tag}>' for cell in cells)}</tr>"
@@ -215,7 +215,7 @@ class SqlCall:
     async def run_in_thread(
         self, rotation: EndpointRotation, jitter: random.Random, tls: Tls, token: Metadata = ()
     ) -> SqlResult:
-        """As `run`, for a task, which cancels the query if it is cancelled."""
+        """Run like `run`, but in a thread. Cancelling the task cancels the query."""
         try:
             return await asyncio.to_thread(self.run, rotation, jitter, tls, token)
         except asyncio.CancelledError:

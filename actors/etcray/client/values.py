@@ -8,7 +8,7 @@ Data = str | bytes
 """A key or a value: text is stored as UTF-8."""
 
 FROM_KEY_END: Final = b"\x00"
-"""As a range end: every key that is not smaller than the key."""
+"""This range end selects every key that is not smaller than the first."""
 
 
 def to_bytes(data: Data) -> bytes:

@@ -49,5 +49,5 @@ class WatchersCall:
         return dict(total)
 
     async def run_in_thread(self, tls: Tls, token: Metadata = ()) -> dict[str | None, int]:
-        """As `run`, for a task."""
+        """Run like `run`, but in a thread, for asyncio."""
         return await asyncio.to_thread(self.run, tls, token)

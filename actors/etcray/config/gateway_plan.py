@@ -24,7 +24,7 @@ EVERY_IPV4: Final = "0.0.0.0"
 
 
 def is_every_address(host: str) -> bool:
-    """Whether it is a wildcard address, such as 0.0.0.0 or ::, in any spelling."""
+    """Whether the host is a wildcard address, such as 0.0.0.0 or ::, in any spelling."""
     with suppress(OSError):
         return not any(socket.inet_pton(socket.AF_INET6, host))
     with suppress(OSError):

@@ -43,8 +43,8 @@ from etcray.support.own_address import is_loopback
 from etcray_storage.limits import GATEWAYS_MAX
 
 FREE_PORTS: Final = range(20_000, 30_000)
-"""Where port 0 picks from. By default these lie between Ray's worker ports and the kernel's ephemeral ports,
-either of which Ray could take before the gateway has started."""
+"""The range from which port 0 is chosen. By default it lies between Ray's worker ports and the kernel's
+ephemeral ports, either of which Ray could take before the gateway has started."""
 PORT_DEFAULT: Final = 2379
 
 

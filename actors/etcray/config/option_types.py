@@ -31,7 +31,7 @@ ANY_NODE: Final = "any"
 QUOTA_BYTES_MIN: Final = 16 * MIB
 """Leaves space for the files of an empty store."""
 PREFIX_QUOTAS_MAX: Final = 32
-"""Each put is checked against all of them."""
+"""The number of prefix quotas is limited because each put is checked against all of them."""
 REDACTED_PREFIXES_MAX: Final = 64
 
 _TRANSPORT_ALIASES: Final = {"calls": "ray", "streams": "direct"}

@@ -29,13 +29,14 @@ class Answered(NamedTuple):
     """
 
     user: str
-    """From the token or certificate; for a login, the name that was given. Empty: anonymous."""
+    """The user of the token or certificate, or the name given in a login; empty if anonymous."""
     address: str
     method: str
     """A gRPC method such as `/etcdserverpb.KV/Put`, or a path such as `/sql`."""
     key: bytes
     range_end: bytes
-    """As in a RangeRequest. A transaction's range spans its lowest to its highest key."""
+    """The end of the range, as in a RangeRequest. A transaction's range spans its lowest to its highest
+    key."""
     received_bytes: int
     sent_bytes: int
     microseconds: int

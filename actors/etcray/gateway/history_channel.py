@@ -21,7 +21,7 @@ PROBE_SECONDS: Final = 2.0
 copy is probed this often while a call runs or has failed, because only sending reveals a dropped connection.
 """
 PROBES_MAX: Final = 8
-"""Unanswered probes of one copy. They count towards the link's limit on calls."""
+"""The most unanswered probes of one copy. They count towards the link's limit on calls."""
 SILENT_PROBES: Final = 4
 """A copy is silent if it has answered nothing when this many probes were due. Its calls then fail, until it
 answers a probe. Counting probes instead of seconds leaves out a pause of the gateway."""

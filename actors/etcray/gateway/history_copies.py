@@ -31,13 +31,13 @@ class HistoryCopies:
         self._connect = connect
         self._active: Any = None
         self._names: dict[Any, str] = {}
-        """Of the usable copies."""
+        """The names of the usable copies."""
         self._links: dict[Any, LinkedHistory] = {}
         """The active copy first."""
 
     @property
     def channel(self) -> HistoryCopies | None:
-        """None while no copy is active."""
+        """Return this channel, or None while no copy is active."""
         return None if self._active is None else self
 
     def set_active(self, handle: Any) -> None:
@@ -45,7 +45,8 @@ class HistoryCopies:
         self._relink()
 
     def set_usable(self, handles: Mapping[str, Any]) -> None:
-        """Best first. The supervisor leaves out a copy that may have missed an erasure."""
+        """Set the usable copies, best first. The supervisor leaves out a copy that may have missed an
+        erasure."""
         self._names = {handle: name for name, handle in handles.items()}
         self._relink()
 

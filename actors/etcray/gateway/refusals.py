@@ -14,7 +14,7 @@ from etcray.support.event_log import Note
 from etcray_storage.errors import Code
 
 REFUSALS_SECONDS: Final = 10.0
-"""After a log line, further refusals are summed up over this time."""
+"""After a log line, further refusals are aggregated for this long."""
 
 REFUSING: Final = (Code.RESOURCE_EXHAUSTED, Code.UNAVAILABLE)
 """The codes of overload, a full quota, a missing leader and timeouts. Other errors are the client's fault."""

@@ -21,7 +21,7 @@ from etcray.support.event_log import Note
 from etcray_storage.errors import Code
 
 NOTES_WAITING_MAX: Final = 200_000
-"""Records that one gateway buffers."""
+"""The most records that one gateway buffers."""
 NOTES_PER_CALL: Final = 10_000
 NOTES_SECONDS: Final = 1.0
 """The interval between sends, and the timeout of the last one. A crash loses the records that are not sent
@@ -69,7 +69,7 @@ class RequestNotes:
 
     @property
     def problem(self) -> str:
-        """Empty while the records reach the history."""
+        """Return why the records do not reach the history; empty if they do."""
         if self._lost:
             return f"has dropped {self._lost} audit records, which the history did not take"
         if self._waiting and time.time() - self._waiting[0][0] / 1e6 > LATE_SECONDS:

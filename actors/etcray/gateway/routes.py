@@ -21,10 +21,10 @@ class HttpRoutes:
     """The route table. An `EtcdError` from a handler becomes an error response."""
 
     json_api: PlainHandler
-    """Set it before the first request."""
+    """The handler of the JSON API. It must be set before the first request."""
 
     def __init__(self, *, only_added: bool = False) -> None:
-        """`only_added`: serve neither the JSON API nor the console."""
+        """With `only_added`, neither the JSON API nor the console is served."""
         self._only_added = only_added
         self._handlers: dict[str, tuple[str, PlainHandler]] = {}
         self.request_count = 0

@@ -69,7 +69,7 @@ class GatewayServer:
         client_auth: ClientAuth = DEFAULT_AUTH,
         listener: Listener | None = None,
     ) -> None:
-        """`listener`: audits all requests. Raises TlsFileError, or OptionsError for an unusable JWT key."""
+        """`listener` audits all requests. Raises TlsFileError, or OptionsError for an unusable JWT key."""
         self._tls = None if client_tls is None else ServerTls(client_tls)
         self.dispatcher = Dispatcher(links, rng, tuning, timing)
         tokens = web_tokens(client_auth.token)

@@ -14,8 +14,8 @@ HANDSHAKES_PAUSE: Final = 9.0
 the step's duration. So a flood of handshakes takes a tenth of the loop.
 """
 UNAUTHENTICATED_CONNECTIONS_MAX: Final = 8_192
-"""While authentication is enabled: connections that have shown neither a valid token nor a certificate. Above
-it the oldest of them is closed, so they cannot crowd out authenticated ones."""
+"""The most connections without a valid token or certificate, while authentication is enabled. Above it the
+oldest is closed, so that they cannot crowd out authenticated ones."""
 LOGIN_BYTES_MAX: Final = 4 * KIB
 """Name and password together."""
 LOGINS_WAITING_MAX: Final = 256

@@ -94,8 +94,8 @@ def _lack_of_space(name: str, status: MemberStatus | None) -> tuple[str, str]:
 
 
 def of_space(statuses: Sequence[MemberStatus], copies: Mapping[str, HistoryStatus]) -> Iterator[Condition]:
-    """What will refuse puts soon, unless it already does. Actors on one host share the cluster's directory,
-    so each host is reported once. `copies` are keyed by their directories."""
+    """Yield warnings about space that will soon run out. Actors on one host share the cluster's directory, so
+    each host is reported once. `copies` are keyed by their directories."""
     alarms = kinds.NO_SPACE.among(of_alarms(statuses))
     fullest = max(statuses, key=lambda status: status.size_in_use_bytes, default=None)
     if fullest is not None and fullest.quota_bytes and not alarms:
@@ -150,7 +150,7 @@ def _space_left(name: str, host: str, free_bytes: int, directory: str) -> str:
 
 
 def _disk_advice(status: MemberStatus) -> str:
-    """What takes the space, the largest first, each with its remedy."""
+    """List what uses the disk, largest first, each with its remedy."""
     sizes = status.disk_use
     history, members, backups, other = (sizes.get(what, 0) for what in (HISTORY, MEMBERS, BACKUPS, OTHER))
     advice = [

@@ -17,7 +17,7 @@ BACKUPS: Final = "backups"
 NOT_READY: Final = "is not ready"
 
 KINDS: Final[dict[str, Kind]] = {}
-"""Each kind adds itself, by name."""
+"""All kinds of condition, by name. Each `Kind` registers itself here."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -350,14 +350,14 @@ NO_BACKUPS_SCHEDULED: Final = Kind(
 )
 
 STOPS_SERVING: Final = (NO_QUORUM.name, NO_LEADER.name, NO_GATEWAY.name)
-"""With one of these, no linearizable read succeeds at some endpoint that clients depend on."""
+"""These conditions mean that linearizable reads fail at an endpoint that clients depend on."""
 
 _RANKS: Final = {name: rank for rank, name in enumerate(KINDS)}
 _SEVERITIES: Final = tuple(Severity)
 
 
 def worst_first(conditions: Iterable[Condition]) -> tuple[Condition, ...]:
-    """Of several conditions with one name and subject, the first is kept."""
+    """Sort conditions by severity. Of several with the same name and subject, the first is kept."""
     unique: dict[tuple[str, str], Condition] = {}
     for one in conditions:
         unique.setdefault((one.name, one.subject), one)
@@ -378,7 +378,7 @@ def is_ready(conditions: Iterable[Condition]) -> bool:
 
 
 def state_of(conditions: Sequence[Condition]) -> str:
-    """What to say after the cluster's name. The worst condition comes first."""
+    """Return the state that is shown after the cluster's name. `conditions` must be sorted worst first."""
     if is_ready(conditions):
         return "is ready"
     worst = KINDS.get(conditions[0].name)

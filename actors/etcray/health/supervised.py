@@ -19,7 +19,7 @@ from etcray.protocol.member import MemberStatus
 from etcray.protocol.status import ActorReport, ClusterStatus
 
 SILENT_SECONDS: Final = 5.0
-"""An actor that has owed an answer for this long counts as down."""
+"""An actor that leaves a poll unanswered for this long counts as down."""
 STALLED_SECONDS: Final = 30.0
 BEHIND_ENTRIES: Final = 10_000
 
@@ -53,7 +53,7 @@ class Observations:
     has_fixed_gateways: bool = True
     """Clients depend on every gateway, and not on any one of them."""
     voters: Voters | None = None
-    """None until the member list is known."""
+    """The voters are None until the member list is known."""
     copies: Copies = field(default_factory=Copies)
     unreplaced: Sequence[str] = ()
     """The lost voters that have no successor."""

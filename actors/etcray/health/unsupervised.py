@@ -17,7 +17,7 @@ from etcray.protocol.member import MemberStatus
 from etcray_storage.types import NOBODY, MemberId
 
 SILENT_SECONDS: Final = 3.0
-"""A link counts as broken if the leader has not heard a running member for this long."""
+"""A link counts as broken if the leader has received nothing from a running member for this long."""
 UNKNOWN: Final = "why a member does not answer, the other gateways, and the other copies of the history"
 
 
@@ -72,7 +72,7 @@ def view_of(
 
 
 def conditions_of(view: GatewayView) -> tuple[Condition, ...]:
-    """Also for a gateway of an earlier release, whose view has only texts."""
+    """Return a view's conditions. For a gateway of an earlier release they are derived from its texts."""
     if view.conditions:
         return view.conditions
     texts = filter(None, (*view.alarms, view.quorum_warning, *view.broken_links, view.warning))

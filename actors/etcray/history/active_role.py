@@ -29,7 +29,8 @@ NO_LEASE: Final = "no leader has confirmed that this copy of the history is the 
 
 
 class ActiveRole:
-    """Thread-safe. One thread calls `claim`, and then `release`."""
+    """Tracks whether this copy is the active one. Thread-safe; one thread calls `claim`, and then
+    `release`."""
 
     def __init__(self, links: MemberLinks, *, is_alone: bool) -> None:
         self._links = links

@@ -161,7 +161,7 @@ class HistoryActor:
         return api.encode(self._service.backup(directory, keep))
 
     def take_over_backups(self, directory: str, keep: int | None) -> bytes:
-        """As `backup`, for `etcray backup --take-over`."""
+        """Back up like `backup`, for `etcray backup --take-over`."""
         return api.encode(self._service.backup(directory, keep, takes_over=True))
 
     def erase(self, request: bytes) -> bytes:

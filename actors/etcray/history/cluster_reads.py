@@ -85,10 +85,10 @@ class Present(NamedTuple):
 
 
 class ClusterReads:
-    """Thread-safe."""
+    """The history's reads from the members. Thread-safe."""
 
     def __init__(self, links: MemberLinks, *, is_copy: bool = False) -> None:
-        """`is_copy`: the cluster follows a source, so the TTLs of its leases are unknown."""
+        """`is_copy` means that the cluster follows a source, so that the TTLs of its leases are unknown."""
         self._is_copy = is_copy
         self._links = links
 

@@ -41,14 +41,14 @@ class Step(Enum):
     """What to do with a reply."""
 
     APPEND = auto()
-    """Its rows follow the position."""
+    """The reply's rows continue from the current position."""
     ASK_ANOTHER = auto()
-    """Its rows have a gap that another member may not have. Drop them."""
+    """The reply's rows have a gap that another member may not have, so they are dropped."""
     BEGIN_BASE = auto()
     """No member can fill the gap. Drop the rows, and begin the base of `FetchPlan.base_revision`."""
     ADD_TO_BASE = auto()
     FINISH_BASE = auto()
-    """As ADD_TO_BASE, and these were the last."""
+    """The rows are added to the base, as for ADD_TO_BASE, and complete it."""
     ABANDON_BASE = auto()
     """The member no longer has the base: ask again. The caller drops a base whenever `base_revision` becomes
     0 before FINISH_BASE.
@@ -74,7 +74,7 @@ class FetchPlan:
         self._failures = 0
         """Consecutive failures."""
         self._complete_from: dict[MemberId, int] = {}
-        """By member: the revision from which it has every row, as it last reported."""
+        """The revision from which each member has every row, as it last reported."""
         self._lacking_since = math.inf
         """Since when all answering members have lacked the rows after the position."""
 

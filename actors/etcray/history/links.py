@@ -24,7 +24,7 @@ class NoAnswerError(Exception):
 
 
 class MemberLinks:
-    """Thread-safe: its attributes are replaced as a whole."""
+    """The history's links to the members. Thread-safe: its attributes are replaced as a whole."""
 
     def __init__(self) -> None:
         self._links: Mapping[MemberId, Link] = {}
@@ -48,7 +48,7 @@ class MemberLinks:
     def ask(
         self, member: MemberId, kind: Kind, request: bytes, decode: Callable[[bytes], _Reply], seconds: float
     ) -> _Reply:
-        """As `call`, and it learns the leader from the reply."""
+        """Call a member like `call`, and learn the leader from the reply."""
         named = NOBODY
         try:
             reply = decode(self.call(member, kind, request, seconds))

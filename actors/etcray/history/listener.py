@@ -44,7 +44,8 @@ class HistoryCalls:
         }
 
     def status(self) -> bytes:
-        """The supervisor polls this, so it also drops the results that nobody fetches."""
+        """Return the status, and drop unfetched results. The supervisor's regular polls drive that
+        clean-up."""
         self._results.expire()
         return api.encode(self._service.status())
 
@@ -67,7 +68,7 @@ class HistoryListener:
     """Opens sockets only when a caller asks for the address. Thread-safe."""
 
     def __init__(self, cluster: ClusterSpec, service: HistoryService, host: str) -> None:
-        """`host`: the address of this Ray node."""
+        """`host` is the address of this Ray node."""
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
         self._cluster = cluster
         self._service = service

@@ -91,7 +91,7 @@ EXIT_FATAL: Final = 70
 
 
 class HistoryService:
-    """Opened once. Its calls come from any thread; each query holds one."""
+    """The history's service. It is opened once, and called from any thread; each query holds a thread."""
 
     def __init__(self, cluster: ClusterSpec) -> None:
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
@@ -100,7 +100,7 @@ class HistoryService:
         is_alone = len(cluster.history_copies) <= 1
         self._peers = Peers(are_known=is_alone)
         self._active_from = 0.0 if is_alone else None
-        """When it may make scheduled backups; None while another copy does."""
+        """The time from which this copy may make scheduled backups; None while another copy makes them."""
         self._scheduling = threading.Lock()
         self._source: SourceThread | None = None
         self._links = MemberLinks()

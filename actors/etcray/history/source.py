@@ -114,7 +114,7 @@ class SourceThread:
         return msgspec.structs.replace(status, readable_secrets="") if self._asks_for_certificates else status
 
     def stop(self) -> None:
-        """Does not wait for a call to the source: the thread uses none of the history's files."""
+        """Stop without waiting for a call to the source: the thread uses none of the history's files."""
         self._threads.stop(self._syncer.stop, 0.0)
 
     def _report(self, status: SourceStatus) -> None:

@@ -50,7 +50,8 @@ def location_of(spec: ClusterSpec) -> str:
 
 
 def is_visible(location: str) -> bool:
-    """False for a path that this machine lacks. It may be new, or exist on the history's machine alone."""
+    """Return False for a path that this machine lacks. It may be new, or exist only on the history's
+    machine."""
     return bool(location) and (bool(urls.scheme_of(location)) or Path(location).exists())
 
 

@@ -19,7 +19,7 @@ ANSWER_SECONDS: Final = 8.0
 """A gateway waits up to 5 s for a member."""
 ENDPOINTS_MAX: Final = 64
 REQUESTS_MAX: Final = 8
-"""Concurrent requests to one gateway."""
+"""The most concurrent requests to one gateway."""
 LISTING_ATTEMPTS: Final = 3
 """A gateway waits only briefly for the member list, so a busy member can miss one attempt."""
 ANSWER_BYTES_MAX: Final = 1 << 20
@@ -44,7 +44,7 @@ class Probe(NamedTuple):
     has_leader: bool = False
     """A voter knows a leader. Without `has_quorum`, this gateway does not reach that leader."""
     tls: Tls | None = None
-    """How the endpoint was reached."""
+    """The TLS settings with which the endpoint was reached."""
 
 
 class _Target(msgspec.Struct):
@@ -63,8 +63,8 @@ def probe_all(endpoints: Sequence[str], options: TlsOptions) -> list[Probe]:
 
 
 def conditions_of(probes: Sequence[Probe]) -> list[Condition] | None:
-    """The conditions that the best of these gateways tells anybody. None if it runs an earlier release, or no
-    longer answers."""
+    """Return the public conditions from the best of these gateways, or None if it runs an earlier release or
+    no longer answers."""
     best = max(probes, key=lambda probe: (probe.has_quorum, len(probe.members)))
     if best.tls is not None:
         with suppress(_NoAnswerError, msgspec.DecodeError):
@@ -75,7 +75,7 @@ def conditions_of(probes: Sequence[Probe]) -> list[Condition] | None:
 
 def _probe(endpoint: str, tls: Tls) -> Probe:
     def page(path: str) -> bytes:
-        """Empty unless the request succeeds."""
+        """Fetch a page. The result is empty if the request fails."""
         with suppress(_NoAnswerError):
             status, body = _get(endpoint, path, tls)
             return body if status == http.client.OK else b""

@@ -29,8 +29,8 @@ usually a moment behind, and the caller expects to find all of them."""
 FOLLOW_SECONDS: Final = 30.0
 """Once a cluster with `--follow` serves, its copying is waited for this long."""
 RETRYING_SECONDS: Final = 15.0
-"""That wait ends early if the attempts have failed for this long. One may take 10 s, and until it ends the
-status has the problem of the one before."""
+"""The wait for the copying ends early if attempts have failed for this long. One attempt may take 10 s, and
+until it ends the status shows the previous one's problem."""
 
 _RANKS: Final = {Phase.OPENING: 1, Phase.SERVING: 2}
 
@@ -103,7 +103,7 @@ class Waiting:
 
 
 def notes_of_copy(status: ClusterStatus, *, are_conditions_shown: bool) -> Iterator[str]:
-    """What the start of a cluster with `--follow` has to say, once it serves."""
+    """Yield the messages to print once a cluster with `--follow` serves."""
     follow = status.history.follow if status.history is not None else None
     if follow is not None and follow.catch_up:
         yield f"warning: {follow.catch_up}" if follow.catch_up.startswith(SKIPPED) else follow.catch_up

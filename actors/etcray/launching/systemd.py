@@ -13,7 +13,7 @@ SEND_SECONDS: Final = 5.0
 
 
 class Notifier:
-    """Does nothing unless systemd has set NOTIFY_SOCKET, which is then hidden from child processes."""
+    """Notifies systemd if it has set NOTIFY_SOCKET, which is then hidden from child processes."""
 
     def __init__(self) -> None:
         self._address = os.environ.pop("NOTIFY_SOCKET", "")

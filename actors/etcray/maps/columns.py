@@ -32,7 +32,7 @@ RESULT_COLUMN: Final = "result"
 FIELDS_MAX: Final = 1_024
 DEPTH_MAX: Final = 8
 LAYOUTS_MAX: Final = 16
-"""Once a run has so many, a result that fits none of them is stored whole, by the codec."""
+"""The most layouts of one run. After that, a result that fits none of them is stored whole, by the codec."""
 RESULT_BYTES_MAX: Final = 1_024 * MIB
 """A page of Parquet, and a column of Arrow, holds less than 2 GiB."""
 ROWS_PER_DECODE: Final = 1_000
@@ -71,7 +71,7 @@ class Type(NamedTuple):
 
 class Layout(NamedTuple):
     fields: tuple[str, ...] | None
-    """None if the results are not dictionaries."""
+    """The dictionary keys of the results; None if the results are not dictionaries."""
     types: tuple[Type, ...]
 
 
@@ -134,7 +134,7 @@ _Cell = tuple[Type, Any, int]
 
 
 def _plain(value: Any, level: int = 0) -> _Cell | None:
-    """For None, a scalar of `_PLAIN`, or a list whose elements have a common type."""
+    """Convert None, a scalar of `_PLAIN`, or a list whose elements have a common type."""
     kind = type(value)
     if value is None:
         return _NULL, None, 1
@@ -267,7 +267,8 @@ def _rows(layout: Layout, rows: Sequence[tuple[bytes, list[_Cell]]], has_keys: b
 
 
 def _blank_as(kind: Type, blank: Any) -> Any:
-    """None, or lists of nothing else, as a value of a wider column. The pickle codec also reads JSON."""
+    """Convert None, or lists that hold only None, to a value of a wider column. The pickle codec also reads
+    JSON."""
     return json.dumps(blank).encode() if blank is not None and kind.kind in ("json", "pickle") else blank
 
 
@@ -307,7 +308,7 @@ def _widened(rows: Rows, layout: Layout) -> Any:
 
 
 def packed(rows: Rows) -> tuple[Layout, bytes]:
-    """For the way to the driver. Ray would import Ray Data to send a table."""
+    """Serialize rows for the driver. Ray would import Ray Data to send a table."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, rows.table.schema) as writer:
         writer.write_table(rows.table)
@@ -329,7 +330,7 @@ def ids_of(column: Any) -> list[bytes]:
 
 
 def results_of(rows: Rows, decode: Callable[[bytes, bytes], Any]) -> Iterator[tuple[bytes, Any]]:
-    """Ids and results. `decode(id, data)` loads what the codec has stored."""
+    """Yield each row's id and result. `decode(id, data)` loads what the codec has stored."""
     fields, types = rows.layout
     for batch in rows.table.to_batches(ROWS_PER_DECODE):
         ids = ids_of(batch.column(0))
@@ -355,7 +356,7 @@ def _values(
 
 
 def _arrays(kind: Type, column: Any) -> Iterator[Any]:
-    """Each is a copy, so that one result does not keep a whole file in memory."""
+    """Yield each value as a copied array, so that one result does not keep a whole file in memory."""
     count, levels = len(column), []
     for _ in range(kind.depth):
         offsets = column.offsets.to_numpy()

@@ -61,7 +61,7 @@ class _NotRunError(Exception):
 
 
 def _check_finished(result: object) -> None:
-    """For a plain function that returns a coroutine or a generator, such as a decorator's wrapper."""
+    """Reject a coroutine or generator that a plain function returned, as a decorator's wrapper may."""
     if isinstance(result, CoroutineType | GeneratorType | AsyncGeneratorType):
         if not isinstance(result, AsyncGeneratorType):
             result.close()

@@ -38,7 +38,7 @@ SUBMIT_SECONDS: Final = 0.05
 """The time budget for pickling a batch. This keeps batches of large items small."""
 PIECE_ITEMS_MAX: Final = 1_000
 DELAYED_MAX: Final = 10_000
-"""While so many items wait for a retry, no more are read."""
+"""No more items are read while this many wait for a retry."""
 RETRY_DELAY_MAX: Final = 60.0
 REPORT_SECONDS: Final = 5.0
 PROGRESS_SECONDS: Final = 0.1

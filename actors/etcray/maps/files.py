@@ -36,7 +36,7 @@ from etcray_storage.limits import MIB
 FILE_BYTES: Final = 32 * MIB
 """A file with less data is small. Small files of one layout are merged when they have so much together."""
 SMALL_FILES_MAX: Final = 60
-"""Or when there are so many. The keys of one merge must fit a transaction."""
+"""Small files are also merged once there are this many. The keys of one merge must fit a transaction."""
 CACHE_BYTES_MAX: Final = 2 * FILE_BYTES
 """The rows of small files that stay in memory until they are merged."""
 ROW_GROUP_BYTES: Final = 4 * MIB
@@ -49,7 +49,8 @@ Decode = Callable[[bytes, bytes], Any]
 
 
 def _encoded(rows: Rows) -> Any:
-    """Not into a buffer of Arrow, whose allocator would keep the memory of each size that it grew through."""
+    """Encode rows outside Arrow's buffers, whose allocator would keep the memory of every intermediate
+    size."""
     table = rows.table.replace_schema_metadata({_LAYOUT_KEY: msgspec.json.encode(rows.layout)})
     sink, group_rows = io.BytesIO(), max(1, len(table) * ROW_GROUP_BYTES // max(table.nbytes, 1))
     scalars = [field.name for field in table.schema if not field.type.num_fields]
@@ -171,7 +172,7 @@ class Writer:
         self._job = job
         self._folder = folder
         self._revision = job.revision
-        """That of the last commit."""
+        """The revision of the last commit."""
         self._small: dict[str, _Small] = {}
         self._stored_classes: set[str] = set()
 

@@ -69,7 +69,8 @@ def of_code(thing: Any) -> Code:
 
 
 class Items:
-    """Hashes the items of one run. What they share is hashed once, unless it `may_change` between two."""
+    """Hashes the items of one run. A shared object is hashed once, unless it `may_change` between two
+    items."""
 
     def __init__(self, *, is_stream: bool, may_change: bool = False) -> None:
         self._may_change = may_change
@@ -115,8 +116,8 @@ def _hash(parts: Iterable[Any]) -> bytes:
 
 
 class _Hasher:
-    """Each object is visited once. Objects that refer to each other in a cycle are found as in Tarjan's
-    algorithm, and the hash of each covers them all."""
+    """Hashes an object graph, visiting each object once. Cycles are found as in Tarjan's algorithm, and the
+    hash of each object in a cycle covers them all."""
 
     def __init__(self, named_classes: set[type] | None = None) -> None:
         self.cost = 0
@@ -125,7 +126,7 @@ class _Hasher:
         self._named_classes = named_classes
         self._is_in_code = named_classes is None
         self._known: dict[int, tuple[Any, bytes]] = {}
-        """Each is kept with its hash, so that its id is not reused."""
+        """The hashes by object id. Each object is kept with its hash, so that its id is not reused."""
         self._mutable: list[int] = []
         """The ids in `_known` of values that can change. Members of a cycle are not among them, because their
         stored hashes depend on which was met first."""

@@ -62,7 +62,7 @@ class Inputs:
         return self._hasher.classes
 
     def read(self, count: int = CHUNK_ITEMS) -> Piece:
-        """About `count` items."""
+        """Read about `count` items."""
         count += -count % CHUNK_ITEMS
         piece, digests = Piece(self._position, [], is_last=False), bytearray()
         for item in islice(self._items, count if self._is_stream else None):

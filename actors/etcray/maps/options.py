@@ -82,7 +82,8 @@ def _makes_callables(target: Any) -> bool:
 
 
 def is_worker_class(function: Any) -> bool:
-    """Whether it is a class, or a `functools.partial` of one, that makes callables without arguments."""
+    """Whether `function` is a class, or a `functools.partial` of one, that makes callables without
+    arguments."""
     target = function.func if isinstance(function, partial) else function
     if not _makes_callables(target):
         return False

@@ -35,7 +35,8 @@ TASK_BYTES_MAX: Final = 8 * MIB
 """A task whose results have so many bytes starts no further call."""
 HELD_BYTES_MAX: Final = 16 * MIB
 HELD_ITEMS_MAX: Final = 100_000
-"""With so many items and results in memory, the driver waits until they are written, or reads them."""
+"""The most items and results in memory. At this limit the driver waits for them to be written, or reads
+them."""
 
 Finished = tuple[int, Any, Any]
 """An index, its item, and the result or a collected MapError."""
@@ -47,7 +48,7 @@ class Entry:
     id: bytes = field(compare=False)
     item: Any = field(compare=False)
     argument: Argument | None = field(compare=False)
-    """None if the item cannot change, and is serialized when it is sent."""
+    """The serialized item; None if the item cannot change, and is serialized when it is sent."""
     failures: int = field(default=0, compare=False)
 
 
@@ -56,7 +57,7 @@ Missing = Generator[Finished, None, list[Entry]]
 
 
 def open_output(client: Client, opened: OpenJob, options: Options) -> StoreOutput | FileOutput:
-    """With `storage`, this makes it a job of format 3, which it then stays."""
+    """Open the job's output. With `storage`, the job is permanently converted to format 3."""
     job, definition = opened.job, opened.definition
     folder = (
         definition.folder if options.storage is None else folders.folder_in(options.storage, definition.id)
@@ -127,7 +128,7 @@ class StoreOutput:
         self._budget = space.Budget(client, opened.job)
 
     def task_bytes(self, tasks: int) -> int:
-        """For each of so many tasks. Raises MapError if the job has to stop."""
+        """Return the bytes that each of `tasks` tasks may commit. Raises MapError if the job has to stop."""
         return min(self._budget.share(tasks) or TASK_BYTES_MAX, TASK_BYTES_MAX)
 
     def look_up(self, entries: Iterable[Entry], *, are_new: bool = False) -> Missing:
@@ -221,7 +222,7 @@ class FileOutput:
         return TASK_BYTES_MAX
 
     def look_up(self, entries: Iterable[Entry]) -> Missing:
-        """Those with a result are held, so that a file is read once for many of them, in any order."""
+        """Hold the entries that have a result, so that a file is read once for many of them, in any order."""
         missing = []
         for entry in entries:
             if self._catalog.find(entry.id) is None:
@@ -275,7 +276,7 @@ class FileOutput:
         self._writer.merge()
 
     def _wait(self) -> None:
-        """After this, the calling thread may use the writer. Raises what the writer has raised."""
+        """Wait until the calling thread may use the writer. Raises what the writer has raised."""
         if self._merged is not None:
             self._merged.result()
 
@@ -310,7 +311,7 @@ class FileOutput:
         self._writer.discard_from(start, self._catalog)
 
     def finish(self) -> None:
-        """All results are committed and yielded."""
+        """Complete the output, after all results were committed and yielded."""
         self._wait()
         try:
             self._writer.merge(self._catalog)

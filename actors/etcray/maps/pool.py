@@ -26,15 +26,16 @@ from etcray.maps.errors import MapError
 from etcray.maps.options import is_worker_class
 
 TASKS_PER_CPU: Final = 2
-"""Submitted at once. The surplus keeps workers busy, and tells Ray's autoscaler that there is demand."""
+"""The number of tasks submitted at once for each CPU. The surplus keeps workers busy, and signals demand to
+Ray's autoscaler."""
 RESIZE_SECONDS: Final = 2.0
 WAIT_SECONDS: Final = 0.5
 START_FAILURES_MAX: Final = 5
 """Consecutive failed actor starts after which the run fails."""
 STALLED_SECONDS_FIRST: Final = 2.0
 STALLED_SECONDS_MAX: Final = 30.0
-"""After so long without a result, a pool takes resources from paused ones. The wait doubles each time. Until
-it is at its maximum, a pool takes only a resource of which the cluster has too little left."""
+"""The longest wait without a result before a pool takes resources from paused pools. The wait doubles each
+time. Below this maximum, a pool takes only a resource of which the cluster has too little left."""
 PAUSED_SECONDS: Final = 1.0
 """A pool counts as paused if its driver has not used it for so long."""
 
@@ -134,7 +135,7 @@ class Pool:
             return min([self._size, *self._limits.values()])
 
     def _fitting(self, nodes: list[dict[str, float]], cpus: int) -> int:
-        """How many workers the nodes can hold. Warns if that is none."""
+        """Return how many workers the nodes can hold, and warn if that is none."""
         needed = self._needed
         if not needed:
             return cpus

@@ -81,7 +81,7 @@ def _prefix(run_id: str) -> bytes:
 
 @contextmanager
 def forwarded(run_id: str) -> Iterator[None]:
-    """In a worker: forward the block's output to the driver."""
+    """Forward a worker's output within the block to the driver."""
     global _capture
     if (store := ray_private.head_store()) is None:  # the output stays in Ray's log files
         yield
@@ -108,7 +108,7 @@ def forwarded(run_id: str) -> Iterator[None]:
 
 
 def show(run_id: str, label: str) -> None:
-    """In the driver: print what has arrived."""
+    """Print, in the driver, the output that has arrived."""
     if (store := ray_private.head_store()) is None:
         return
     _, list_keys, get, delete = store

@@ -54,7 +54,7 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Random, and new in each run."""
     function: str
     function_hash: str = ""
-    """Empty if there is a version."""
+    """The hash is empty if the job has a version."""
     version: str | None = None
     codec: str
     has_keys: bool = False
@@ -64,7 +64,7 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     items_hash: str = ""
     """Only format 1 uses this and `items`."""
     folder: str = ""
-    """In format 3: where new files go."""
+    """The folder for new files, in format 3."""
 
 
 class File(msgspec.Struct, frozen=True):
@@ -74,7 +74,7 @@ class File(msgspec.Struct, frozen=True):
     """The size of its rows in memory."""
     crc32: int
     outline_crc32: int
-    """Of its layout and its ids, which are read without the rest."""
+    """The checksum of the file's layout and ids, which are read without the rest."""
 
 
 class Driver(msgspec.Struct, frozen=True):
@@ -87,9 +87,9 @@ class Driver(msgspec.Struct, frozen=True):
 class RunStats(msgspec.Struct):
     seconds: float = 0.0
     items: int = 0
-    """Computed by this run."""
+    """The number of items that this run has computed."""
     item_seconds: float = 0.0
-    """Their total time in the function."""
+    """The total time that these items spent in the function."""
 
 
 class Timing(msgspec.Struct):
@@ -138,7 +138,7 @@ def index_id(index: int) -> bytes:
 
 
 def decoded(pair: KeyValue | None, kind: type[T]) -> T | None:
-    """None if the key is missing or holds something else."""
+    """Decode a key's value. Returns None if the key is missing or holds something else."""
     try:
         return None if pair is None else msgspec.json.decode(pair.value, type=kind)
     except msgspec.DecodeError:
@@ -257,7 +257,7 @@ def change_files(context: Context, job: Job, previous: int, operations: Sequence
 
 
 def files_in(page: RangeResult) -> dict[str, File]:
-    """By name. Raises MapError."""
+    """Decode the file records of a page, by name. Raises MapError."""
     files = {}
     for pair in page:
         if (file := decoded(pair, File)) is None or file.rows < 1:

@@ -20,7 +20,7 @@ RESULTS_PER_READ: Final = 100
 
 
 def _read(client: Client, name: str, after: bytes | None) -> tuple[Definition, RangeResult, dict[str, File]]:
-    """At one revision: the definition, the next results in the store, and the files."""
+    """Read the definition, the next results in the store, and the files, all at one revision."""
     prefix = records.prefix_of(name)
     folder = prefix + b"results/"
     start = folder if after is None else folder + after + b"\0"
@@ -42,8 +42,9 @@ def committed_files(client: Client, name: str) -> list[str]:
 
 
 def stored(client: Client, name: str, codec: codecs.Codec) -> Iterator[tuple[int | str, Any]]:
-    """Each read is at the current revision, so that compaction does not end a slow reader. If a run merges
-    the files meanwhile, or moves the results to files, the reader goes on behind its last id."""
+    """Yield the stored results. Each read is at the current revision, so that compaction does not end a slow
+    reader. If a run merges the files meanwhile, or moves results to files, reading continues after the last
+    id."""
     decode, catalog = Decoder(client, name, codecs.checked(codec)).decode, files.Catalog()
     skipped = len(records.prefix_of(name) + b"results/")
     job_id, after, lost = "", None, list[LostFileError]()

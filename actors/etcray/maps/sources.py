@@ -35,7 +35,7 @@ _OWN_PACKAGES: Final = (
 )
 
 _verified: dict[str, tuple[ModuleType, str]] = {}
-"""In a worker: modules, with the hash of the file that each was loaded from."""
+"""The modules that this worker has verified, with the hash of the file that each was loaded from."""
 
 
 @cache
@@ -187,7 +187,7 @@ def _reassigned(module: ModuleType, path: str) -> set[str]:
 
 
 def drop_outdated() -> bool:
-    """If a module of the user's may differ from its file, forget them all: they refer to each other."""
+    """Unload all of the user's modules if one may differ from its file, because they refer to each other."""
     loaded = _loaded()
     for name, (module, path) in loaded.items():
         known, digest = _verified.get(name, (None, ""))

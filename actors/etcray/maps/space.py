@@ -28,7 +28,7 @@ STOP_SHARE: Final = 0.7
 SMALL_JOB_SHARE: Final = 0.01
 """A job with less of the quota does not stop: the space is others'."""
 RUNNING_SHARE: Final = 0.05
-"""What the running tasks may commit together, before the driver looks again."""
+"""The share that running tasks may commit together, before the driver checks the space again."""
 STATUS_SECONDS: Final = 5.0
 REVISION_BYTES: Final = 57
 """What the quota counts for a revision, besides its key and value."""

@@ -32,7 +32,7 @@ RESULT_OVERHEAD_BYTES: Final = 80
 """About what a result takes in the store, besides its value, its id and the name of its job."""
 
 Items = Sequence[tuple[bytes, arguments.Argument]]
-"""Ids and items."""
+"""The items of a task, each with its id."""
 
 
 class Work(NamedTuple):
@@ -40,7 +40,7 @@ class Work(NamedTuple):
     bytes_max: int
     """A task whose results have so many bytes starts no further call."""
     layouts: Sequence[columns.Layout] | None
-    """Those of the run's files so far. None if the task commits its results to the store."""
+    """The layouts of the run's files so far; None if the task commits its results to the store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,12 +67,12 @@ class Outcome:
     """Items that have no result and are not named here were not tried."""
 
     timing: Timing = field(default_factory=Timing)
-    """Of the items that were computed."""
+    """The timing of the items that were computed."""
     result_bytes: int = 0
     tables: list[tuple[columns.Layout, bytes]] = field(default_factory=list)
     """The results for the driver to write to files, from `columns.packed`."""
     classes: dict[str, bytes] = field(default_factory=dict)
-    """What their pickles may refer to."""
+    """The class definitions that the results' pickles may refer to."""
     failures: dict[bytes, Failed] = field(default_factory=dict)
     suspects: set[bytes] = field(default_factory=set)
     """The ids of batches that raised. The driver sends each item again alone."""
@@ -80,7 +80,7 @@ class Outcome:
 
 
 class _Expired(BaseException):
-    """Not an Exception, so that the function's own handlers let it pass."""
+    """Signals a timeout. It is not an Exception, so that the function's own handlers do not catch it."""
 
 
 def _expire(*_: object) -> NoReturn:
@@ -177,7 +177,7 @@ class Handler:
             return self._function(items if settings.batch_size else items[0])
 
     def _compute(self, work: Items, outcome: Outcome) -> bool:
-        """One call of the function. False if the job is about to stop."""
+        """Call the function once. Returns False if the job is about to stop."""
         started, is_batch = time.monotonic(), self._settings.batch_size is not None
         try:
             returned = self._call(work)

@@ -205,8 +205,8 @@ def drop_value(event: Event, prefixes: tuple[bytes, ...]) -> Event:
 
 
 def is_same_version(old: KeyValue | None, new: KeyValue | None) -> bool:
-    """Whether they are equal as far as is known: a copy that was restored from a backup may drop other values
-    than the original did."""
+    """Whether both versions are equal as far as is known: a copy that was restored from a backup may drop
+    other values than the original did."""
     if old is not None and new is not None and DROPPED_VALUE in (old.value, new.value):
         return replace(old, value=new.value) == new
     return old == new

@@ -32,7 +32,8 @@ class NoSnapshotError(CommandFailedError):
 
 
 class Snapshot:
-    """It is read once, in the order of revisions: `pairs` at most once, and then `events`."""
+    """A snapshot of the source. It is read once, in revision order: `pairs` at most once, and then
+    `events`."""
 
     def __init__(self, database: Database, dropped: tuple[bytes, ...], check: Callable[[], None]) -> None:
         self.compact_revision: Final = max(0, buckets.compact_revision(dict(database.pairs(buckets.META))))
@@ -51,7 +52,8 @@ class Snapshot:
                     )
 
     def events(self, after: int) -> Iterator[list[Event]]:
-        """What a watch would deliver after a revision: whole revisions, about one command at a time."""
+        """Yield the events after a revision as a watch would: in whole revisions, about one command at a
+        time."""
         for _ in self._through(after):
             pass
         batch: list[Event] = []

@@ -49,7 +49,7 @@ WATCH_BYTES: Final = 4 * MIB
 SPOOL_BYTES_MAX: Final = 1_024 * MIB
 KEY_SHOWN_BYTES_MAX: Final = 512
 ALL: Final = b"\0"
-"""As a key and as a range end: all keys."""
+"""This selects all keys when it is both the key and the range end."""
 
 
 def quoted(key: bytes) -> str:
@@ -311,7 +311,7 @@ class Store:
         return set(self.call(self.client.leases))
 
     def lease(self, lease: int, *, keys: bool = False) -> TimeToLiveResult | None:
-        """None if it does not exist. A lease that is overdue but not yet revoked does exist."""
+        """Return a lease's TTL, or None if it does not exist. An overdue lease exists until it is revoked."""
         found = self.call(lambda: GrantedLease(self.client, lease, 0, 0.0).time_to_live(keys))
         return found if found.granted_ttl > 0 else None
 

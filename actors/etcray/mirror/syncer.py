@@ -65,7 +65,7 @@ class _RestartError(Exception):
 
 
 class Lag:
-    """For how long the source has had a revision that the copy lacks; an upper bound. Thread-safe."""
+    """An upper bound on how long the source has had a revision that the copy lacks. Thread-safe."""
 
     def __init__(self, now: float) -> None:
         self._lock = threading.Lock()

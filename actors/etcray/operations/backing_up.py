@@ -70,7 +70,7 @@ def scheduled_location(cluster: str) -> str:
 
 
 def back_up(cluster: str, directory: str, keep: int | None = None, *, take_over: bool = False) -> BackupReply:
-    """Needs a connection to Ray. Waits until the backup is complete. Raises CommandFailedError."""
+    """Make a backup and wait until it is complete. Needs a connection to Ray. Raises CommandFailedError."""
     if keep is not None and keep < 1:
         raise OptionsError(f"--keep must be at least 1, not {keep}")
     history = _active_copy(cluster)

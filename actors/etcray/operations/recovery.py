@@ -36,7 +36,7 @@ from etcray_storage.types import ClusterId
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPlan:
-    """A recovery plan: the member to keep, and the data that may be lost."""
+    """The member to keep, and the data that may be lost."""
 
     cluster: ClusterSpec
     survivors: tuple[Survivor, ...]
@@ -68,7 +68,7 @@ class Recovery:
             raise
 
     def close(self) -> None:
-        """Idempotent."""
+        """Release the cluster's lock. Calling this twice is harmless."""
         self._lock.release()
 
     def make_plan(self) -> RecoveryPlan:

@@ -46,9 +46,9 @@ class Cluster(Protocol):
 
 
 def restart(cluster: Cluster, seconds: float, report: Callable[[str], None], *, holds: bool = False) -> None:
-    """Needs a connection to Ray. Raises NotReadyError if a process does not serve again within `seconds`; the
-    remaining processes are then not restarted. If it `holds` the cluster version, the supervisor does not
-    raise it."""
+    """Restart each process in turn; this needs a connection to Ray. Raises NotReadyError if one does not
+    serve again within `seconds`, and leaves the rest running. With `holds`, the supervisor does not raise the
+    cluster version."""
     status = cluster.status()
     _check(status)
     raises = not holds and not status.is_version_held and status.cluster_version < versions.NEWEST
@@ -89,7 +89,7 @@ def restart(cluster: Cluster, seconds: float, report: Callable[[str], None], *, 
 
 
 def _check(status: ClusterStatus) -> None:
-    """With a member down, restarting another could lose the quorum."""
+    """Refuse while a member is down, because restarting another could lose the quorum."""
     away = [member.name for member in status.members if not _is_there(member)]
     if away or not status.serving:
         raise NotReadyError(

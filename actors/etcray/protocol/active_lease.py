@@ -17,7 +17,8 @@ LEASE_SECONDS: Final = 6.0
 
 
 class Rank(IntEnum):
-    """How much a copy should be active. The lease moves to a copy of a higher rank, not of an equal one."""
+    """A copy's priority for the active role. The lease moves to a copy of a higher rank, not of an equal
+    one."""
 
     NONE = 0
     """The supervisor has chosen another copy, or this one is being built."""
@@ -37,7 +38,7 @@ class ActiveClaim(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_holding: bool
     """The copy's lease is still valid."""
     sent_at: float
-    """By the copy's monotonic clock. It only orders the claims of one copy."""
+    """The time of sending, on the copy's monotonic clock. It only orders the claims of one copy."""
 
 
 class Verdict(IntEnum):

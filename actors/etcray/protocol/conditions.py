@@ -15,7 +15,7 @@ class Severity(StrEnum):
     CRITICAL = "critical"
     """The cluster is not ready: some requests fail."""
     WARNING = "warning"
-    """A person has to look at it."""
+    """The condition needs an operator's attention."""
     INFO = "info"
     """Nothing needs to be done yet."""
 
@@ -34,7 +34,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     """When it was first seen, in Unix time. A restart of the supervisor resets it. 0 if it is unknown."""
     message: str
     advice: str = ""
-    """What to do."""
+    """What an operator should do."""
     degrades: tuple[str, ...] = ()
     """Which of `etcray status --require healing` and `--require backups` it fails."""
 

@@ -29,12 +29,12 @@ class PeerCounts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sent_bytes: int
     received_bytes: int
     failures: int
-    """How often a send failed or the connection broke."""
+    """The number of failed sends and broken connections."""
     round_trips: Durations
     snapshots_sent: int
     snapshots_failed: int
     problem: str = ""
-    """If the peer is unreachable: its address and the reason."""
+    """The address of an unreachable peer, and the reason."""
 
 
 class MemberCounts(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,7 +47,7 @@ class MemberCounts(msgspec.Struct, frozen=True, kw_only=True):
     defragmentations: Durations
     """Only defragmentations that a client requested."""
     leader_changes: int
-    """How often this member saw a new leader."""
+    """The number of leader changes that this member has seen."""
     failed_proposals: int
     """Batches that were dropped because of overload, or lost their leader."""
     puts: int

@@ -33,7 +33,7 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     free_bytes: int = 0
     """Free space on the sender's disk."""
     removed: bool = False
-    """In a reply: the caller was permanently removed from the cluster."""
+    """A reply sets this if the caller was permanently removed from the cluster."""
     version: int = versions.FIRST
     """The newest cluster version that the sender supports."""
 
@@ -58,9 +58,9 @@ class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class StreamChunkReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_taken: bool
-    """False ends the stream."""
+    """Whether the recipient accepted the chunk. If not, the stream ends."""
     complete: SnapshotMeta | None = None
-    """After the last chunk: the snapshot that the recipient is ready to install."""
+    """The snapshot that the recipient is ready to install; set after the last chunk."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -16,9 +16,9 @@ class EraseRequest(msgspec.Struct, frozen=True, kw_only=True):
     key: bytes
     is_prefix: bool = False
     before_revision: int | None = None
-    """Only values that were written at a lower revision."""
+    """If set, only values that were written at a lower revision are erased."""
     before_ms: int | None = None
-    """Only values that were written before this time."""
+    """If set, only values that were written before this time are erased."""
     requested_by: str = ""
 
 
@@ -26,7 +26,7 @@ class EraseReply(msgspec.Struct, frozen=True, kw_only=True):
     """The result of `etcray history erase`."""
 
     problem: str = ""
-    """Empty if it succeeded."""
+    """Why the erasure failed; empty if it succeeded."""
     id: int = 0
     """The ID of its row in the table `erasures`."""
     erased_values: int = 0

@@ -25,7 +25,7 @@ class GatewayCounters(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Encoded as msgpack."""
+    """A gateway's reply to the supervisor's poll, encoded as msgpack."""
 
     index: int
     endpoint: str

@@ -32,7 +32,7 @@ class HistoryView(msgspec.Struct, frozen=True, kw_only=True):
 
     answers: bool
     problem: str = ""
-    """Why it does not answer, or cannot follow the members."""
+    """Why the history does not answer, or cannot follow the members."""
     revision: int = 0
     lag_revisions: int = 0
     backup: BackupStatus | None = None
@@ -41,7 +41,8 @@ class HistoryView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GatewayView(msgspec.Struct, frozen=True, kw_only=True):
-    """Only `supervised` needs the supervisor. The gateway asks the members and the history for the rest."""
+    """The cluster as one gateway sees it. Only `supervised` needs the supervisor; the members and the history
+    supply the rest."""
 
     name: str
     cluster_id: str

@@ -124,7 +124,7 @@ class StopActor:
 
 @dataclass(frozen=True, slots=True)
 class Propose:
-    """One member command through the log. Whether it took effect is seen in the replicated list, so
+    """Propose one member command through the log. The replicated list shows whether it took effect, so
     proposing it twice is harmless: a second addition has the same id and is refused."""
 
     kind: CommandKind

@@ -23,13 +23,13 @@ class QueryRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A unique ID, chosen by the caller, by which `cancel` names the query."""
     sql: str
     parameters: list[Any] | dict[str, Any] = []
-    """For ? and $1, or for $name, as `etcray.sql.parameters` describes them."""
+    """The values for ? and $1, or for $name, as `etcray.sql.parameters` describes them."""
     stale: bool = False
     """Query the history as it is now, without waiting for all revisions committed before the request."""
     timeout_ms: int = 0
     """Includes the wait for the history to catch up; 0 selects the default."""
     rows_max: int = 0
-    """0 selects the default. A larger result is an error, and is not truncated."""
+    """The row limit; 0 selects the default. A larger result is an error, and is not truncated."""
     time_zone: str = "UTC"
     """The time zone of timestamps that have none."""
     readable: list[tuple[bytes, bytes]] | None = None
@@ -71,7 +71,7 @@ class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a backup request."""
 
     problem: str = ""
-    """Empty if the backup succeeded."""
+    """Why the backup failed; empty if it succeeded."""
     host: str = ""
     """The host of the backup directory."""
     directory: str = ""
@@ -105,11 +105,11 @@ class PruneReply(msgspec.Struct, frozen=True, kw_only=True):
     """The result of `etcray history prune`."""
 
     problem: str = ""
-    """Empty if it succeeded."""
+    """Why the operation failed; empty if it succeeded."""
     before_bytes: int = 0
     size_bytes: int = 0
     free_bytes: int = 0
-    """On the history's disk, afterwards."""
+    """The free space on the history's disk after the operation."""
     first_revision: int = 0
     """The oldest revision whose state can still be queried."""
 
@@ -167,7 +167,7 @@ class SourceStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The lag is unknown, or above `LATE_SECONDS`."""
     problem: str = ""
     catch_up: str = ""
-    """What the follower did with the backlog when it last copied; empty unless that was a long one."""
+    """How the syncer handled the backlog when it last copied; empty unless the backlog was long."""
     readable_secrets: str = ""
     """The prefix of Kubernetes Secrets whose values the copy serves to clients without a certificate."""
 
@@ -189,7 +189,7 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     lag_revisions: int
     """The lag behind the member that was polled last."""
     is_following: bool
-    """False while it catches up, or finds no member to follow."""
+    """This is False while the history catches up, or finds no member to follow."""
     source: int
     """The ID of the member that sent the last rows; 0 before the first. Only the supervisor knows the names
     of all members."""
@@ -219,7 +219,8 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     host: str = ""
     directory: str = ""
     retention_problem: str = ""
-    """Why old revisions cannot be dropped. `problem` repeats this or the next, if there is no other."""
+    """Why old revisions cannot be dropped. If nothing else is wrong, `problem` repeats this or
+    `sync_problem`."""
     sync_problem: str = ""
     """Why a pruning of another copy cannot be repeated."""
     audit_problem: str = ""

@@ -55,20 +55,20 @@ class ProposeReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The responding member, for the response header."""
     answer: BatchAnswer | None
     stages: Stages | None = None
-    """None unless the call was slow."""
+    """The timings of a slow call; None for other calls."""
     held: dict[int, int] | None = None
     """Maps the position of each body that is too large for this reply to the number under which the member
     holds it for `PieceRequest`s. Such a body is empty in the reply. Set only if the batch `takes_pieces`."""
     load: LeaderLoad | None = None
-    """None from a leader that has just been elected, or is of e5b45ba8."""
+    """The load is None if the leader has just been elected, or runs e5b45ba8."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Reads that are answered together, at one point of the log."""
 
     linearizable: bool
-    """True: the leader confirms its leadership first (ReadIndex). False: any member answers from
-    what it has applied so far."""
+    """If True, the leader first confirms its leadership (ReadIndex). If False, any member answers from what
+    it has applied so far."""
     kinds: bytes
     """One `commands.ReadKind` for each request."""
     requests: list[bytes]
@@ -92,7 +92,8 @@ class ReadReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """This and `held` are as in `ProposeReply`."""
     held: dict[int, int] | None = None
     quorum: tuple[MemberId, ...] = ()
-    """From the leader: the nearest followers that form a quorum with it, for the next `CheckedRead`."""
+    """The nearest followers that form a quorum with the leader, for the next `CheckedRead`. Only the leader
+    sets it."""
     load: LeaderLoad | None = None
 
 
@@ -145,7 +146,7 @@ class PieceReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """If this is above the first reply's revision, the range was read again: use it in the response
     header."""
     error: int = 0
-    """With NOT_LEADER: the number of the error with which the read has failed."""
+    """The number of the error with which the read has failed, if the outcome is NOT_LEADER."""
 
 
 class KeepAliveRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -216,7 +217,7 @@ class WatchPoll(msgspec.Struct, frozen=True, array_like=True, gc=False):
     after_revision: int
     """Everything up to here has been delivered to this gateway."""
     with_previous: bool
-    """Some watcher wants prev_kv."""
+    """Whether any watcher wants prev_kv."""
     bytes_max: int
     wait_seconds: float
     """How long to wait for an event before returning an empty reply."""
@@ -266,7 +267,7 @@ class HistoryRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """As in a RangeRequest: empty for a single key, \\0 for everything from key on."""
     from_revision: int
     to_revision: int
-    """Inclusive. The member answers NOT_LEADER if it has not applied that far."""
+    """The last revision to read. The member answers NOT_LEADER if it has not applied that far."""
     with_previous: bool
     revisions_max: int
     bytes_max: int
@@ -281,7 +282,7 @@ class HistoryReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     member: MemberId
     term: Term
     compact_revision: int
-    """If it is above `from_revision`, the requested events are compacted and the reply has none."""
+    """If this is above `from_revision`, the requested events are compacted and the reply has none."""
     through_revision: int
     """The events up to here are complete; ask again from the next one on."""
     revisions: list[int]
@@ -324,7 +325,7 @@ class HashKVRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Asks one member for the hash of all keys as they were at a revision."""
 
     revision: int
-    """0 is the newest that the member has applied."""
+    """The revision to hash; 0 means the newest that the member has applied."""
 
 
 class HashKVReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -363,7 +364,7 @@ class BackupRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The file's number; 0 creates a file and returns its first piece."""
     offset: int
     bytes_max: int
-    """0 releases the file."""
+    """The size limit of the piece; 0 releases the file."""
 
 
 class BackupPiece(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -396,7 +397,7 @@ class HistoryRowsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False)
 
     after_revision: int
     bytes_max: int
-    """0 asks for no rows, and only reports the copy's position."""
+    """The size limit of the reply; 0 asks for no rows, and only reports the copy's position."""
     wait_seconds: float
     """How long to wait for a new revision before returning an empty reply."""
     base_revision: int = 0
@@ -405,7 +406,7 @@ class HistoryRowsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False)
     copy: int = 0
     """The number of the requesting copy."""
     claim: ActiveClaim | None = None
-    """Only in a request for no rows."""
+    """A claim is sent only in a request for no rows."""
 
 
 class HistoryRowsReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -502,14 +503,14 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     transfer_target: MemberId = NOBODY
     """The target of the leadership transfer in progress, or NOBODY."""
     peers: tuple[PeerView, ...] = ()
-    """Empty unless this member leads."""
+    """The leader's view of its peers; empty on other members."""
     free_bytes: int = 0
     """Free space on the disk of the member's directory."""
     low_on_space: bool = False
     stream: StreamAddress | None = None
-    """Where it listens, with the transport `direct`."""
+    """The member's address for the transport `direct`."""
     counts: MemberCounts | None = None
-    """None before it is open."""
+    """The counters are None until the member is open."""
     cluster_version: int = versions.FIRST
     """The applied cluster version; see `versions`."""
     supported_version: int = versions.FIRST

@@ -45,7 +45,7 @@ class Kind(IntEnum):
     """A gateway's call to a member that merges it with others; see `etcray.member.relay`."""
     PROPOSE_MERGED = 41
     READ_INDEX = 42
-    """These two are a relay's calls to the leader."""
+    """A relay calls the leader with PROPOSE_MERGED and READ_INDEX."""
     CHECKED_READ = 43
     TERM = 44
     """A gateway's read at the leader, and its parallel question to a follower; see `api.CheckedRead`."""

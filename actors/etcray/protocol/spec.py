@@ -60,7 +60,7 @@ class MinimumState(msgspec.Struct, frozen=True, kw_only=True):
     term: int = 0
     """The member may have voted in any term up to this one."""
     index: int = 0
-    """It has acknowledged the committed entries up to this one."""
+    """The member has acknowledged the committed entries up to this index."""
 
 
 class MemberSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,7 +80,8 @@ class MemberSpec(msgspec.Struct, frozen=True, kw_only=True):
     minimum: MinimumState = MinimumState()
     """Kept only for members with a pin."""
     is_drained: bool = False
-    """Its last node was drained. It is replaced only on a node that keeps the members as well spread."""
+    """Whether the member's last node was drained. It is then replaced only on a node that keeps the members
+    as well spread."""
 
 
 class Founder(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,7 +95,7 @@ class Intent(msgspec.Struct, frozen=True):
     """Marks a learner that is to become a voter, and says why. It is stored before the learner is added."""
 
     member: MemberId
-    """NOBODY: the voter in `replaces` is removed, and has no successor yet."""
+    """The ID is NOBODY if the voter in `replaces` is removed, and has no successor yet."""
     replaces: MemberId = NOBODY
     """The lost or drained voter that the learner replaces."""
     moves: MemberId = NOBODY
@@ -210,13 +211,13 @@ class HistorySpec(msgspec.Struct, frozen=True, kw_only=True):
     retention_bytes: int | None = None
     """The approximate size to keep on disk."""
     backups: BackupPlan | None = None
-    """None: backups are made only on request."""
+    """The backup schedule; None if backups are made only on request."""
     audit_bytes: int | None = None
     """The size limit of the audit log of client requests; None disables the log. Persists across launches."""
     redact: tuple[str, ...] = ()
     """Prefixes whose values the history does not store."""
     erasures: tuple[StoredErasure, ...] = ()
-    """Those that a release before cluster version 9 has stored. The history adds them to the log."""
+    """The erasures that were stored before cluster version 9. The history adds them to the log."""
     replicas: int = HISTORY_REPLICAS
     """The number of copies to keep, at most one per node that has a member."""
 
@@ -225,7 +226,7 @@ class CatchUp(StrEnum):
     """How a copy takes a long backlog of its source's revisions."""
 
     AUTO = "auto"
-    """From a snapshot if it can get one; otherwise it skips them."""
+    """The copy reads the backlog from a snapshot if it can get one, and otherwise skips it."""
     SNAPSHOT = "snapshot"
     SKIP = "skip"
     WATCH = "watch"
@@ -235,7 +236,7 @@ class SourceSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The etcd of which this cluster is a read-only copy. Files are absolute paths on the history's nodes."""
 
     endpoints: str = ""
-    """Comma-separated. Empty if the cluster follows no etcd."""
+    """The source's endpoints, separated by commas; empty if the cluster follows no etcd."""
     cacert: str = ""
     cert: str = ""
     key: str = ""
@@ -313,9 +314,9 @@ class ClientTls(msgspec.Struct, frozen=True, kw_only=True):
     crl_file: str = ""
     min_version: str = "TLS1.2"
     max_version: str = ""
-    """Empty: the newest."""
+    """The highest TLS version; empty for the newest."""
     cipher_suites: tuple[str, ...] = ()
-    """Empty: the system's default cipher suites."""
+    """The allowed cipher suites; empty for the system's default."""
     client_cert_file: str = ""
     """The certificate that the cluster's own clients present. Empty: `cert_file`."""
     client_key_file: str = ""
@@ -393,11 +394,11 @@ class ListenAddress(msgspec.Struct, frozen=True, kw_only=True):
     host: str
     port: int
     is_secure: bool = True
-    """It uses TLS if the cluster does."""
+    """Whether this port uses TLS if the cluster does."""
     is_metrics: bool = False
-    """It serves only metrics and health checks."""
+    """Whether this port serves only metrics and health checks."""
     is_sql: bool = False
-    """It speaks the PostgreSQL protocol."""
+    """Whether this port speaks the PostgreSQL protocol."""
 
     @property
     def endpoint(self) -> str:
@@ -425,7 +426,7 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     members: tuple[MemberSpec, ...]
     gateways: tuple[GatewaySpec, ...]
     gateway_plan: GatewayPlan | None = None
-    """None: `gateways` is fixed, and new machines get no gateway."""
+    """Without a plan, `gateways` is fixed, and new machines get no gateway."""
     placement: Placement = Placement()
     timing: Timing = DEFAULT_TIMING
     history: HistorySpec | None = None
@@ -540,7 +541,8 @@ def with_old_defaults(fields: dict[str, Any]) -> dict[str, Any]:
 
 
 def decode_spec(encoded: bytes) -> ClusterSpec:
-    """Also accepts a spec from an earlier release, as in a rolling upgrade. Raises msgspec.DecodeError."""
+    """Decode a spec, also one from an earlier release, as in a rolling upgrade. Raises
+    msgspec.DecodeError."""
     fields = with_old_defaults(msgspec.msgpack.decode(encoded, type=dict[str, Any]))
     if "withheld" in fields:
         (find,), (fingerprint, directory) = secret_finders, fields.pop("withheld")

@@ -38,7 +38,7 @@ OF_NODE: Final = {
     # No pings: the short timeout would apply to them, and fail a program's long task on a stalled machine.
     "RAY_grpc_client_keepalive_time_ms": "2000000000",
 }
-"""For all processes of a node with `NODE_LABELS`."""
+"""The settings for all processes of a node with `NODE_LABELS`."""
 NODE_LABELS: Final = {"etcray/actor-settings": "1"}
 """Bump the number when the settings change, because a Ray started by etcray outlives a rolling upgrade."""
 

@@ -72,7 +72,7 @@ class NodeUsage:
     """One live node, as the autoscaler sees it."""
 
     idle_seconds: float
-    """0 while any task or actor runs there, or the node holds objects."""
+    """The idle time is 0 while any task or actor runs on the node, or it holds objects."""
     uses_resources: bool
     """A task, actor, placement group or object uses resources of the node. Gateways use none."""
 
@@ -135,6 +135,6 @@ class NodeRequest:
         self._actors = [placeholder.remote() for _ in range(count)]
 
     def cancel(self) -> None:
-        """Idempotent."""
+        """Withdraw the request. Calling this twice is harmless."""
         while self._actors:
             ray_runtime.end_actor(self._actors.pop())

@@ -47,7 +47,7 @@ class Entry(NamedTuple):
     record: Record | None = None
     written_ms: int = 0
     is_set_aside: bool = False
-    """It was moved out of the way, and a launch does not use it unless the operator selects its cluster."""
+    """Whether the data was set aside. A launch then uses it only if the operator selects its cluster."""
 
 
 class Found(NamedTuple):

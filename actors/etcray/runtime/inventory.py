@@ -41,7 +41,7 @@ OWN_PATHS: Final = "|".join(
         r"requests/(tail\.(arrow|new)|\d{10}\.(parquet|new))",
     )
 )
-"""What etcray and DuckDB write there. Nothing else is deleted; a folder that matches is deleted whole."""
+"""The paths that etcray and DuckDB write. Nothing else is deleted; a folder that matches is deleted whole."""
 KEPT_LISTED_MAX: Final = 20
 
 Nodes = Mapping[str, str]

@@ -106,8 +106,8 @@ class _Connection:
         """The template of its sessions."""
         self.uses = 0
         self.sessions: WeakSet[RaySession] = WeakSet()
-        """Weak: a session that is dropped without `leave` keeps the connection open, but does not prevent
-        a switch to another Ray."""
+        """The references are weak: a session that is dropped without `leave` keeps the connection open, but
+        does not prevent a switch to another Ray."""
 
     def share(self) -> RaySession:
         session = replace(self.ray)
@@ -161,8 +161,8 @@ _own_ray_ended: Final = threading.Event()
 
 @contextmanager
 def calls(session: RaySession) -> Iterator[Any]:
-    """The `ray` module; the process does not disconnect during the block. Raises ClusterNotFoundError if it
-    already has, and RayDiedError."""
+    """Yield the `ray` module, and keep the process connected during the block. Raises ClusterNotFoundError if
+    it has already disconnected, and RayDiedError."""
     with _calls.one(session):
         import ray
 

@@ -39,7 +39,7 @@ class MissingNameError(RayError):
 
 
 def _find(path: str) -> Any:
-    """`MODULE` or `MODULE:ATTRIBUTE.ATTRIBUTE`; None if Ray lacks it."""
+    """Resolve `MODULE` or `MODULE:ATTRIBUTE.ATTRIBUTE`. Returns None if Ray lacks it."""
     module, _, attributes = path.partition(":")
     try:
         return reduce(getattr, filter(None, attributes.split(".")), import_module(module))
@@ -365,7 +365,7 @@ def is_actor_handle(thing: object) -> bool:
 
 
 def is_reference(thing: object) -> bool:
-    """Whether it names an object or an actor of a Ray cluster, also through Ray Client."""
+    """Whether `thing` refers to an object or an actor of a Ray cluster, also through Ray Client."""
     return (
         isinstance(thing, getattr(sys.modules.get("ray"), "ObjectRef", ()))
         or is_actor_handle(thing)
@@ -379,8 +379,8 @@ def pickler_class() -> Any:
 
 
 def message_pack() -> Any:
-    """What Ray serializes the outer lists and dictionaries of a value with. If it is missing, the result is
-    None, and items are pickled whole."""
+    """Return Ray's serializer of a value's outer lists and dictionaries. If Ray lacks it, the result is None,
+    and items are pickled whole."""
     return _find("ray._raylet:MessagePackSerializer")
 
 

@@ -172,7 +172,7 @@ def own_node() -> str:
 
 
 def own_actor_name() -> str:
-    """Empty outside a named actor."""
+    """Return this actor's name; empty outside a named actor."""
     import ray
 
     context = ray.get_runtime_context()

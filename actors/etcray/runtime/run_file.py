@@ -42,13 +42,13 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The launcher is the `etcray up` command, which stops its cluster on SIGTERM. Otherwise it is a user's
     program, which etcray never signals."""
     ray_address: str = ""
-    """Empty until Ray runs."""
+    """The address is empty until Ray runs."""
     ray_directory: str = ""
     """The directory of the Ray that the launcher started; empty if it joined a running one."""
     token_path: str = ""
     """Ray's authentication token, if etcray generated one."""
     endpoints: tuple[str, ...] = ()
-    """Empty until the cluster serves."""
+    """The endpoints are empty until the cluster serves."""
     boot_id: str = ""
     """The kernel's boot id, because process ids and start times repeat after a reboot. Empty if unknown."""
 
@@ -68,7 +68,7 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _directories() -> list[Path]:
-    """Where records may be, the preferred place first."""
+    """Return the directories that may hold records, the preferred one first."""
     if chosen := os.environ.get("ETCRAY_RUN_DIR"):
         return [Path(chosen)]
     home = os.path.expanduser("~")
@@ -90,7 +90,8 @@ def _machine() -> str:
 
 
 def run_directory() -> Path:
-    """Where records are written; created with the first one. Raises OptionsError if there is no place."""
+    """Return the directory for new records, which is created with the first. Raises OptionsError if there is
+    none."""
     directories = _directories()
     if not directories:
         raise OptionsError(f"this user has no home directory. {_CHOOSE}")
@@ -154,7 +155,8 @@ def _is_foreign(path: Path) -> bool:
 
 
 def remove(name: str) -> None:
-    """Idempotent. A record that cannot be removed is recognised by its dead process, as after a crash."""
+    """Remove a record, if it exists. One that cannot be removed is recognised by its dead process, as after a
+    crash."""
     for directory in _directories():
         with suppress(OSError):
             if not _is_foreign(path := directory / f"{name}.json"):

@@ -32,7 +32,7 @@ OFFER_FILE: Final = ".secrets.json"
 """Exists in the cluster's directory during `offering`."""
 _KEY_BYTES: Final = 32
 _NONCE: Final = bytes(12)
-"""Each key encrypts one message."""
+"""A constant nonce is safe because each key encrypts only one message."""
 
 _cached: Final[dict[bytes, Secrets]] = {}
 

@@ -245,7 +245,7 @@ class LaunchLock:
         return self._file >= 0
 
     def release(self) -> None:
-        """Idempotent."""
+        """Release the lock. Calling this twice is harmless."""
         if self._file >= 0:
             os.close(self._file)
             self._file = -1

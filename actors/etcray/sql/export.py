@@ -179,7 +179,7 @@ class Export:
         return answer
 
     def _timeline(self, paths: Sequence[Path]) -> Timeline:
-        """From the files, because they may have revisions that the history has dropped."""
+        """Build the timeline from the files, because they may have revisions that the history has dropped."""
         stretches = []
         for path in paths:
             revisions, stamps = parquet.read_table(path, columns=["mod_revision", "committed_at"]).columns

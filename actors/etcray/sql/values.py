@@ -219,7 +219,7 @@ def _stored(array: pa.Array) -> pa.Array:
 
 
 def _inside(array: pa.Array, stored: pa.Array) -> pa.Array:
-    """For each value, whether Python can represent it."""
+    """Return, for each value, whether Python can represent it."""
     first, last = _FIRST_DAY, _LAST_DAY
     if not pa.types.is_date(array.type):
         day = _DAY_SECONDS * _PER_SECOND[array.type.unit]

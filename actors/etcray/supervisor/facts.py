@@ -20,7 +20,7 @@ class Node:
     id: str
     zone: str = ""
     is_fit: bool = True
-    """False for a while after a new member failed to start there."""
+    """This is False for a while after a new member failed to start on the node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,18 +43,18 @@ class ObservedMember:
     place: str = ""
     """The Ray node where the member runs, or last ran. Empty if it has none yet."""
     place_name: str = ""
-    """That node's name or address."""
+    """The name or address of the member's node."""
     zone: str = ""
     is_quarantined: bool = False
     """The member's disk is damaged or lost, so it will not open again."""
     gone_since: float | None = None
     """Since when no live Ray node has the member's directory."""
     is_leaving: bool = False
-    """Its Ray node is being drained, or ended after a drain and has not returned."""
+    """Whether the member's Ray node is being drained, or ended after a drain and has not returned."""
     may_lead: bool = True
-    """Its node matches `--leader-on`, or that is not set."""
+    """Whether the member's node matches `--leader-on`, or that option is not set."""
     intent: Intent | None = None
-    """None for a permanent learner, and for most voters."""
+    """The intent is None for a permanent learner, and for most voters."""
 
     @property
     def is_coming(self) -> bool:
@@ -92,14 +92,14 @@ class Facts:
     """The gateways' URLs, which every member publishes."""
     now: float
     replace_after: float
-    """Seconds; 0: no member is ever replaced."""
+    """The seconds after which a lost member is replaced; 0 disables replacement."""
     replicas_wanted: int = 0
     nodes: tuple[Node, ...] | None = None
     """Where a new member may go. None: all members run on the supervisor's node."""
     node_count: int = 1
-    """All live Ray nodes."""
+    """The number of live Ray nodes."""
     intents: tuple[Intent, ...] = ()
-    """Each is also in its member, once that is in the list."""
+    """All intents. Each is also in its `ObservedMember`, once the member is in the list."""
 
     @property
     def vacancy(self) -> MemberId:

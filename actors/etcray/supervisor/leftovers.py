@@ -30,12 +30,12 @@ from etcray.supervisor.spec_store import SpecStore
 from etcray.support.event_log import Note
 
 DELAY_SECONDS: Final = 10.0
-"""From a node's arrival or a member's removal to the scan, which then competes with no start."""
+"""The delay from a node's arrival or a member's removal to the scan, so that it does not slow a start."""
 REPEAT_SECONDS: Final = 600.0
-"""For nodes with a member or a copy of the history, and after a failed scan."""
+"""The scan interval for nodes with a member or a copy of the history, and after a failed scan."""
 OWN_REPEAT_SECONDS: Final = 10.0
-"""For the supervisor's node while it has leftovers. That scan needs no task, and `etcray delete` without
-`--address` does not tell the supervisor."""
+"""The scan interval for the supervisor's node while it has leftovers. That scan needs no task, and `etcray
+delete` without `--address` does not notify the supervisor."""
 TASKS_MAX: Final = 8
 """The most scans that are awaited at once, each for at most `inventory.ANSWER_SECONDS`."""
 CLUSTERS_SHOWN_MAX: Final = 8
@@ -49,7 +49,7 @@ class _Node:
     scanned_at: float = inf
     """When the last scan began."""
     was_used: bool = False
-    """It has had an actor with a directory."""
+    """Whether the node has had an actor with a directory."""
     task: Future[Any] | None = None
     entries: list[Entry] = field(default_factory=list)
     problem: str = ""
@@ -57,7 +57,7 @@ class _Node:
 
 
 class Leftovers:
-    """Only `scan_again` may be used outside the control loop."""
+    """Scans the nodes for leftover data. Only `scan_again` may be used outside the control loop."""
 
     def __init__(
         self, runtime: Runtime, lifecycle: Lifecycle, spec_store: SpecStore, machines: Machines, note: Note

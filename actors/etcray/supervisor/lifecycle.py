@@ -102,7 +102,7 @@ class Lifecycle:
         self._live_nodes: list[dict[str, Any]] | None = None
         """Fetched at most once in a turn."""
         self._pins_at_take_over: dict[str, NodePin] = {}
-        """By Ray node ID. Every actor that is taken over runs on one of these nodes."""
+        """The pins by Ray node ID. Every actor that is taken over runs on one of these nodes."""
         self._results: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         """Handlers of finished calls. Every kind of call limits how many of it are in flight."""
         for record in self.records.values():
@@ -176,7 +176,7 @@ class Lifecycle:
                 member.is_drained = member.placed_on in draining
 
     def set_possible_voters(self, names: Collection[str]) -> None:
-        """These members do not start empty, whatever the spec says."""
+        """Forbid these members to start empty, whatever the spec says."""
         for member in members_of(self.records):
             member.may_have_voted = member.name in names
 
@@ -329,7 +329,8 @@ class Lifecycle:
         self.call(record, calls.LOCATE, then=partial(self._on_location, record))
 
     def _open(self, record: ActorRecord) -> None:
-        """Safe to repeat: an actor that is still opening answers when it has finished."""
+        """Open the actor. This is safe to repeat: an actor that is still opening answers when it has
+        finished."""
         record.open_again_at = inf
         self.call(record, calls.OPEN, then=partial(self._on_open, record))
 

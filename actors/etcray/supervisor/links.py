@@ -10,8 +10,8 @@ from etcray.supervisor.records import MemberRecord
 from etcray_storage.types import MemberId
 
 SILENT_SECONDS: Final = 3.0
-"""A member that owes the supervisor an answer for this long may be down, which says nothing about its links.
-A link has failed if the leader has heard nothing on it for this long, or its last call failed."""
+"""A member that leaves a poll unanswered for this long may be down, which says nothing about its links. A
+link has failed if the leader has received nothing on it for this long, or its last call failed."""
 BROKEN_SECONDS: Final = 5.0
 """A link is reported once it has failed for this long. A member that is down is silent before that."""
 
@@ -21,7 +21,7 @@ class Links:
 
     def __init__(self) -> None:
         self.broken: dict[str, list[str]] = {}
-        """By member: the members that it cannot reach."""
+        """For each member, the members that it cannot reach."""
         self._failing_since: dict[tuple[str, str], float] = {}
 
     def turn(self, members: Sequence[MemberRecord], now: float) -> None:

@@ -14,7 +14,8 @@ from math import inf
 from typing import Final, TypeVar
 
 GATEWAY_CALLS_PER_SECOND: Final = 32
-"""For each kind of call. Up to 16 gateways are polled twice a second, and 1,000 every 31 seconds."""
+"""The rate limit for each kind of call. Up to 16 gateways are polled twice a second, and 1,000 every 31
+seconds."""
 
 T = TypeVar("T")
 

@@ -34,7 +34,7 @@ class _Update(NamedTuple):
 
     method: Method[None]
     version: object
-    """Compared for equality."""
+    """The update is sent again when this value changes."""
     arguments: Callable[[], tuple[Any, ...]]
 
 
@@ -60,7 +60,7 @@ class Pusher:
         self._spec_store = spec_store
         self._histories = histories
         self._deliveries: dict[tuple[str, int], dict[Method[None], _Delivery]] = {}
-        """By actor name and generation."""
+        """The deliveries, by actor name and generation."""
         self._pace = Pace()
         self._urls: tuple[str, ...] = ()
         """Replaced only when they change, so that a thousand gateways' versions compare by identity."""
@@ -112,7 +112,7 @@ class Pusher:
             delivery.acknowledged, delivery.is_in_flight = version, False
 
     def _gateway_updates(self) -> Iterator[_Update]:
-        """They are the same for all gateways."""
+        """Yield the updates for the gateways, which are the same for all of them."""
         yield _Update(calls.SET_STREAMS, self._lifecycle.addresses_version, lambda: (self._addresses(),))
         if (urls := self._client_urls()) != self._urls:
             self._urls = urls
@@ -127,7 +127,7 @@ class Pusher:
             yield _Update(calls.SET_HISTORY_COPIES, version_of_copies, lambda: (handles,))
 
     def _updates(self, record: ActorRecord) -> Iterator[_Update]:
-        """For a member or a copy of the history."""
+        """Yield the updates for a member or a copy of the history."""
         spec, addresses = self._spec_store.spec, self._lifecycle.addresses_version
         if isinstance(record, MemberRecord) and record.pin is not None:
             yield _Update(calls.FENCE, addresses, lambda: (self._incarnations(),))

@@ -58,7 +58,7 @@ def _labels_of(metric: str) -> tuple[str, ...]:
 
 
 class RayMetrics:
-    """Not thread-safe."""
+    """Exports the cluster's metrics through Ray. Not thread-safe."""
 
     def __init__(self, api: Any) -> None:
         """`api` is `ray.util.metrics`."""

@@ -69,9 +69,9 @@ class ActorRecord(ABC):
         self.pin = pin
         """The machine where the actor runs, or last ran. None: on the supervisor's node."""
         self.home = pin
-        """The machine where it last opened."""
+        """The machine where the actor last opened its directory."""
         self.is_at_home = True
-        """False while it tries to open a directory that was found on another machine."""
+        """This is False while the actor tries to open a directory that was found on another machine."""
         self.directory = ""
         """The actor's data directory, if any. The actor runs on the node that has it."""
         self.placed_on = ""
@@ -81,7 +81,7 @@ class ActorRecord(ABC):
         self.search: DiskSearch | None = None
         """The search for a missing directory, until the actor has opened again."""
         self.gone_since: float | None = None
-        """Since when no live Ray node has its directory, by the supervisor's clock."""
+        """Since when no live Ray node has the actor's directory, by the supervisor's clock."""
         self.is_drained = False
         """Whether the node where the actor runs, or last ran, was drained."""
         self.place: Final = place
@@ -128,7 +128,7 @@ class ActorRecord(ABC):
         self.locate_again_at = self.open_again_at = inf
 
     def silent_seconds(self, now: float) -> float:
-        """For how long the actor has owed an answer. One that waits for its next poll is not silent."""
+        """Return how long a call to the actor has been unanswered. The time between polls does not count."""
         if not self.is_serving:
             return self.state.silent_seconds(now)
         return 0.0 if self.unanswered_since is None else now - self.unanswered_since

@@ -125,7 +125,8 @@ def observe(lifecycle: Lifecycle, status: ClusterStatus, facts: Facts | None) ->
 
 
 def _member_statuses(lifecycle: Lifecycle) -> list[MemberStatus]:
-    """Their hosts get the names that the status uses for nodes. An old status does not tell the time."""
+    """Return the members' statuses, with hosts named as in the cluster's status. The clock reading of an old
+    status is not used."""
     now = lifecycle.clock()
     return [
         msgspec.structs.replace(
@@ -168,8 +169,8 @@ def _authority_of(spec: ClusterSpec) -> str:
 
 
 def _are_there_for_clients(lifecycle: Lifecycle, spec: ClusterSpec) -> bool:
-    """With fixed gateways, all must serve. With one on each machine, one must serve, and each initial gateway
-    must have opened or failed."""
+    """Whether the gateways are ready for clients. With fixed gateways, all must serve. With one on each
+    machine, one must serve, and each initial gateway must have opened or failed."""
     gateways = [one for one in lifecycle.records.values() if isinstance(one, GatewayRecord)]
     if spec.gateway_plan is None:
         return all(gateway.is_serving for gateway in gateways)

@@ -31,7 +31,8 @@ EXIT_SECONDS: Final = 5.0
 
 
 class Runtime(Protocol):
-    """Handles are opaque. Futures fail with Ray's exceptions, and may complete on any thread."""
+    """The supervisor's interface to Ray. Handles are opaque. Futures fail with Ray's exceptions, and may
+    complete on any thread."""
 
     own_node: str
     """The ID of the supervisor's Ray node. Methods without a `node` act there."""
@@ -49,10 +50,11 @@ class Runtime(Protocol):
         """Ray's address, for `--address`."""
 
     def live_nodes(self) -> list[dict[str, Any]]:
-        """In the format of `ray.nodes()`."""
+        """Return the live nodes in the format of `ray.nodes()`."""
 
     def draining_nodes(self) -> frozenset[str]:
-        """Raises MissingNameError if this version of Ray cannot tell."""
+        """Return the nodes that are being drained. Raises MissingNameError if this Ray does not report
+        them."""
 
     def create_actor(self, record: ActorRecord, cluster: ClusterSpec, node: str) -> Any:
         """Return the new actor's handle. Raises ValueError if its name is still taken."""

@@ -47,7 +47,7 @@ REQUESTS_MAX: Final = 64
 NO_QUORUM: Final = "there is no quorum"
 _VERSION: Final = {"cluster_version", "hold_cluster_version"}
 _WITHOUT_LOG: Final = {*_VERSION, "quota_backend_bytes", "quota_prefix"}
-"""These get a cluster out of trouble, so they take effect even while they cannot be committed."""
+"""These settings are needed for recovery, so they take effect even while they cannot be committed."""
 
 
 @dataclass(eq=False)
@@ -57,7 +57,7 @@ class Request:
     options: str
     """See `config.settings.encode_changes`."""
     lines: list[str] = field(default_factory=list)
-    """What it has changed."""
+    """One line for each setting that the request has changed."""
     refusal: str = ""
     is_applied: bool = False
     waits_for: str = "the supervisor has not begun it"
@@ -65,7 +65,7 @@ class Request:
 
 
 class SettingsController:
-    """Only `submit` may be used outside the control loop."""
+    """Applies changes of settings. Only `submit` may be used outside the control loop."""
 
     def __init__(
         self, lifecycle: Lifecycle, spec_store: SpecStore, launched: ClusterSpec, note: Note

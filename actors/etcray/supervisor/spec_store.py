@@ -33,11 +33,11 @@ from etcray_storage.errors import DataDirectoryError
 COPIES_SECONDS: Final = 5.0
 """How long a restarted supervisor waits for the members' copies."""
 FIRST_VERSION: Final = 1
-"""Of the spec with which a launch creates or restores a cluster."""
+"""The version of the spec with which a launch creates or restores a cluster."""
 
 
 class SpecStore:
-    """Not thread-safe."""
+    """The only writer of the cluster's spec. Not thread-safe."""
 
     def __init__(self, runtime: Runtime, spec: ClusterSpec) -> None:
         self.spec = spec
@@ -131,7 +131,7 @@ class SpecStore:
             self._save()
 
     def require_directories(self, names: Collection[str]) -> None:
-        """These members must never start with an empty directory."""
+        """Record that these members must never start with an empty directory."""
         members = tuple(
             msgspec.structs.replace(member, joining=False) if member.name in names else member
             for member in self.spec.members

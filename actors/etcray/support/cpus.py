@@ -39,7 +39,7 @@ def _cgroups(root: Path) -> Iterator[Path]:
 
 
 def _quota(cgroup: Path) -> float:
-    """In CPUs; infinite if there is none, which v2 writes as `max` and v1 as -1."""
+    """Return the quota in CPUs; infinite if there is none, which v2 writes as `max` and v1 as -1."""
     for names in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):
         with suppress(OSError, ValueError):
             quota, period = (int(word) for name in names for word in (cgroup / name).read_text().split())

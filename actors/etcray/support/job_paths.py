@@ -25,12 +25,12 @@ _CACHE: Final = "Ray's package cache, which does not outlast the job"
 
 
 def is_cached(path: Path) -> bool:
-    """Whether it is in Ray's package cache, also through a symbolic link."""
+    """Whether the path is in Ray's package cache, also through a symbolic link."""
     return not _CACHES.isdisjoint(pairwise(Path(os.path.realpath(path)).parts))
 
 
 def is_object_url(location: str | os.PathLike[str]) -> bool:
-    """Whether it names a place in S3, GCS or Azure. Raises OptionsError for a URL that cannot be used."""
+    """Whether the location is in S3, GCS or Azure. Raises OptionsError for a URL that cannot be used."""
     text = os.fspath(location)
     scheme = urls.scheme_of(text)
     if scheme in urls.OBJECT_SCHEMES and not text.startswith(f"{scheme}://"):
@@ -55,12 +55,12 @@ def local(path: str | os.PathLike[str]) -> Path:
 
 
 def persistent_location(location: str | os.PathLike[str]) -> str:
-    """As `persistent_path`, but the URL of an object store stays as it is."""
+    """Resolve a path with `persistent_path`; return the URL of an object store unchanged."""
     return os.fspath(location if is_object_url(location) else persistent_path(location))
 
 
 def location_to_read(location: str | os.PathLike[str]) -> str:
-    """As `to_read`, but the URL of an object store stays as it is."""
+    """Resolve a path with `to_read`; return the URL of an object store unchanged."""
     return os.fspath(location if is_object_url(location) else to_read(location))
 
 

@@ -68,7 +68,7 @@ def _read_behind(file: Any, place: int) -> tuple[list[str], int]:
 
 
 def parse(line: str) -> Event | None:
-    """None if the line is not an event, such as a line written by an older etcray."""
+    """Parse a log line. Returns None if it is not an event, such as a line written by an older etcray."""
     found = _LINE.fullmatch(line)
     if found is None:
         return None

@@ -19,6 +19,6 @@ class Periodic:
             pass
 
     def stop(self) -> None:
-        """No call is running or will follow when this returns. Idempotent."""
+        """Stop the calls, and wait for a running one. Calling this twice is harmless."""
         self._stopped.set()
         self._thread.join()

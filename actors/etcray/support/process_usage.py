@@ -21,7 +21,7 @@ class ProcessUsage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     virtual_bytes: int
     cpu_seconds: float
     started_at: float
-    """Seconds since 1970."""
+    """The start time, in seconds since 1970."""
     open_files: int
     open_files_max: int
 

@@ -112,7 +112,7 @@ class Process:
     __slots__ = ("_started", "file", "id")
 
     def __init__(self, process_id: int) -> None:
-        """Raises ProcessLookupError if it is gone."""
+        """Raises ProcessLookupError if the process has exited."""
         self.id = process_id
         self._started = process_started(process_id)
         self.file = _open_pidfd(process_id)
@@ -125,7 +125,7 @@ class Process:
         return process_lives(self.id, self._started)
 
     def kill(self) -> None:
-        """Idempotent."""
+        """Kill the process, unless it has already exited."""
         if self.lives:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self.id, signal.SIGKILL)
@@ -170,7 +170,7 @@ class ProcessWatch:
         return True
 
     def forget(self, name: str) -> None:
-        """Idempotent."""
+        """Stop watching this process, if it is watched."""
         process = self._watched.pop(name, None)
         if process is not None:
             if process.file is not None:

@@ -32,7 +32,7 @@ _BYTES: Final = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
 def with_fields(stored: S, **given: Any) -> S:
-    """`stored` with these fields changed. None keeps a field, and OFF resets it to its default."""
+    """Return `stored` with these fields changed. None keeps a field, and OFF resets it to its default."""
     defaults = {field.name: field.default for field in msgspec.structs.fields(stored)}
     new = {name: defaults[name] if one == OFF else one for name, one in given.items() if one is not None}
     return msgspec.structs.replace(stored, **new)
@@ -70,7 +70,7 @@ def parse_bytes(text: str) -> int:
 
 
 def parse_count(text: str) -> int:
-    """A plain number. Raises OptionsError."""
+    """Parse a plain number. Raises OptionsError."""
     if not text.strip().isdecimal():
         raise OptionsError(f"{text!r} is not a whole number, such as 1000000")
     return int(text)

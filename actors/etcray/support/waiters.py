@@ -22,7 +22,7 @@ class Waiter(Generic[T]):
 
     def __init__(self) -> None:
         self.value: T | None = None
-        """None after the wait means that it timed out or was aborted (leadership lost, member stopping)."""
+        """The result. After the wait, None means a timeout or an abort (leadership lost, member stopping)."""
         self._lock = threading.Lock()
         self._lock.acquire()
         self._then: Callable[[], None] | None = None
@@ -47,7 +47,7 @@ class Waiter(Generic[T]):
 
     @property
     def is_resolved(self) -> bool:
-        """For polling. It is False again after `wait`, which takes the lock."""
+        """Whether a result is ready, for polling. It is False again after `wait`, which takes the lock."""
         return not self._lock.locked()
 
     def wait(self, timeout_seconds: float) -> T | None:

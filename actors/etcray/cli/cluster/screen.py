@@ -42,7 +42,7 @@ STYLES: Final = {Severity.CRITICAL: "bold red", Severity.WARNING: "yellow", Seve
 
 
 class Screen(Protocol):
-    """Where `up` shows its progress. `close` is called once, last."""
+    """The display of `up`'s progress. `close` is called once, last."""
 
     def step(self, text: str) -> None: ...
 

@@ -48,10 +48,10 @@ TITLES: Final = ("prefix", "writes/s", "bytes/s", "watchers", "keys", "size", "w
 
 
 class Row(NamedTuple):
-    """One prefix."""
+    """The rates and totals of one prefix."""
 
     prefix: str | None
-    """Empty for all keys, None for keys that are not text."""
+    """The prefix is empty for all keys, and None for keys that are not text."""
     writes_per_second: float = 0.0
     bytes_per_second: float = 0.0
     watchers: int = 0
@@ -99,7 +99,7 @@ class _Health:
         return self._conditions
 
     def print_changes(self) -> None:
-        """They go to standard error, so that scripts get only the rows."""
+        """Print changed conditions on standard error, so that scripts get only the rows."""
         before = self._conditions
         for line in condition_changes(before, self.conditions()):
             typer.echo(harmless(line), err=True)

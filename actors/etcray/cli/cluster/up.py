@@ -286,5 +286,5 @@ class _ChildOutput:
 
     @property
     def problem(self) -> str:
-        """Its error message, or what it printed if it crashed before its first step."""
+        """Return the command's error message, or its output if it crashed before its first step."""
         return "\n".join(self._withheld).strip()

@@ -128,7 +128,8 @@ def _kubernetes_notes(rows: list[dict[str, Any]], at: ClientOptions, stale: bool
 
 
 def changed_fields(old: bytes | None, new: bytes | None, *, full: bool) -> str:
-    """For the end of a line of `log`. Empty unless both are Kubernetes objects that are not shown in full."""
+    """Summarise the changed fields for a line of `log`. The result is empty unless both values are Kubernetes
+    objects that are not shown in full."""
     if full or not (_kubernetes_object(old, 0) and _kubernetes_object(new, 0)):
         return ""
     compared = compare(_as_kubectl_shows(old, 0), _as_kubectl_shows(new, 0), is_object=True, whole=False)
@@ -140,7 +141,7 @@ def changed_fields(old: bytes | None, new: bytes | None, *, full: bool) -> str:
 
 
 def field_lines(field: Field) -> list[str]:
-    """`spec.replicas: 2 → 0`, or the path and then the lines that differ."""
+    """Format a changed field as `spec.replicas: 2 → 0`, or as its path and the lines that differ."""
     if field.lines is not None:
         return [f"{field.path}:", *(f"  {line}" for line in field.lines)] if field.path else field.lines
     if not field.path and field.change != "changed":

@@ -42,7 +42,7 @@ def restore(key_at_revision: str, at: ClientOptions, *, dry_run: bool, delete: b
 
 
 def parse(text: str) -> tuple[bytes, int]:
-    """KEY@REVISION; the key may contain @. Raises OptionsError."""
+    """Parse KEY@REVISION; the key may contain @. Raises OptionsError."""
     key, separator, revision = text.rpartition("@")
     if not separator or not key or not revision.isdecimal() or int(revision) < 1:
         raise OptionsError(f"expected KEY@REVISION, such as /config/size@42, not {text!r}")

@@ -127,7 +127,8 @@ def range_from(parameters: Parameters) -> RangeArguments:
 
 
 def put_from(parameters: Parameters, *, standard_input: bool) -> PutArguments:
-    """With `standard_input`, a missing value is read from there. Raises OptionsError."""
+    """Parse the arguments of a put. With `standard_input`, a missing value is read from it. Raises
+    OptionsError."""
     lease = lease_id_from(parameters["lease"])
     if lease and parameters["ignore_lease"]:
         raise OptionsError("--lease and --ignore-lease are mutually exclusive")
@@ -160,7 +161,7 @@ def delete_from(parameters: Parameters) -> DeleteArguments:
 
 
 def operation_from(line: str, read_line: ReadLine) -> Operation:
-    """One line of a transaction. Raises OptionsError."""
+    """Parse one line of a transaction. Raises OptionsError."""
     try:
         verb, *words = split_operation(line)
     except ValueError as error:

@@ -34,7 +34,7 @@ def make(directory: str | None, at: Running, keep: int | None = None, *, take_ov
 
 
 def check(directory: str | None, at: Running) -> None:
-    """Reads every byte. Raises CommandFailedError if there is damage, or no backup."""
+    """Verify every byte of the backups. Raises CommandFailedError if there is damage, or no backup."""
     from etcray_storage.backup.directories import open_directory
     from etcray_storage.backup.generations import Generations
     from etcray_storage.backup.manifests import check_backups, damaged_manifest, name_of

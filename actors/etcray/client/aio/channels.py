@@ -250,7 +250,7 @@ class _LoopConnections:
 
     def __init__(self) -> None:
         self.newest: dict[str, asyncio.Task[Connection | CallError]] = {}
-        """By endpoint. Concurrent callers wait for the same connection attempt."""
+        """The latest connection attempt for each endpoint. Concurrent callers wait for the same attempt."""
         self.opened: set[Connection] = set()
         """Also those that still wait for the preface, or finish their calls after a GOAWAY."""
         self.login_lock = asyncio.Lock()

@@ -34,7 +34,7 @@ class AsyncWatchStream:
 
 
 class _LoopStream:
-    """It is opened for the first watch, and dropped after the last."""
+    """An event loop's watch stream. It is opened for the first watch, and dropped after the last."""
 
     def __init__(self, channels: AsyncChannels, endpoints: EndpointRotation) -> None:
         self.hub = ClientWatches(random.Random(), has_user=channels.has_user)
@@ -117,7 +117,7 @@ class AsyncWatch(ProcessBound):
         super().__init__()
         self._streams = stream
         self._loop: asyncio.AbstractEventLoop | None = None
-        """None until it is started."""
+        """The loop is None until the stream is started."""
         self._timeout = timeout
         self._state = WatchState(key, range_end, options)
         self._changed = asyncio.Event()

@@ -130,7 +130,7 @@ class Mirror:
         self._cluster_id = 0
         self._pairs: dict[bytes, KeyValue] = {}
         self._sorted_keys: list[bytes] | None = None
-        """None after a key was created or deleted."""
+        """The keys in order; None after a key was created or deleted."""
 
     def get(self, key: bytes) -> KeyValue | None:
         with self._lock:

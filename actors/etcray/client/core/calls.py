@@ -34,7 +34,7 @@ class Call(Generic[Result]):
     request: bytes
     read_answer: Callable[[bytes], Result]
     writes: bool
-    """True if sending it twice could change the store twice."""
+    """Whether sending the call twice could change the store twice."""
 
 
 def _call(

@@ -21,7 +21,7 @@ class HasFile(Protocol):
     """A socket, or an object that wraps one."""
 
     def fileno(self) -> int:
-        """-1 if it is closed."""
+        """Return the descriptor, or -1 if the socket is closed."""
 
 
 class Resettable(Protocol):
@@ -33,7 +33,7 @@ PARENT: Final = "the parent process"
 """The wording for error messages."""
 
 _generation = 0
-"""How many forks lie between the first process and this one."""
+"""The number of forks between the first process and this one."""
 _files: Final[WeakSet[HasFile]] = WeakSet()
 _clients: Final[WeakSet[Resettable]] = WeakSet()
 
@@ -61,7 +61,7 @@ class ProcessBound:
 
 
 Belonging: Final = ProcessBound
-"""Its name in pickles of 7824fbb."""
+"""Pickles of 7824fbb use this name for `ProcessBound`."""
 
 
 def _reset_state() -> None:

@@ -149,7 +149,7 @@ class Http2:
 
     @property
     def is_idle(self) -> bool:
-        """No call and no ping is under way."""
+        """Whether no call and no ping is under way."""
         return not self._calls and self._pinged_at is None
 
     @property

@@ -61,7 +61,7 @@ class Identity:
         self.user = user
         self._password = Secret(password)
         self._token: Secret | None = None
-        """None: a login is needed. Empty: auth is disabled."""
+        """The token is None if a login is needed, and empty if authentication is disabled."""
         self._failure: CallError | None = None
         """The error of the last login."""
         self.logins = 0

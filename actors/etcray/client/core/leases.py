@@ -51,13 +51,13 @@ class OwnedLease(ProcessBound):
         self.ttl = ttl
         """Seconds that the server granted."""
         self.deadline = deadline
-        """When it expires without a renewal, on this process's monotonic clock."""
+        """When the lease expires without a renewal, on this process's monotonic clock."""
         self.is_abandoned = False
-        """Set it to stop the renewals. Unlike `revoke`, that is safe in a finalizer."""
+        """Setting this stops the renewals. Unlike `revoke`, that is safe in a finalizer."""
         self.has_standby = False
         """Another process renews it too, so `deadline` may pass, and only the server can say it is lost."""
         self.is_released = False
-        """This process has begun to revoke it, so its end is no loss."""
+        """This process has begun to revoke the lease, so its end is not reported as a loss."""
         self._on_lost: list[OnLost] = []
 
     def has_ended(self, now: float) -> bool:

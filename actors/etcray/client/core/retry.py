@@ -69,7 +69,7 @@ class Listing(NamedTuple):
     """The gateways of a cluster at one time."""
 
     endpoints: tuple[str, ...]
-    """The nearest first."""
+    """The endpoints, nearest first."""
     has_local: bool
     """Whether the first endpoint is on this machine."""
 

@@ -18,7 +18,7 @@ SECURE_CONNECT_SECONDS_MAX: Final = 4.0
 STREAM_CONNECT_SECONDS_MAX: Final = 5.0
 """The connect timeout, including name resolution, for calls without a deadline."""
 UNACKNOWLEDGED_MILLISECONDS_MAX: Final = 5_000
-"""TCP_USER_TIMEOUT: the peer then counts as gone, and the next call reconnects."""
+"""The value of TCP_USER_TIMEOUT. After this time the connection is dropped, and the next call reconnects."""
 _UNIX: Final = "unix:"
 SECURE: Final = "https://"
 

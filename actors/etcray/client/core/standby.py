@@ -30,7 +30,7 @@ class _Lease(Protocol):
 
 
 class _Standby:
-    """The parent's side."""
+    """The parent process's handle of the standby process."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -20,7 +20,8 @@ OVERDUE_SHARE: Final = 0.6
 CLIENTS_MAX: Final = 64
 
 Report = list[tuple[bytes, int, int, float]]
-"""For each lease: how to connect, its id, its TTL, and its deadline on the machine's monotonic clock."""
+"""A report has, for each lease: how to connect, its id, its TTL, and its deadline on the machine's monotonic
+clock."""
 
 
 @lru_cache(CLIENTS_MAX)

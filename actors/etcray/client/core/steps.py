@@ -40,7 +40,7 @@ TXN_OPS_MAX: Final = 128
 """etcd's default limit of operations in a transaction. For a nested transaction, the length of its parent's
 longest list is subtracted from the limit."""
 BATCH_ITEMS_MAX: Final = 100
-"""Items in one transaction."""
+"""The most items in one transaction."""
 RETRY_TIMEOUTS: Final = 6
 """A request is retried for this many times the client's timeout."""
 RETRY_PAUSE_SECONDS: Final = 0.05
@@ -210,7 +210,7 @@ def repeatable(call: calls.Call[T]) -> calls.Call[T]:
 
 
 def commit(context: Context, parts: TxnParts) -> Steps[tuple[TxnResult, bool]]:
-    """As `send`; also returns whether an earlier copy may have been applied."""
+    """Commit like `send`, and also return whether an earlier copy of the request may have been applied."""
     call = calls.txn(parts.request())
     return (yield from _attempts(context, lambda _: call))
 
@@ -279,7 +279,7 @@ class Applied:
     succeeded: bool
     revision: int
     responses: tuple[OperationResult, ...] | None
-    """None if the answer was lost, and the outcome is known from the receipt."""
+    """The responses are None if the reply was lost, and the outcome is known from the receipt."""
 
 
 def once(

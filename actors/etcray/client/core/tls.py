@@ -37,7 +37,7 @@ class Tls:
         self._options = options
         self._lock = threading.Lock()
         self._contexts: dict[str, Renewed] = {}
-        """By ALPN protocol."""
+        """The contexts, by ALPN protocol."""
 
     def check(self) -> None:
         """Raises TlsFileError, a ValueError, for an unusable file."""

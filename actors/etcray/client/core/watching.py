@@ -50,7 +50,7 @@ WATCH_QUEUE_EVENTS_MAX: Final = 8_192
 """Events of one watch that its consumer has not taken; above it the watch is paused at the server."""
 
 WATCH_QUEUE_BYTES_MAX: Final = 16 * MIB
-"""Bytes of those events; a single larger batch is taken when no other waits."""
+"""The size limit of a watch's queued events. A single larger batch is accepted if the queue is empty."""
 
 
 METHOD: Final = "/etcdserverpb.Watch/Watch"
@@ -175,11 +175,11 @@ class WatchState:
         self.next_revision = options.get("start_revision", 0)
         """The first revision that the consumer may still lack; 0 until the server said what "now" is."""
         self.was_created = False
-        """True once a server has accepted it: from then on, nothing is missed."""
+        """Whether a server has accepted the watch. From then on, no event is missed."""
         self.is_resumable = True
         """If False, the watch ends with the stream on which it was accepted."""
         self.was_denied = False
-        """Whether it was denied once. The first denial is retried with a new token."""
+        """Whether the watch was denied once. The first denial is retried with a new token."""
         self.error: EtcrayError | None = None
         self.changed: Callable[[], None] = _no_listener
         """Called when there is a new batch, state or error. The watch's owner sets it."""
@@ -295,7 +295,7 @@ class ClientWatches:
 
     @property
     def is_idle(self) -> bool:
-        """True if no watch is left: the stream can go."""
+        """Whether no watch is left, so that the stream can be closed."""
         return not self._watches
 
     def add(self, watch: WatchState) -> list[bytes]:

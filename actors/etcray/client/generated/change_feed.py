@@ -23,7 +23,8 @@ from etcray.client.sync.watch import Watch
 from etcray.client.values import Data, to_bytes
 
 PACE_SECONDS: Final = 0.2
-"""At least this long between two queries for live changes: a busy prefix must not occupy a SQL worker."""
+"""The minimum interval between queries for live changes, so that a busy prefix does not occupy a SQL
+worker."""
 RETRY_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 30.0
 """A feed without changes queries this often, so that retention does not overtake its position."""

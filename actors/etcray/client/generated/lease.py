@@ -37,7 +37,7 @@ class GrantedLease(OwnedLease):
         self.lost = Loss()
         self._client = client
         self._is_copy = False
-        """Whether it was unpickled. The original's process may have renewed it since."""
+        """Whether this lease was unpickled. The original's process may have renewed it since."""
 
     def keep_alive_once(self) -> int:
         """Renew the lease now and return the new TTL. Raises LeaseLostError if it no longer exists."""

@@ -179,7 +179,7 @@ def _pickler_class() -> Any:
             super().__init__(file, protocol=5)
             self.definitions = definitions
             self.classes: dict[tuple[Any, ...], type] = {}
-            """By the arguments of `load_class`."""
+            """The loaded classes, by the arguments of `load_class`."""
 
         def reducer_override(self, thing: Any) -> Any:
             if self.definitions is not None and ray_private.is_reference(thing):
@@ -204,7 +204,7 @@ def _pickler_class() -> Any:
 
 
 def _is_tensor_view(thing: Any) -> bool:
-    """Whether it is a part of a larger torch tensor, all of which torch would pickle."""
+    """Whether `thing` is a view of a larger torch tensor, all of which torch would pickle."""
     torch: Any = sys.modules.get("torch")
     if type(thing) is not getattr(torch, "Tensor", None) or thing.layout != torch.strided:
         return False

@@ -137,7 +137,7 @@ def move_all(
 def _move_prefix(
     context: Context, prefix: bytes, target: Callable[[KeyValue], tuple[bytes, bytes]]
 ) -> Steps[int]:
-    """One pass in key order."""
+    """Move the items under `prefix` as `target` says, in one pass in key order."""
     start, moved = prefix, 0
     while True:
         (page,) = yield from steps.read(context, Range(start, prefix_end(prefix), limit=BATCH_ITEMS_MAX))

@@ -47,11 +47,11 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
     items: tuple[Item, ...] = ()
     """The items of a pack. The fields below then apply to all of them."""
     attempts: int = 0
-    """Deliveries so far."""
+    """The number of deliveries so far."""
     is_last: bool = False
-    """While active: a failure makes it a dead letter."""
+    """Whether a failure of the current delivery makes the item a dead letter."""
     since: float = 0.0
-    """While active: the time of delivery on the consumer's clock."""
+    """The time of the current delivery, on the consumer's clock."""
     error: str = ""
     """Why the previous attempt failed."""
 

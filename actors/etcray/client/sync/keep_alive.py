@@ -111,7 +111,7 @@ class Owner:
         """A thread registers no callback."""
 
     def release(self) -> None:
-        """There is no callback to remove."""
+        """Do nothing: there is no callback to remove."""
 
     def was_interrupted(self, error: BaseException | None) -> bool:
         return False

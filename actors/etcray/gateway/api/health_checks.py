@@ -33,7 +33,7 @@ class IllError(Exception):
     """A check failed; the message says why, in etcd's words."""
 
     def __init__(self, reason: str, advice: str = "") -> None:
-        """`advice`: tells an operator which member has which problem, and what to do."""
+        """`advice` says which member has which problem, and what an operator should do."""
         super().__init__(reason)
         self.advice = advice
 

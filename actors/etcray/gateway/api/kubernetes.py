@@ -25,7 +25,7 @@ class _Question(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class KubernetesApi:
-    """With authentication enabled, the caller must be a user."""
+    """Decodes Kubernetes objects. With authentication enabled, the caller must be a user."""
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context

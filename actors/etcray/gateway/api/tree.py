@@ -20,7 +20,7 @@ from etcray_storage.mvcc.memory.children import end_of_prefix
 
 PATH: Final = "/tree"
 CHILDREN_MAX: Final = 1_000
-"""Children in one response."""
+"""The most children in one response."""
 
 
 class _Question(msgspec.Struct, forbid_unknown_fields=True):

@@ -21,7 +21,7 @@ from etcray_storage.commands import Right
 
 DEPTH_MAX: Final = 16
 PREFIXES_MAX: Final = 10_000
-"""Prefixes in one response. Those with the most watchers are kept."""
+"""The most prefixes in one response. Those with the most watchers are kept."""
 
 
 class Watchers(msgspec.Struct):

@@ -30,7 +30,7 @@ from etcray_storage.commands import By, Credentials, ReadKind, decode_credential
 from etcray_storage.errors import INVALID_AUTH_TOKEN, EtcdError
 
 TOKENS_MAX: Final = 100_000
-"""Verified tokens that one gateway caches. Above it, the oldest have to be verified again."""
+"""The most verified tokens that one gateway caches. Evicted tokens have to be verified again."""
 TOKEN_SECONDS: Final = 300
 """The default of `--auth-token-ttl`."""
 REPORT_SECONDS_MAX: Final = 5.0

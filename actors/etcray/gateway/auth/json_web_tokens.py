@@ -51,7 +51,7 @@ class _Header(msgspec.Struct):
 
 
 class _Claims(msgspec.Struct):
-    """As in etcd, a time of 0 is the same as none."""
+    """The claims of a JWT. As in etcd, a time of 0 is the same as none."""
 
     username: str
     revision: float
@@ -89,7 +89,7 @@ class JsonWebTokens:
         self._algorithm = _library().get_algorithm_by_name(self._method)
         private, public = options.get("priv-key", ""), options.get("pub-key", "")
         self._private: Any = None
-        """None: tokens are verified here and issued elsewhere."""
+        """The private key; None if this gateway only verifies tokens."""
         self._public: Any = None
         if self._method.startswith("HS"):
             self._private = self._public = _content(private)  # any bytes, as in etcd
@@ -124,7 +124,7 @@ class JsonWebTokens:
             raise OptionsError(f"--auth-token: {path} is not a key for {self._method}: {error}") from error
 
     def make(self, user: str, auth_revision: int) -> str | None:
-        """None if there is no private key."""
+        """Return a signed token, or None if there is no private key."""
         if self._private is None:
             return None
         header = {"alg": self._method, "typ": "JWT"}
@@ -188,7 +188,7 @@ def _options(setting: str) -> dict[str, str]:
 
 
 def _parse_ttl(text: str) -> float:
-    """A Go duration. Raises OptionsError."""
+    """Parse a Go duration. Raises OptionsError."""
     duration = text.strip().lower()
     if re.fullmatch(rf"\+?(?:{_DURATION_PART})+", duration):
         seconds = sum(float(n) * _UNIT_SECONDS[unit] for n, unit in re.findall(_DURATION_PART, duration))

@@ -37,7 +37,7 @@ THREADS: Final = 2
 """Checks that run at once."""
 FLOOD_WRONG_PASSWORDS: Final = 8
 FLOOD_SECONDS: Final = 10.0
-"""So many different wrong passwords within this time are a flood."""
+"""The window in which different wrong passwords are counted to detect a flood."""
 FLOOD_NICENESS: Final = 12
 """On a busy core, each thread gets a fifteenth of the share of a normal one."""
 REMEMBERED_MAX: Final = 10_000
@@ -63,7 +63,7 @@ class Passwords:
         self._wrong_at: deque[float] = deque(maxlen=FLOOD_WRONG_PASSWORDS)
         self._key = os.urandom(32)
         self._right: OrderedDict[str, bytes] = OrderedDict()
-        """By user, the digest of the right password."""
+        """The digest of each user's verified password."""
         self._wrong: OrderedDict[bytes, None] = OrderedDict()
         self._checks: dict[bytes, asyncio.Task[bool]] = {}
         """The password checks that are delayed or running, by digest."""

@@ -22,7 +22,7 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
     credentials: int
     """See `commands.Credentials`."""
     made_at: float
-    """Seconds since 1970."""
+    """The time of issue, in seconds since 1970."""
 
 
 _decode: Final = msgspec.msgpack.Decoder(Claim).decode
@@ -35,7 +35,7 @@ def make_token(secret: bytes, claim: Claim) -> str:
 
 
 def read_token(secret: bytes, token: str) -> Claim | None:
-    """None unless `make_token` returned exactly this text for this secret."""
+    """Return the token's claim, or None unless `make_token` returned exactly this text for this secret."""
     letters = token.partition(".")[0]
     if not secret or not letters.isascii():
         return None

@@ -44,13 +44,13 @@ _GUARDS: Final = (
 
 @cache
 def _files() -> dict[str, Path]:
-    """By URL path. No other file can be requested."""
+    """Return the console's files by URL path. No other file can be requested."""
     found = {PATH + path.relative_to(_FILES).as_posix(): path for path in _FILES.rglob("*.*")}
     return {"/": _FILES / "index.html", **found}
 
 
 def find_page(request: HttpRequest) -> HttpResponse | None:
-    """None if the console has no such file."""
+    """Return the requested file, or None if the console has no such file."""
     path = _files().get(request.target.partition("?")[0])
     if path is None:
         return None

@@ -134,7 +134,7 @@ class CallStream(Stream, Limited):
         self.shared = shared
         self._inflate = inflate
         self._deframer: Deframer | None = None
-        """Made when it is needed: most requests arrive in one piece."""
+        """The deframer is created on demand, because most requests arrive in one piece."""
         self.task: asyncio.Task[None] | None = None
         self.head_sent = False
         self._incomplete_bytes = 0

@@ -46,7 +46,7 @@ class Router(SharedCallState):
         tallies: dict[str, Tally] | None = None,
         audit: Audit | None = None,
     ) -> None:
-        """`tallies`: those of another router, to share its counters."""
+        """Pass another router's `tallies` to share its counters."""
         super().__init__(admission, audit)
         self._plain = plain
         self.exchange: ExchangeFinder = _no_exchange
@@ -54,10 +54,10 @@ class Router(SharedCallState):
         self.origins = Origins()
         self._services: set[str] = set()
         self.unary_handlers: dict[str, UnaryHandler] = {}
-        """All unary methods, the direct ones too."""
+        """The handlers of all unary methods, including the direct ones."""
         self.direct_handlers: dict[str, DirectHandler] = {}
         self.stream_handlers: dict[str, StreamHandler] = {}
-        """All streaming methods, the direct ones too."""
+        """The handlers of all streaming methods, including the direct ones."""
         self.direct_stream_handlers: dict[str, DirectStreamHandler] = {}
         self.tallies: dict[str, Tally] = {} if tallies is None else tallies
         """The counters of each method, by path."""

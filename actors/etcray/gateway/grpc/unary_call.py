@@ -89,7 +89,7 @@ class Responder:
 
 UnaryHandler = Callable[[bytes, Call], Awaitable[bytes]]
 DirectHandler = Callable[[bytes, Responder], None]
-"""Returns at once. Raises `EtcdError` for a request that is refused at once."""
+"""A handler that does not block. It raises `EtcdError` to refuse a request immediately."""
 
 
 def awaited(handler: DirectHandler) -> UnaryHandler:

@@ -49,7 +49,7 @@ class HeaderDecoder:
 
     def __init__(self) -> None:
         self._table: Fields = []
-        """The newest first."""
+        """HPACK's dynamic table, newest entry first."""
         self._bytes: i64 = 0
         self._bytes_max: i64 = TABLE_BYTES_MAX
         self.is_steady = False

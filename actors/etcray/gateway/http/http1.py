@@ -38,7 +38,7 @@ class Http1:
         self._decoder: H1BodyDecoder | None = None
         self._body: list[bytes] = []
         self._body_bytes = 0
-        """Counted by `Application.hold`."""
+        """The size of the buffered body, as counted by `Application.hold`."""
         self._too_large = 0
         """See `HttpRequest`."""
         self._answering: asyncio.Task[None] | None = None

@@ -77,7 +77,7 @@ class Application:
 
 @final
 class Http2(Http2Writer):
-    """One connection."""
+    """The reading half of an HTTP/2 connection."""
 
     def __init__(self, owner: ConnectionWriter, application: Application) -> None:
         super().__init__(owner)
@@ -266,7 +266,7 @@ class Http2(Http2Writer):
         return fields
 
     def _read_head(self, number: int, block: bytes) -> RequestHead | None:
-        """None if the request is refused for its header fields."""
+        """Decode a request head. Returns None if the request is refused for its header fields."""
         fields = self._decode(block)
         too_large = self._decoder.is_too_large
         head = None if too_large else self._head_cache.read(fields, self._decoder.list_bytes)
@@ -408,7 +408,7 @@ class Http2(Http2Writer):
 
 
 def _without_padding(data: bytes, start: i64, after: i64) -> tuple[i64, i64]:
-    """Where the content begins and ends."""
+    """Return the start and end offsets of a frame's content."""
     if start < after:
         padding: i64 = data[start]
         start += 1

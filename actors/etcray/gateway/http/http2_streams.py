@@ -38,8 +38,8 @@ RATE_SECONDS: Final = 10.0
 
 @final
 class RateLimit:
-    """At most `count_max` events in each period of `RATE_SECONDS`. A limit on the total would sooner or later
-    end every connection that stays open for months."""
+    """Allows at most `count_max` events in each period of `RATE_SECONDS`. A limit on the total would sooner
+    or later end every connection that stays open for months."""
 
     def __init__(self, count_max: int) -> None:
         self._count_max = count_max
@@ -47,7 +47,7 @@ class RateLimit:
         self._period_end = 0.0
 
     def allows(self, now: float) -> bool:
-        """Count one more event."""
+        """Count an event, and return whether it is within the limit."""
         if not self._count or now >= self._period_end:
             self._count, self._period_end = 0, now + RATE_SECONDS
         self._count += 1
@@ -172,7 +172,7 @@ class Http2Writer:
         self.opens_whole = False
         """The stream that is being opened has no body."""
         self.closing = False
-        """There are no new streams; the connection ends when the last one does."""
+        """Whether new streams are refused. The connection then ends with its last stream."""
         self._faults = RateLimit(FAULTS_MAX)
         self.encoder = HeaderEncoder()
         self.receive_window: i64 = CONNECTION_WINDOW_BYTES
@@ -362,8 +362,8 @@ class Http2Writer:
                 self.schedule_flush()
 
     def give_back(self, count: i64) -> None:
-        """Release bytes of the connection's window. The client is told once that at least doubles what it
-        has left: a fixed threshold is never reached while stalled streams hold most of the window."""
+        """Release bytes of the connection's window. A WINDOW_UPDATE is sent once it at least doubles the
+        client's window: a fixed threshold is never reached while stalled streams hold most of the window."""
         self._released_bytes += count
         if self._released_bytes >= self.receive_window and self._released_bytes > 0:
             self.write_number(frames.WINDOW_UPDATE, 0, self._released_bytes)

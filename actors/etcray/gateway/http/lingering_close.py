@@ -29,10 +29,10 @@ class LingeringClose:
             self._owner.start_timer()
 
     def connection_lost(self) -> None:
-        """Nothing to release."""
+        """Do nothing: there is nothing to release."""
 
     def flush(self) -> None:
-        """Nothing is written any more."""
+        """Do nothing: a closing connection writes no more."""
 
     def shut_down(self) -> None:
         self._owner.close()

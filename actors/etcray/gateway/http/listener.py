@@ -21,7 +21,7 @@ from etcray.protocol.spec import endpoint_of
 from etcray_storage.errors import ListenError
 
 CONNECTIONS_MAX: Final = 16_384
-"""Client connections of one gateway; one more is closed at once."""
+"""The most client connections of one gateway. Further ones are closed at once."""
 
 
 HEAD_SECONDS_MAX: Final = 30.0
@@ -50,7 +50,7 @@ class Traffic:
         self.refused: Counter[str] = Counter()
         """Refused connections, by reason."""
         self.refused_peers: dict[str, list[str]] = {}
-        """By reason, the first addresses that were refused since that reason was last logged."""
+        """The first addresses that were refused for each reason since that reason was last logged."""
         self.unauthenticated: dict[Connection, None] = {}
         """Connections that were not authenticated when last checked, oldest first."""
         self.when_crowded: Callable[[], bool] = lambda: False
@@ -92,7 +92,7 @@ class Connection(asyncio.Protocol):
         self._reading_held = False
         """The protocol has paused reading."""
         self._writable: asyncio.Future[None] | None = None
-        """What `drained` waits for."""
+        """The future that `drained` waits for."""
         self.stopping = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -230,7 +230,7 @@ class HttpServer:
     def __init__(
         self, application: Application, traffic: Traffic | None = None, tls: ServerTls | None = None
     ) -> None:
-        """`traffic`: shared by all ports of a gateway."""
+        """`traffic` is shared by all ports of a gateway."""
         self._application = application
         self.traffic = traffic or Traffic()
         self._tls = tls

@@ -36,14 +36,14 @@ class HttpResponse(msgspec.Struct, frozen=True):
 
     status: int
     content_type: str
-    """Empty: there is no content."""
+    """The type is empty if there is no content."""
     body: bytes
     allow: str = ""
     """The path's allowed methods, for status 405."""
     headers: tuple[tuple[str, str], ...] = ()
     """Further header fields, with lower-case names."""
     is_shared: bool = True
-    """Whether it gets CORS headers, so that pages of allowed origins can read it: see `origins`."""
+    """Whether the response gets CORS headers, so that pages of allowed origins can read it: see `origins`."""
     chunks: AsyncGenerator[bytes, None] | None = None
     """Further pieces, each sent when it is ready. The receiver of the response must close this, even if the
     client has left.

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 from etcray.gateway.http.messages import Headers, HttpResponse
 
 PRIVATE: Final = "private"
-"""In a list of origins: the same machine, and private networks."""
+"""In a list of origins, this word stands for the same machine and private networks."""
 ANY: Final = "*"
 
 _OWN_SITES: Final = (b"same-origin", b"same-site")

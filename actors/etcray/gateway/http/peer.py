@@ -14,10 +14,10 @@ class Peer:
 
     def __init__(self, address: str = "", common_name: str = "") -> None:
         self.address = address
-        """Without the port."""
+        """The client's address, without the port."""
         self.common_name = common_name
-        """From the client's certificate. Empty without a certificate or a common name."""
+        """The common name in the client's certificate; empty if there is none."""
         self.is_known = bool(common_name)
         """The client has authenticated."""
         self.is_monitor = False
-        """Its last plain request was a scrape or a health check."""
+        """Whether the client's last plain request was a scrape or a health check."""

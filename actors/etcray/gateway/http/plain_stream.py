@@ -28,7 +28,7 @@ class PlainStream(Stream):
         self._peer = connection.peer
         self._body = bytearray()
         self._held_bytes = 0
-        """Counted by `Application.hold`."""
+        """The size of the buffered body, as counted by `Application.hold`."""
         self._received_bytes = 0
         self._task: asyncio.Task[None] | None = None
 

@@ -70,7 +70,7 @@ class HeadCache:
         self._known: dict[tuple[object, ...], RequestHead] = {}
 
     def read(self, fields: Fields, size: int) -> RequestHead | None:
-        """As `read_head`. `size`: of the fields, in bytes."""
+        """Parse like `read_head`, using the cache. `size` is the size of the fields in bytes."""
         place = len(fields) - 1
         while place >= 0 and fields[place][0] != _TIMEOUT:
             place -= 1

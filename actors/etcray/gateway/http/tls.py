@@ -35,7 +35,7 @@ NOT_ALLOWED: Final = "TLS: client certificate authentication failed; it names no
 
 
 def _reason(error: ssl.SSLError) -> str:
-    """For the log: OpenSSL's name for a failed handshake, and whose certificate is at fault."""
+    """Describe a failed handshake for the log: OpenSSL's reason, and whose certificate is at fault."""
     name = error.reason or type(error).__name__
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"TLS: {name}: client certificate rejected: {error.verify_message}"
@@ -99,7 +99,7 @@ class SecureConnection(asyncio.Protocol):
         self._on_refused = on_refused
         self._server = server
         self._allowed_hosts = server.settings.allowed_hostnames
-        """Empty: any."""
+        """The host names that a client's certificate may have; empty if any is allowed."""
         self._queue = queue
         self._address = ""
         self._loop = asyncio.get_running_loop()

@@ -21,7 +21,7 @@ PROBES: Final = 3
 SILENT_SECONDS: Final = 60.0
 """How long a client with unacknowledged data may stay silent."""
 POLL_SECONDS: Final = 15.0
-"""How often connections are checked for that."""
+"""How often connections are checked for silent clients."""
 
 _INFO: Final = struct.Struct("BxBB52xI")
 """The fields that are read from Linux's `struct tcp_info`: the state, the retransmissions and the probes

@@ -191,7 +191,7 @@ _WRITTEN_AS_STRING: Final = (FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UI
 
 _Reader = Callable[[Any], Any]
 _Writer = Callable[[Any], Any] | None
-"""None: the value is written as it is (bytes become base64 in the end)."""
+"""Converts a field's value for JSON. With None the value is written unchanged, and bytes become base64."""
 
 
 class MessageCodec:
@@ -201,7 +201,7 @@ class MessageCodec:
         self._type: type[Message] = GetMessageClass(descriptor)
         self._descriptor = descriptor
         self._readers: dict[str, tuple[str, _Reader]] = {}
-        """By each name that a field may have."""
+        """The field readers, by every accepted spelling of a field's name."""
         self._writers: dict[int, tuple[str, _Writer]] = {}
 
     def compile(self) -> None:

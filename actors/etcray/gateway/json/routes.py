@@ -32,4 +32,4 @@ ROUTES: Final = {
     for grpc_path, method in METHODS.items()
     for path in method.rpc.json.split()
 }
-"""By path."""
+"""The routes, by HTTP path."""

@@ -72,7 +72,7 @@ def _ended(tally: Tally, code: Code) -> int:
 
 
 def add_conditions(page: Page, conditions: Sequence[Condition]) -> None:
-    """These describe the whole cluster, as this gateway learns it."""
+    """Add the conditions of the whole cluster, as far as this gateway knows them."""
     named = [
         (labels(name=one.name, severity=one.severity, subject=one.subject, host=one.host), one.since_ms)
         for one in conditions

@@ -42,7 +42,7 @@ class MetricsPages:
     """Serves the metrics routes of one gateway."""
 
     conditions: Callable[[], Awaitable[Sequence[Condition]]]
-    """Set it before the first request."""
+    """The source of the cluster's conditions. It must be set before the first request."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class MetricsPages:
         counters: Callable[[], GatewayCounters],
     ) -> None:
         self.cluster_name = ""
-        """For a label of all targets."""
+        """The cluster's name, which labels all targets."""
         self._context = context
         self._sql = sql
         self._tallies = tallies
@@ -61,7 +61,7 @@ class MetricsPages:
         self._counters = counters
 
     async def handle(self, request: HttpRequest, member: MemberId = NOBODY) -> HttpResponse:
-        """`member`: set if the request came to that member's port."""
+        """Serve a metrics page. `member` is set if the request came to that member's port."""
         kind, _, which = request.target.partition("?")[0].removeprefix(PATH).strip("/").partition("/")
         page = Page()
         try:

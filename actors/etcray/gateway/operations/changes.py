@@ -47,7 +47,7 @@ class ChangeRequest(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_
     voters: int = 0
     """For `resize`: 1, 3, 5 or 7."""
     dry_run: bool = False
-    """Only say what would be done."""
+    """If set, the planned steps are returned, and nothing is changed."""
 
 
 def decode_change(body: bytes) -> ChangeRequest:

@@ -58,13 +58,13 @@ class Feed:
     """The cluster status feed of one gateway."""
 
     conditions: Callable[[], Awaitable[Sequence[Condition]]]
-    """Set it before the first request."""
+    """The source of the cluster's conditions. It must be set before the first request."""
 
     def __init__(
         self, context: ServiceContext, tallies: Mapping[str, Tally], counters: Callable[[], GatewayCounters]
     ) -> None:
         self.supervisor: SupervisorChannel | None = None
-        """None if the gateway runs without a supervisor."""
+        """The channel is None if the gateway runs without a supervisor."""
         self.logs: Callable[[ClusterStatus, Callable[[], ClusterStatus]], Lines] | None = None
         """Takes the current status and a function that returns later ones. Returns a reader of the cluster's
         logs.

@@ -54,11 +54,11 @@ def following(before: Sample | None, now: Sample) -> Sample:
 
 class LatencyView(msgspec.Struct, frozen=True, kw_only=True):
     stage: str
-    """`call`: from its arrival to its answer at this gateway; `log`: a synced write to a member's log;
-    `peer`: from the leader to another member and back; `tables`: a write to the tables, for which nobody
-    waits"""
+    """The stage is `call` (from arrival to response at this gateway), `log` (a synced write to a member's
+    log), `peer` (a round trip from the leader to a member), or `tables` (a background write to the
+    tables)."""
     what: str
-    """The call, or the member."""
+    """The RPC's name for the stage `call`, and a member's name for the other stages."""
     times: int
     median_ms: float
     p99_ms: float

@@ -28,7 +28,7 @@ from etcray_storage.errors import Code, EtcdError
 
 BODY_BYTES_MAX: Final = 4096
 CHANGES_MAX: Final = 4
-"""Concurrent changes through one gateway. Each holds a thread of the supervisor."""
+"""The most concurrent changes through one gateway. Each holds a thread of the supervisor."""
 
 OVERVIEWS_PER_CHECK: Final = 30
 """A subscriber's permission is checked again after this many updates."""

@@ -28,11 +28,12 @@ from etcray_storage.errors import Code, EtcdError
 ANSWER_SECONDS: Final = 3.0
 """The timeout for the members and the history, which are asked at the same time."""
 GAP_SECONDS_MAX: Final = 120.0
-"""A gateway looks only when it is asked. After a longer pause it cannot tell since when a condition holds."""
+"""A gateway checks conditions only on request. After a longer pause, their start times are reset."""
 
 
 class StatusApi:
-    """With authentication enabled, the caller must be a user, as for etcd's Maintenance.Status."""
+    """Serves the cluster's status. With authentication enabled, the caller must be a user, as for etcd's
+    Maintenance.Status."""
 
     def __init__(self, context: ServiceContext, sql: SqlApi, feed: Feed, metrics: MetricsPages) -> None:
         self._context = context
@@ -98,7 +99,7 @@ class StatusApi:
         return True
 
     async def _history(self) -> history.HistoryStatus | str | None:
-        """As `view_of` takes it."""
+        """Fetch the history's status, in the form that `view_of` takes."""
         if not self._sql.is_kept:
             return None
         if self._sql.channel is None:

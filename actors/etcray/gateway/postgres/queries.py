@@ -25,7 +25,8 @@ from etcray_storage.query.postgres.types import TEXT
 HELD_BYTES_MAX: Final = 1_024 * MIB
 """The limit on results, parameters and prepared statements, across all sessions of a gateway."""
 OWN_BYTES: Final = 1 * MIB
-"""Each session may hold this much even at that limit, so other sessions' open cursors cannot block it."""
+"""Each session may hold this much even at the shared limit, so that other sessions' open cursors cannot block
+it."""
 RETRY_SECONDS: Final = 0.2
 
 _FAILURES: Final = {

@@ -63,7 +63,8 @@ class ServiceContext:
         self.place = 0
         """The index of this gateway's URL in `endpoints`."""
         self.defragmented: dict[MemberId, tuple[MemberId, int]] = {}
-        """By member: the port of its last defragmentation request, and its compact revision then."""
+        """For each member, the port of its last defragmentation request and its compact revision at that
+        time."""
         self._header_member = MemberId(-1)
         """The member that answered last. It rarely changes, so the constant parts of its header are
         cached.
@@ -130,7 +131,7 @@ class ServiceContext:
 
 @final
 class ResponseTicket(Ticket):
-    """For a call whose response is the cluster's answer as it is."""
+    """The ticket of a call that returns the cluster's reply unchanged."""
 
     __slots__ = ("_answer", "_context")
 

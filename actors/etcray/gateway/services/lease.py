@@ -78,7 +78,7 @@ class LeaseService:
         return self._context.answer(await self._dispatcher.read(kind, request, by, serializable=False))
 
     def _keep_alive(self, call: Call, responses: Responses) -> StreamSession:
-        """One answer a request, in order. The first error ends the stream."""
+        """Answer each request in order. The first error ends the stream."""
         guard = self._guard if call.wants_leader else None
         return _Renewals(self._context, responses, guard, call)
 
@@ -122,7 +122,7 @@ class _Renewals(StreamSession):
         self._by = call.by
         self._session = call.session
         self._waiting: list[_Renewal] = []
-        """Oldest first. A later one may be answered earlier: then it waits for the others."""
+        """The renewals without a response, oldest first. Responses are sent in this order."""
         self._is_responding = False
         """A call of `_respond` is scheduled."""
         self._has_ended = False

@@ -34,7 +34,7 @@ class Place(NamedTuple):
     revision: int
     """The key's create revision, which determines its position in the queue."""
     created: bool
-    """False: the key was there already, from an earlier call with the same lease."""
+    """Whether this call created the key. If not, an earlier call with the same lease did."""
     value: bytes
     first: bool
     """Whether the key was already at the head of the queue when `join` ran."""
@@ -59,7 +59,7 @@ class LockQueue:
         self._watch = watch
 
     async def lease_for(self, lease: int, call: Call) -> int:
-        """The caller's lease, or a new one that nobody renews."""
+        """Return the caller's lease, or grant one that is never renewed."""
         if lease:
             return lease
         request = rpc.LeaseGrantRequest(TTL=LOCK_LEASE_SECONDS)
@@ -197,7 +197,8 @@ def line_end(prefix: bytes) -> bytes:
 
 
 def _exists_since(key: bytes, revision: int) -> rpc.Compare:
-    """True if the key was created in this revision; for 0: if it does not exist."""
+    """Build a comparison that holds if the key was created in this revision, or for 0 if it does not
+    exist."""
     return rpc.Compare(key=key, target=rpc.Compare.CREATE, result=rpc.Compare.EQUAL, create_revision=revision)
 
 

@@ -57,7 +57,7 @@ _UINT32: Final = (1 << 32) - 1
 
 class MaintenanceService:
     def __init__(self, context: ServiceContext, member: MemberId = NOBODY) -> None:
-        """`member`: set if this serves that member's port."""
+        """`member` is set if this service answers at that member's port."""
         self._context = context
         self._member = member
 
@@ -301,5 +301,5 @@ class MaintenanceService:
 
 
 def _alarm_text(member: int, kind: int) -> str:
-    """As Go prints an AlarmMember: fields that are 0 are left out, and there is a space at the end."""
+    """Format an AlarmMember as Go does: fields that are 0 are left out, and there is a space at the end."""
     return (f"memberID:{member} " if member else "") + f"alarm:{alarm_name(kind)} "

@@ -66,7 +66,8 @@ class WatchService:
         self._of_anonymous: asyncio.Future[Reply] | None = None
         """The permission check that anonymous clients share."""
         self._next_batch_id = 0
-        """That check is still unsent while the router's next batch has this number."""
+        """The anonymous user's permission check is still unsent while the router's next batch has this
+        number."""
 
     def register(self, router: Router) -> None:
         router.direct_stream("/etcdserverpb.Watch/Watch", self._watch)
@@ -128,10 +129,10 @@ class _Request:
 
     def __init__(self, key: bytes, range_end: bytes, message: rpc.WatchRequest | None, since: int) -> None:
         self.key = key
-        """Empty unless the request creates a watcher."""
+        """The key is empty unless the request creates a watcher."""
         self.range_end = range_end
         self.message = message
-        """None for a plain creation, which has only a key and a range end."""
+        """The message is None for a plain creation, which has only a key and a range end."""
         self.since = since
         """The number of auth changes when its permission was checked."""
         self.allowed: asyncio.Future[Reply] | None = None

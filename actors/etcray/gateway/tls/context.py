@@ -16,7 +16,7 @@ VERSIONS: Final = {
     "TLS1.2": ssl.TLSVersion.TLSv1_2,
     "TLS1.3": ssl.TLSVersion.TLSv1_3,
 }
-"""By etcd's names."""
+"""The TLS versions, by etcd's names for them."""
 
 SUITES: Final = {
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256": "ECDHE-ECDSA-AES128-GCM-SHA256",
@@ -52,7 +52,7 @@ class Contents(NamedTuple):
     key: bytes = b""
     trusted: bytes = b""
     revoked: bytes = b""
-    """In PEM, with nothing but revocation lists."""
+    """The certificate revocation lists, in PEM."""
 
 
 def parts_of(tls: ClientTls) -> list[tuple[str, ...]]:

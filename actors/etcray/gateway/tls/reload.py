@@ -49,7 +49,7 @@ class ServerTls:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Those of the last `poll`. Every user may read them, so they omit the files' directories."""
+        """Return the warnings of the last `poll`. Every user may read them, so they omit the directories."""
         warnings = list(self._warned_at)
         for path in self._paths:
             warnings = [one.replace(path, path.rpartition("/")[2]) for one in warnings]
@@ -84,7 +84,8 @@ class ServerTls:
         self._warned_at = warned_at
 
     def _reload(self, *, retry: bool = False) -> None:
-        """`retry`: also if no file has changed, since a read may fail for want of file descriptors."""
+        """With `retry`, reload even if no file has changed: a read may have failed for lack of
+        descriptors."""
         stamps = stamps_of(self._paths)
         if stamps == self._stamps and not retry:
             return

@@ -35,11 +35,11 @@ WATCH_CATCH_UP_BYTES: Final = 1 * MIB
 
 WATCH_RECENT_BYTES: Final = 8 * MIB
 WATCH_RECENT_REVISIONS: Final = 5_000
-"""Newest events that a gateway keeps, so that catching up ends in memory."""
+"""The number of recent revisions that a gateway keeps, so that catching up ends in memory."""
 
 
 class Hub(Protocol):
-    """What catching up needs of `hub.WatchHub`, where these are described."""
+    """The part of `hub.WatchHub` that catching up uses. The methods are documented there."""
 
     identity: Identity
     position: int | None
@@ -64,11 +64,12 @@ class CatchUp:
     def __init__(self, request: HistoryRequest, bucket: Bucket | None, watchers: dict[Watcher, None]) -> None:
         self.request = request
         self.bucket = bucket
-        """None: all keys are read, for watchers of several buckets."""
+        """The bucket is None if all keys are read, for watchers of several buckets."""
         self.watchers = watchers
         """A watcher that is dropped meanwhile is taken out."""
         self.unchecked = any(watcher.unchecked for watcher in watchers)
-        """The leader should be asked: another member may not have heard of a compaction yet."""
+        """Whether the read must go to the leader, because another member may not have applied a
+        compaction."""
 
 
 class CatchUps:
@@ -123,7 +124,7 @@ class CatchUps:
     # --- reads --------------------------------------------------------------------------------
 
     def next_reads(self) -> list[CatchUp]:
-        """What to read now. Each has to come back through `answered` or `failed`."""
+        """Return the reads to start now. The caller must pass each to `answered` or `failed`."""
         reads: list[CatchUp] = []
         if self._waiting and len(self._under_way) < WATCH_CATCH_UPS_MAX:
             self._catch_up_from_memory()
@@ -160,7 +161,7 @@ class CatchUps:
         return CatchUp(request, oldest.bucket if alone else None, watchers)
 
     def failed(self, catch_up: CatchUp) -> None:
-        """No member has answered it: its watchers wait again."""
+        """Queue the watchers of a read again, because no member has answered it."""
         del self._under_way[catch_up]
         for watcher in catch_up.watchers:
             self.wait(watcher)

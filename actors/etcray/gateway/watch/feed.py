@@ -54,7 +54,7 @@ RETRY_SECONDS_MAX: Final = 0.5
 
 
 class WatchFeed:
-    """Runs for as long as the gateway does, and sleeps while nobody watches."""
+    """Polls the members for events. It runs as long as the gateway, and is idle without watchers."""
 
     def __init__(
         self,
@@ -79,13 +79,13 @@ class WatchFeed:
         self._goal = (NOBODY, 0, 0.0)
         """The polled member, a revision that it has yet to bring, and since when that is known."""
         self._failed_at: dict[MemberId, float] = {}
-        """By member, when it last failed a poll or was silent."""
+        """When each member last failed a poll or was silent."""
         self._awaiting: dict[Callable[[], None], None] = {}
         """Callbacks that wait for the hub to have a position."""
         self._soon: dict[Callable[[], None], None] = {}
         """Callbacks of streams that have responses to send."""
         self._history_timeouts = 0
-        """Since the last read of the past that succeeded."""
+        """The number of timeouts since the last successful read of past events."""
         self._stopped = False
         self._auth_changes = 0
         self.when_auth_changed: Callable[[], None] = lambda: None

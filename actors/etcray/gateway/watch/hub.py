@@ -58,7 +58,7 @@ WATCH_BUFFERED_BYTES_MAX: Final = 256 * MIB
 """Queued responses of all streams. Above it, each stream may queue only one."""
 
 WATCHERS_MAX: Final = 250_000
-"""Watchers of one gateway; one more is refused: too many requests."""
+"""The most watchers of one gateway. Further ones are refused with "too many requests"."""
 
 WATCH_RANGES_BYTES_MAX: Final = 256 * MIB
 """Keys and range ends of all these watchers."""
@@ -101,7 +101,8 @@ class WatchHub:
         self.subscription = Subscription()
         self.identity = Identity(cluster_id, 0, 0)
         self.position: int | None = None
-        """Never goes back while anybody watches. None: nobody watches, so nobody asks for events."""
+        """The position never decreases while there are watchers. Without any it is None, and no events are
+        fetched."""
         self.with_previous = False
         """Whether any watcher has asked for `prev_kv` since the hub got its position."""
         self.watcher_count = 0
@@ -133,7 +134,7 @@ class WatchHub:
         stream.queued_bytes = 0
 
     def end_stream(self, stream: WatchStream, error: EtcdError) -> None:
-        """Close a stream with an error that its client is told."""
+        """Close a stream, and send the error to its client."""
         self.close_stream(stream)
         if stream.error is None:
             stream.error = error
@@ -298,7 +299,7 @@ class WatchHub:
         )  # fmt: skip
 
     def _forget(self) -> None:
-        """Reset the hub when nobody watches: the next watcher must not start where the last one ended."""
+        """Reset the hub after its last watcher: the next watcher must not start where the last one ended."""
         self.position = None
         self.with_previous = False
         self.catch_ups.forget()
@@ -467,7 +468,8 @@ class WatchHub:
         self.schedule()
 
     def _report_progress(self, stream: WatchStream, now: float) -> None:
-        """One report to each watcher that wants it, is up to date, and got nothing since last time."""
+        """Notify each watcher that wants progress, is synced, and has received nothing since the last
+        time."""
         stream.progress_at = None
         wanting = [watcher for watcher in stream.watchers.values() if watcher.progress]
         for watcher in wanting:

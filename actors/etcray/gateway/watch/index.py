@@ -116,7 +116,6 @@ class WatchIndex:
             self._remove_bucket(bucket)
 
     def buckets(self) -> list[Bucket]:
-        """All of them."""
         prefixes = [bucket for of_length in self._prefixes.values() for bucket in of_length.values()]
         return [*self._keys.values(), *prefixes, *self._ranges.buckets()]
 

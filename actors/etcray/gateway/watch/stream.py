@@ -12,7 +12,7 @@ from etcray_storage.errors import EtcdError
 from etcray_storage.limits import WATCH_STREAM_BYTES_MAX, WATCH_STREAM_RESPONSES_MAX
 
 UNBOUNDED: Final = b"\0"
-"""As a range end: every key from the start on."""
+"""This range end selects every key from the start key on."""
 
 
 @mypyc_attr(acyclic=True)
@@ -25,11 +25,10 @@ class Bucket:
     def __init__(self, key: bytes, range_end: bytes) -> None:
         self.key = key
         self.range_end = range_end
-        """Empty: the single key."""
+        """The range end is empty for a single key."""
         self.watchers: list[Watcher] = []
-        """Unordered: each watcher knows its index, and the last one is moved into the gap when one is
-        removed.
-        """
+        """The list is unordered: each watcher knows its index, and the last one fills the gap of a removed
+        one."""
 
     def holds(self, key: bytes) -> bool:
         if not self.range_end:
@@ -71,7 +70,7 @@ class Watcher:
         self.watch_id = watch_id
         self.bucket = NO_BUCKET
         self.place = -1
-        """Its index in the bucket's list."""
+        """The watcher's index in its bucket's list."""
         self.position = position
         """No event below this revision may be delivered any more. It is not updated while the watcher is
         synced: it stays the position at which the watcher became synced, or its start revision.
@@ -84,15 +83,14 @@ class Watcher:
         """
         self.unchecked = False
         """The watcher starts at a past revision, and no member has confirmed yet that this is not compacted.
-        Events in the hub's memory are no proof: a client that has compacted them must be told so.
-        """
+        Events in the hub's memory are no proof: a client that has compacted them must get an error."""
         self.with_previous = False
         self.no_put = False
         self.no_delete = False
         self.fragment = False
         self.progress = False
         self.quiet = False
-        """Nothing was sent to it since its stream's progress was last looked at."""
+        """Whether nothing was sent to the watcher since its stream's last progress check."""
 
 
 class WatchStream:

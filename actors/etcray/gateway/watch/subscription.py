@@ -23,7 +23,7 @@ from etcray.protocol import key_ranges
 from etcray_storage.limits import KIB
 
 RANGES_MAX: Final = 256
-"""More watched ranges are replaced by one that encloses them."""
+"""The most ranges in a poll. Above this, they are replaced by one range that encloses them."""
 BOUNDS_BYTES_MAX: Final = 32 * KIB
 """If the bounds are larger, the gateway polls for all keys."""
 UPDATE_SECONDS: Final = 1.0
@@ -100,5 +100,5 @@ class Subscription:
         return done
 
     def reset(self) -> None:
-        """Return to all keys, because nobody watches any more."""
+        """Subscribe to all keys again, after the last watcher has left."""
         self.bounds, self.is_stale = None, True

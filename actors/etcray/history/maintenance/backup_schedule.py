@@ -126,7 +126,7 @@ class Schedule:
             self._location.warnings, self._location.retention_warnings = [], []
 
     def _is_still_idle(self) -> bool:
-        """This step needs no listing if so, and reports nothing new."""
+        """Whether the cluster is still idle. If so, this step needs no listing and reports nothing new."""
         if not self._is_idle or self._found is None:
             return False
         if time.monotonic() >= self._listed_at + IDLE_LISTING_SECONDS:

@@ -63,7 +63,7 @@ class ControlCache:
 
     @property
     def doubt(self) -> str:
-        """Why this copy shows no values; empty if it does."""
+        """Return why this copy shows no values; empty if it shows them."""
         if time.monotonic() <= self._confirmed_at + CONFIRMED_SECONDS:
             return ""
         since = f"for over {CONFIRMED_SECONDS:.0f} s" if self.is_known else "since its start"
@@ -105,7 +105,7 @@ class ControlCache:
         return self._problem
 
     def require(self, version: int) -> str:
-        """As `confirm`, unless the records of this version are known."""
+        """Confirm the records like `confirm`, unless those of this version are already known."""
         return "" if self.is_known and version <= self.records.version else self.confirm()
 
     def propose_own(self) -> str:
@@ -122,8 +122,8 @@ class ControlCache:
         return ""
 
     def _unlogged(self) -> AddRemovals | None:
-        """None if nothing that this copy has would change the records. Each round changes them, so it
-        ends."""
+        """Return the command that logs this copy's removals, or None if it would not change the records. Each
+        round changes them, so the rounds end."""
         records = self.records
         erasures = unlogged(self._store.manifest.erasures, records.erasures)[-PROPOSED_ERASURES_MAX:]
         prunings = missed_prunings(records.prunings, read_prunings(self._store.directory))

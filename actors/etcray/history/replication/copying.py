@@ -40,7 +40,7 @@ class Copying:
         self._peers = peers
         self.note: Note = nothing
         self.may_follow = confirm_erasures is None
-        """False until this copy has learnt of the erasures that it has missed."""
+        """This is False until the copy has received the erasures that it missed."""
         self.may_repair = False
         """Another copy seems to have revisions that this one has lost."""
         self._is_needed = store.position == EVERYTHING

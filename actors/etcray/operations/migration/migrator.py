@@ -61,7 +61,7 @@ class Status(NamedTuple):
     verified: Verified | None
     """The result of the verification at this revision; None if there was none."""
     can_move: bool
-    """It is verified, and the source has not changed since."""
+    """Whether clients can move: the copy is verified, and the source has not changed since."""
 
 
 class Migration:

@@ -48,7 +48,7 @@ class Writer:
         self.revision = 0
         """The target's revision."""
         self._marker_revision = 0
-        """0 if the target has no marker."""
+        """The revision of the target's marker; 0 if it has none."""
 
     def reset(self) -> None:
         """Continue from the state in which the target is now."""

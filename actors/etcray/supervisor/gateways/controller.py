@@ -102,7 +102,8 @@ class GatewayController:
         return self._policy.update(machines, usage.time)
 
     def _awaits_poll(self, gateway: GatewayRecord) -> bool:
-        """False for a gateway that does not answer, which would otherwise never be stopped."""
+        """Whether the gateway's next poll is awaited. A silent gateway's is not, or it would never be
+        stopped."""
         if not gateway.is_serving or gateway.status_calls > 1:
             return False
         return self._lifecycle.clock() - gateway.state.last_answer > FRESH_SECONDS

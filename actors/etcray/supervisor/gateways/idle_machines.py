@@ -24,12 +24,12 @@ class Machine:
     """What was observed of one machine."""
 
     is_in_use: bool = False
-    """It has clients, a member, the history, or work of the user; or it is the head."""
+    """Whether the machine is the head, or has clients, a member, the history, or the user's work."""
     is_serving: bool = False
-    """Its gateway serves."""
+    """Whether the machine's gateway serves."""
     awaits_poll: bool = False
-    """Its gateway is one of many, and may have got a client since its last poll. It is not stopped before the
-    next one."""
+    """Whether the gateway is polled rarely, and may have got a client since. It is not stopped before its
+    next poll."""
     idle_seconds: float = 0.0
     """The idle time that Ray reports."""
     is_shared: bool = False
@@ -39,14 +39,13 @@ class Machine:
 @dataclass(slots=True)
 class _State:
     since: float
-    """With a gateway: when the machine was last in use. Without one: when Ray should begin to report it
-    idle."""
+    """When the machine was last in use, or, if it has no gateway, when Ray should begin to report it idle."""
     is_idle: bool = False
     backoff: int = 1
 
 
 class IdleMachines:
-    """Not thread-safe. Times are seconds of any monotonic clock."""
+    """Tracks which machines are idle. Not thread-safe. Times are seconds of any monotonic clock."""
 
     def __init__(self, timeout: float) -> None:
         self._timeout = timeout

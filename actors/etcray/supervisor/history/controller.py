@@ -51,10 +51,10 @@ LOST_COPIES_MAX: Final = 4
 
 
 class Peers(NamedTuple):
-    """What a copy is told about the others."""
+    """The information that a copy receives about the other copies."""
 
     running: tuple[tuple[str, int], ...]
-    """Their names and generations, best first."""
+    """The names and generations of the running copies, best first."""
     is_active: bool
     is_one_starting: bool
 
@@ -77,9 +77,9 @@ class HistoryController:
         self._revisions: deque[tuple[float, int]] = deque()
         """Samples of the cluster's revision from the last `BEHIND_SECONDS`, and one earlier sample."""
         self._since: dict[tuple[str, str], float] = {}
-        """By copy and condition: when the condition became true."""
+        """When each condition became true, by copy and condition."""
         self.roles: dict[str, CopyRole] = {}
-        """By copy, as of the last turn."""
+        """Each copy's role, as of the last turn."""
         self._discarding = ""
         self._adding = ("", "")
         """The name and the Ray node of the copy that was last added to the spec."""

@@ -30,12 +30,13 @@ class ObservedCopy:
     is_steady: bool = True
     """The copy has been running for a few seconds."""
     is_current: bool = True
-    """It is usable and steady, and has caught up."""
+    """Whether the copy is usable and steady, and has caught up."""
     is_draining: bool = False
     is_alone: bool = False
-    """Its node has had no member for a while."""
+    """Whether the copy's node has had no member for a while."""
     is_lost: bool = False
-    """Its directory has been away, or refused to open, for longer than `--replace-after`."""
+    """Whether the copy's directory has been missing, or has failed to open, for longer than
+    `--replace-after`."""
 
 
 class CopyRole(NamedTuple):

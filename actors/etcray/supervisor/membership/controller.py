@@ -89,18 +89,19 @@ class _ChangeInFlight:
 
 
 class MembershipController:
-    """Only `submit`, `withdraw` and `facts` may be used outside the control loop."""
+    """Carries out membership changes. Only `submit`, `withdraw` and `facts` may be used outside the control
+    loop."""
 
     def __init__(self, lifecycle: Lifecycle, spec_store: SpecStore, machines: Machines) -> None:
         self._lifecycle = lifecycle
         self._spec_store = spec_store
         self._machines = machines
         self._zones: dict[str, str] = {}
-        """By member name; kept while its node is away."""
+        """Each member's zone, by name. It is kept while the member's node is away."""
         self._unfit_until: dict[str, float] = {}
-        """By Ray node."""
+        """Until when each Ray node gets no new member."""
         self._failing_since: dict[str, float] = {}
-        """By member name: since when a member that never had a directory has been failing to open."""
+        """Since when each member that never had a directory has been failing to open, by name."""
         self._joined_at: dict[str, float] = {}
         """When each live Ray node was first seen."""
         self._missing: frozenset[str] = frozenset()
@@ -267,7 +268,7 @@ class MembershipController:
         return member.is_drained and last_answer < self._joined_at[node]
 
     def _facts(self) -> Facts | None:
-        """None until the cluster is formed and a member has reported the list."""
+        """Collect the facts. Returns None until the cluster is formed and a member has reported the list."""
         newest = newest_status(self._lifecycle)
         if newest is None or not self._spec_store.spec.formed:
             return None
@@ -326,7 +327,7 @@ class MembershipController:
         return not words or bool(suited(here, words))
 
     def _answers(self, record: MemberRecord) -> bool:
-        """False for a paused process, although its actor is alive."""
+        """Whether the member answers its polls. A paused process does not, although its actor is alive."""
         silent = record.state.silent_seconds(self._lifecycle.clock())
         return record.is_serving and silent < SILENT_SECONDS
 
@@ -449,7 +450,7 @@ class MembershipController:
 
 
 def _error_number(reply: ProposeReply | TransferReply | CallError) -> int | None:
-    """0 for success; None if the outcome is unknown."""
+    """Return the reply's error number: 0 for success, and None if the outcome is unknown."""
     if isinstance(reply, CallError) or reply.outcome != Outcome.ANSWERED:
         return None
     if isinstance(reply, TransferReply):

@@ -70,7 +70,7 @@ class Plan:
 
     actors: tuple[StartActor | StopActor, ...] = ()
     change: Change | None = None
-    """At most one at a time: no second one is decided before the first is seen in the list."""
+    """The next change. No second one is decided before the first is seen in the member list."""
     doing: str = ""
     """The current step, for `etcray status`; empty if there is nothing to do."""
     is_done: bool = False
@@ -111,7 +111,7 @@ def plan(facts: Facts, goal: Goal | None) -> Plan:
 
 
 def _next(facts: Facts, goal: Goal | None) -> _Step | None:
-    """None if the member list satisfies the goal and no member needs replacing."""
+    """Return the next step, or None if the member list satisfies the goal and no member needs replacing."""
     match goal:
         case Remove() | Promote() | Update() | Lead():
             return _toward(facts, goal)
@@ -356,8 +356,8 @@ def _addition(
 
 
 def _recording(facts: Facts, member: MemberId, intent: Intent | None, reason: str) -> RecordIntents | None:
-    """None if the member has that intent. Intents that have served are dropped on the way. One whose learner
-    was never added stays, because a delayed proposal may still add it."""
+    """Return the change that records an intent, or None if the member has it already. Fulfilled intents are
+    dropped. One whose learner was never added stays, because a delayed proposal may still add it."""
     if intent == next((one for one in facts.intents if one.member == member), None):
         return None
     arrived = {one.id for one in facts.voters if facts.member(one.predecessor) is None}

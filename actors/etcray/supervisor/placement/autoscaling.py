@@ -66,7 +66,7 @@ class Autoscaling:
         self.usage: Usage | None = None
         """The latest observation of the nodes; None unless idle gateways are to be stopped."""
         self.described = ""
-        """For `etcray status`: which nodes are awaited."""
+        """The nodes that are awaited, as text for `etcray status`."""
         self._spec = spec
         self._machines = machines
         self._note = note

@@ -45,7 +45,7 @@ class Search(NamedTuple):
     """The results of a search so far."""
 
     copies: dict[str, Copy]
-    """By Ray node ID."""
+    """The copies that were found, by Ray node ID."""
     is_complete: bool
 
 
@@ -119,7 +119,7 @@ class DiskSearch:
         self._inspect = inspect
         self._probes: dict[str, _Probe] = {}
         self._refused: dict[str, tuple[float, str]] = {}
-        """By node: until when its copy is skipped, and why."""
+        """For each node, until when its copy is skipped, and why."""
 
     def poll(self, nodes: Collection[str], now: float, home: Collection[str] = ()) -> Search:
         """Ask the live nodes that are due, and collect their answers. `home` lists the nodes of the machine

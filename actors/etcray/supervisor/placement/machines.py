@@ -26,7 +26,8 @@ class Machines:
         """Why drains cannot be detected; empty if they can."""
         self._drain_problem = ""
         self._unanswered_since: float | None = None
-        """By `time.monotonic`: the control loop's clock stops while that waits for the head."""
+        """This uses `time.monotonic`, because the control loop's clock stops while the loop waits for the
+        head."""
 
     def start(self) -> None:
         """Poll for as long as this process lives."""
