@@ -11,12 +11,12 @@ from typing import Any, Final
 
 import msgspec
 
+from etcray.client.core.retry import parse_endpoints
 from etcray.config import client_auth, client_tls, compaction, history_options
 from etcray.config.gateways import extra_addresses, parse_client_urls, parse_listen
 from etcray.config.option_table import BLANK_SPEC, OPTIONS, value_of
 from etcray.config.option_table import LaunchOptions as LaunchOptions
 from etcray.config.restore_options import BackupMoment, RestoreOptions
-from etcray.config.source import check_source
 from etcray.config.tuning_options import tuned, unused_choices
 from etcray.errors import OptionsError
 from etcray.protocol.spec import (
@@ -26,6 +26,7 @@ from etcray.protocol.spec import (
     VOTERS,
     ClusterSpec,
     Placement,
+    SourceSpec,
     Timing,
     Transport,
     stored_history,
@@ -118,7 +119,7 @@ def merged(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> Cluste
     all use this merge. It reads no certificate or key, so it works on any machine. Raises OptionsError."""
     spec = with_settings(spec, options)
     history_options.check(options, has_history=spec.has_history)
-    check_source(spec)
+    _check_source(spec)
     tls = client_tls.chosen(spec.client_tls, options.client_tls, directory)
     client_tls.check_listen(options.listen, tls)
     mode, retention = options.auto_compaction_mode, options.auto_compaction_retention
@@ -244,3 +245,25 @@ def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
             f"`etcray resize {options.nodes}` once it runs; or choose another --data-dir or --name for a new "
             "cluster"
         )
+
+
+def _check_source(spec: ClusterSpec) -> None:
+    """Check the options of `--follow`; raises OptionsError. Its files are not read here: they are needed on
+    the history's nodes."""
+    source = spec.source
+    if source == SourceSpec():
+        return
+    if not source.endpoints:
+        raise OptionsError("the options --follow-... need --follow")
+    try:
+        parse_endpoints(source.endpoints, is_secure=bool(source.cacert or source.cert))
+    except ValueError as error:
+        raise OptionsError(f"--follow: {error}") from error
+    if bool(source.cert) != bool(source.key):
+        raise OptionsError("--follow-cert and --follow-key must be given together")
+    if bool(source.user) != bool(source.password_file):
+        raise OptionsError("--follow-user and --follow-password-file must be given together")
+    if not spec.has_history:
+        raise OptionsError("--follow needs the history: leave --no-history out")
+    if spec.upkeep.cluster_version < versions.SOURCE_CHANGES:
+        raise OptionsError(f"--follow needs --cluster-version {versions.SOURCE_CHANGES} or higher")

@@ -11,8 +11,8 @@ not fit into JavaScript numbers.
 Design
 ------
 Nothing is polled while no client is subscribed. Otherwise one `feed` polls the supervisor, the members and
-the logs once a second for all subscribers, and keeps the recent samples, from which `rates` computes request
-rates and latencies. `overview` assembles the response. `changes` gives the supervisor a goal and reports its
+the logs once a second for all subscribers, and keeps the recent samples. `overview` computes request rates
+and latencies from them, and assembles the response. `changes` gives the supervisor a goal and reports its
 progress; with `dry_run` it returns only the plan. `pages` has the routes.
 
 While the supervisor is restarting, its last status is shown with the conditions that the gateway finds

@@ -8,7 +8,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from etcray.gateway.operations.rates import latency_between, per_second
 from etcray.health.kinds import state_of
 from etcray.protocol.counts import Durations
 from etcray.protocol.gateway import GatewayCounters
@@ -50,6 +49,14 @@ def following(before: Sample | None, now: Sample) -> Sample:
         writes = max(writes, counts.puts + counts.deletes - earlier.puts - earlier.deletes)
         reads += max(0, counts.ranges - earlier.ranges)
     return now._replace(writes=before.writes + writes, reads=before.reads + reads)
+
+
+class _Latency(NamedTuple):
+    """The latency summary of one operation."""
+
+    times: int
+    median_ms: float
+    p99_ms: float
 
 
 class LatencyView(msgspec.Struct, frozen=True, kw_only=True):
@@ -96,8 +103,8 @@ def build_overview(
         "state": state_of(status.conditions),
         "problem": problem,
         "seconds": round(seconds, 3),  # rates and latencies are of the last so many
-        "writes_per_second": round(per_second(before.writes, now.writes, seconds), 1),
-        "reads_per_second": round(per_second(before.reads, now.reads, seconds), 1),
+        "writes_per_second": round(_per_second(before.writes, now.writes, seconds), 1),
+        "reads_per_second": round(_per_second(before.reads, now.reads, seconds), 1),
         "connections": counters.connections,  # these three: of this gateway
         "watchers": counters.watchers,
         "waiting_requests": counters.pending,
@@ -113,15 +120,15 @@ def _measured(member: MemberId, before: Sample, now: Sample) -> dict[str, float]
     counts = status.counts
     earlier = old.counts if old is not None and old.counts is not None else counts
     seconds = now.at - before.at
-    writes = per_second(earlier.puts + earlier.deletes, counts.puts + counts.deletes, seconds)
+    writes = _per_second(earlier.puts + earlier.deletes, counts.puts + counts.deletes, seconds)
     return {
         "size_in_use_bytes": status.size_in_use_bytes,
         "quota_bytes": status.quota_bytes,
         "free_bytes": status.free_bytes,
         "memory_bytes": counts.process.resident_bytes,
-        "cpu_share": round(per_second(earlier.process.cpu_seconds, counts.process.cpu_seconds, seconds), 3),
+        "cpu_share": round(_per_second(earlier.process.cpu_seconds, counts.process.cpu_seconds, seconds), 3),
         "writes_per_second": round(writes, 1),
-        "reads_per_second": round(per_second(earlier.ranges, counts.ranges, seconds), 1),
+        "reads_per_second": round(_per_second(earlier.ranges, counts.ranges, seconds), 1),
         "keys": counts.keys,
     }
 
@@ -131,7 +138,7 @@ def _latency(
 ) -> Iterator[LatencyView]:
     old = _timed(names, leader, before)
     for (stage, what), durations in _timed(names, leader, now).items():
-        found = latency_between(old.get((stage, what)), durations)
+        found = _latency_between(old.get((stage, what)), durations)
         if found is not None:
             yield LatencyView(
                 stage=stage, what=what, times=found.times, median_ms=found.median_ms, p99_ms=found.p99_ms
@@ -156,3 +163,34 @@ def _timed(
             timed |= {("peer", name(peer.member)): peer.round_trips for peer in counts.peers}
         timed["tables", name(member)] = counts.table_writes
     return timed
+
+
+def _per_second(before: float, after: float, seconds: float) -> float:
+    """Return a counter's rate; 0 if a restart has reset it."""
+    return max(0.0, after - before) / seconds if seconds > 0 else 0.0
+
+
+def _latency_between(before: Durations | None, after: Durations) -> _Latency | None:
+    """Summarise the durations between two samples; None if there are none. After a restart `before` is None,
+    or has larger counts.
+    """
+    counts = after.counts
+    if before is not None:
+        between = [new - old for new, old in zip(counts, before.counts, strict=True)]
+        counts = between if min(between) >= 0 else counts
+    times = sum(counts)
+    if times == 0:
+        return None
+    median, p99 = (_quantile(after.first, counts, times * share) for share in (0.5, 0.99))
+    return _Latency(times, round(median * 1e3, 3), round(p99 * 1e3, 3))
+
+
+def _quantile(first: float, counts: list[int], rank: float) -> float:
+    """Interpolate a quantile linearly within its bucket. The last bucket has no upper bound."""
+    below, start, end = 0, 0.0, first
+    for place, count in enumerate(counts):
+        if below + count >= rank:
+            is_last = place == len(counts) - 1
+            return start if is_last else start + (end - start) * (rank - below) / count
+        below, start, end = below + count, end, end * 2
+    return start
