@@ -248,7 +248,7 @@ class Option:
     """Later starts keep the value. Options that depend on each other have no `setting`: `options.merged`
     stores them together, and `settings` prints them."""
     changeable: bool = False
-    """`etcray config set` changes it in a running cluster."""
+    """Whether `etcray config set` can change the option in a running cluster."""
     within: tuple[float, float] | None = None
     """The lowest and the highest value."""
     hidden: bool = False

@@ -160,7 +160,7 @@ def _ranges_in(txn: rpc.TxnRequest) -> list[Range]:
 
 
 def _hull(ranges: list[Range]) -> Range:
-    """Return the smallest range that covers all of them. A single key stays a single key."""
+    """Return the smallest range that covers all these ranges. A single key stays a single key."""
     if len(set(ranges)) <= 1:
         return ranges[0] if ranges else _NOTHING
     ends = [range_end or key + b"\0" for key, range_end in ranges]

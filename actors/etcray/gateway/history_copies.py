@@ -82,7 +82,7 @@ class HistoryCopies:
             gone.retire()
 
     async def _call(self, call: Callable[[LinkedHistory], Awaitable[T]]) -> T:
-        """Try each copy once, those without a problem first. The copies may change meanwhile."""
+        """Try each copy once, healthy copies first. The list of copies may change meanwhile."""
         problems: dict[Any, str] = {}
         for _ in range(ATTEMPTS_MAX):
             untried = [handle for handle in self._links if handle not in problems]

@@ -23,7 +23,7 @@ LOGINS_WAITING_MAX: Final = 256
 LOGINS_OF_ADDRESS_MAX: Final = 64
 """How many of `LOGINS_WAITING_MAX` may come from one address."""
 LOGINS_DELAYED_MAX: Final = 4_096
-"""Logins that wait because of wrong passwords before them."""
+"""The most logins that may be delayed because of earlier wrong passwords."""
 DELAY_SECONDS_MAX: Final = 10.0
 """A login that would have to wait longer is rejected with "too many requests"."""
 WRONG_PASSWORDS_MAX: Final = 20

@@ -92,7 +92,7 @@ def connect(source: SourceSpec) -> Client:
 
 
 class SourceThread:
-    """Follows from its creation until `stop`."""
+    """Runs the syncer in a thread, from its creation until `stop`."""
 
     def __init__(
         self,

@@ -144,7 +144,7 @@ class Catalog:
         return Rows(layout, table.take(pa.array(positions, pa.int64())))
 
     def in_order(self, after: bytes | None, decode: Decode) -> Iterator[tuple[bytes, Any]]:
-        """The ids behind `after`, with their results. Raises LostFileError."""
+        """Yield the ids after `after`, with their results. Raises LostFileError."""
         at = 0 if after is None else bisect_right(self._ids, after)
         while at < len(self._ids):
             names, wanted, size = [], defaultdict[str, list[int]](list), 0

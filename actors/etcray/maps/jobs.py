@@ -186,7 +186,7 @@ class OpenJob:
         return replace(wanted, format=stored.format, id=stored.id, folder=stored.folder, item_classes=classes)
 
     def use_files(self, folder: str) -> None:
-        """Make it a job of format 3. This deletes its results in the store."""
+        """Convert the job to format 3. This deletes its results in the store."""
         self.definition = replace(self.definition, format=records.FILES_FORMAT, folder=folder)
         self.job = self._run(records.define(self._client._objects, self.job, self.definition, discards=False))
 

@@ -71,7 +71,7 @@ class File(msgspec.Struct, frozen=True):
     folder: str
     rows: int
     data_bytes: int
-    """The size of its rows in memory."""
+    """The size of the file's rows in memory."""
     crc32: int
     outline_crc32: int
     """The checksum of the file's layout and ids, which are read without the rest."""

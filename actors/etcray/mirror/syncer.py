@@ -93,10 +93,10 @@ class Lag:
 
 
 class Syncer:
-    """`run` blocks its thread until `stop`. `status` and `stop` may be called from any thread.
-
-    `connect` may raise OSError or ValueError for its files. It is called for each session, so renewed
-    certificates and passwords are picked up. `report` is called when the state or the problem changes."""
+    """Keeps a copy in sync with its source. `run` blocks its thread until `stop`; `status` and `stop` may be
+    called from any thread. `connect` may raise OSError or ValueError for its files. It is called for each
+    session, so renewed certificates and passwords are picked up. `report` is called when the state or the
+    problem changes."""
 
     def __init__(
         self,

@@ -230,7 +230,7 @@ def _shared_revision(plan: RecoveryPlan) -> int:
 
 
 def _set_aside(directory: Path) -> Path:
-    """Returns its new path."""
+    """Move a directory out of the way, and return its new path."""
     before = set(directory.parent.iterdir())
     state_file.set_aside(directory)
     (aside,) = set(directory.parent.iterdir()) - before

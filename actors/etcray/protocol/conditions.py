@@ -27,7 +27,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     """One of the names in `health.kinds`, or one that a later release has added."""
     severity: Severity
     subject: str = ""
-    """The actor or other thing that it is about; empty for the whole cluster."""
+    """The actor or other thing that the condition is about; empty for the whole cluster."""
     host: str = ""
     """The machine on which to look; empty if there is no single one, or it is unknown."""
     since_ms: int = 0

@@ -28,7 +28,7 @@ class EraseReply(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
     """Why the erasure failed; empty if it succeeded."""
     id: int = 0
-    """The ID of its row in the table `erasures`."""
+    """The ID of the erasure's row in the table `erasures`."""
     erased_values: int = 0
     kept_values: int = 0
     """Current values, which are never erased."""

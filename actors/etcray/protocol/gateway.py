@@ -41,4 +41,4 @@ class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
     audit_problem: str = ""
     """Why audit records do not reach the history; empty if they do."""
     supported_version: int = 1
-    """The highest cluster version that its release supports; 1 if that is before 9."""
+    """The highest cluster version that the gateway's release supports; 1 if that is before 9."""

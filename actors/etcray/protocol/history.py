@@ -226,7 +226,7 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     audit_problem: str = ""
     """Why the last records could not be appended to the audit log."""
     supported_version: int = 1
-    """The highest cluster version that its release supports; 1 if that is before 9."""
+    """The highest cluster version that the copy's release supports; 1 if that is before 9."""
 
 
 encode = msgspec.msgpack.Encoder().encode

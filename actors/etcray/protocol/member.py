@@ -520,7 +520,7 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The IDs of the gateway calls in progress. A gateway does not resend these."""
     host: str = ""
     wall_ms: int = 0
-    """The clock of its machine; 0 if it is not known."""
+    """The time on the member's machine; 0 if it is not known."""
     replicated_ms: int = 0
     """The replicated clock, which dates revisions."""
     compaction_due: int = 0

@@ -107,7 +107,7 @@ _SERVICES: Final[Mapping[tuple[str, ModuleType], tuple[Rpc, ...]]] = {
 
 
 class Method(NamedTuple):
-    """A row with the classes of its protobuf messages."""
+    """An `Rpc` with the classes of its protobuf messages."""
 
     rpc: Rpc
     request: Any

@@ -99,7 +99,7 @@ class Intent(msgspec.Struct, frozen=True):
     replaces: MemberId = NOBODY
     """The lost or drained voter that the learner replaces."""
     moves: MemberId = NOBODY
-    """The healthy voter that it takes over from."""
+    """The healthy voter that this member takes over from."""
 
 
 class GatewaySpec(msgspec.Struct, frozen=True, kw_only=True):

@@ -116,7 +116,7 @@ class NodeRequest:
         import ray
 
         class EtcrayPlaceholder:
-            """Local, so that Ray sends it by value."""
+            """A placeholder actor. The class is local, so that Ray sends it by value."""
 
             def __repr__(self) -> str:
                 return f"etcray {cluster}: reserves a node for a member"

@@ -24,7 +24,7 @@ class Record(NamedTuple):
     """The cluster ID of each epoch, oldest first."""
     version: int
     supersedes: tuple[str, ...] = ()
-    """The clusters from which it was restored or recovered."""
+    """The clusters from which this one was restored or recovered."""
 
     @classmethod
     def of(cls, spec: ClusterSpec) -> Record:

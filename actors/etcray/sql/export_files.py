@@ -52,7 +52,8 @@ class RowsFile(NamedTuple):
     last: int
     path: Path
     gaps: list[Gap] | None
-    """The gaps within its revisions. None for a file of an earlier release, which also lacks some columns."""
+    """The gaps within the file's revisions. None for a file of an earlier release, which also lacks some
+    columns."""
 
 
 class State(msgspec.Struct):

@@ -170,7 +170,7 @@ class Lifecycle:
         runtime.wait_for_exit([r.process_id for r in living if r.process_id and r.is_placed_on(self.node)])
 
     def note_drains(self, live_nodes: Collection[str], draining: Collection[str]) -> None:
-        """A member whose node has ended keeps its mark."""
+        """Mark the members whose nodes are being drained. A member whose node has ended keeps its mark."""
         for member in members_of(self.records):
             if member.placed_on in live_nodes:
                 member.is_drained = member.placed_on in draining

@@ -50,7 +50,7 @@ _CONDITION_LABELS: Final = ("cluster", "subject", "host", "name", "severity")
 class Series(NamedTuple):
     metric: str
     labels: tuple[str, ...]
-    """The values of its labels after `cluster`."""
+    """The values of the series' labels after `cluster`."""
 
 
 def _labels_of(metric: str) -> tuple[str, ...]:

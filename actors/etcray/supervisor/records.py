@@ -165,7 +165,7 @@ class MemberRecord(ActorRecord):
         self.status: MemberStatus | None = None
         """The member's latest status; None until it has opened."""
         self.opening: Progress | None = None
-        """The progress of its start."""
+        """The progress of the actor's start."""
         self.is_quarantined = False
         """The member refused to open because its disk is damaged or lacks acknowledged data."""
         self.directory = spec.data_directory

@@ -52,5 +52,5 @@ def _lines(path: str) -> list[str]:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach it."""
+    """Whether only this machine can reach the host."""
     return host in ("localhost", "::1") or host.startswith("127.")

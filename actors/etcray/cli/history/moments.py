@@ -37,7 +37,7 @@ def text_of(moment: Moment | None) -> str:
 
 
 def _parse(text: str, after: datetime, now: datetime) -> Moment:
-    """A time of day is its first occurrence after `after`."""
+    """Parse a moment. A time of day means its first occurrence after `after`."""
     with suppress(ValueError, OverflowError, OSError, OptionsError):
         if text.isdecimal():
             if int(text) <= ALL_REVISIONS:

@@ -75,7 +75,7 @@ def txn(request: rpc_pb2.TxnRequest) -> Call[results.TxnResult]:
 
 
 def _only_reads(request: rpc_pb2.TxnRequest) -> bool:
-    """Whether the server treats it as read-only. Any nested transaction counts as a write."""
+    """Whether the server treats the request as read-only. Any nested transaction counts as a write."""
     return all(
         operation.HasField("request_range")
         for branch in (request.success, request.failure)

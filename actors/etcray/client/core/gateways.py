@@ -77,7 +77,8 @@ def on_arrival(endpoints: tuple[str, ...], finder: Finder | None) -> tuple[str, 
 
 
 def is_local(endpoint: str) -> bool:
-    """Whether its host is an address of this machine. No name is looked up, and nothing is sent."""
+    """Whether the endpoint's host is an address of this machine. No name is looked up, and nothing is
+    sent."""
     with suppress(OSError, ValueError):
         if is_loopback(sockets.host_and_port(endpoint)[0]):
             return True

@@ -47,7 +47,7 @@ from etcray_storage.limits import MIB
 from etcray_storage.proto import kv_pb2, rpc_pb2
 
 WATCH_QUEUE_EVENTS_MAX: Final = 8_192
-"""Events of one watch that its consumer has not taken; above it the watch is paused at the server."""
+"""The most events that one watch queues for its consumer. Above this, the watch is paused at the server."""
 
 WATCH_QUEUE_BYTES_MAX: Final = 16 * MIB
 """The size limit of a watch's queued events. A single larger batch is accepted if the queue is empty."""

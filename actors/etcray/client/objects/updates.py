@@ -28,7 +28,7 @@ from etcray_storage.errors import Code
 V = TypeVar("V")
 
 CONFLICTS_MAX: Final = 1_000
-"""Times that one update may lose to other writers."""
+"""The most times that one update may lose a conflict with other writers."""
 BACKOFF_SECONDS_FIRST: Final = 0.002
 BACKOFF_SECONDS_MAX: Final = 0.5
 PAGE_KEYS: Final = 256

@@ -16,7 +16,7 @@ from etcray_storage.limits import MIB
 
 BODY_BYTES_MAX: Final = 3 * MIB
 DECODINGS_MAX: Final = 16
-"""Requests that one gateway holds at once. It decodes one at a time, because that needs the GIL."""
+"""The most requests that one gateway holds. It decodes one at a time, because that needs the GIL."""
 
 
 class _Question(msgspec.Struct, forbid_unknown_fields=True):

@@ -29,7 +29,7 @@ SQL_BODY_BYTES_MAX: Final = 2 * MIB
 """The largest request body, with parameters. A larger one gets status 413."""
 
 SQL_REQUESTS_MAX: Final = 64
-"""Queries that one gateway runs or converts at once. Further ones get status 429."""
+"""The most queries that one gateway runs or converts at once. Further ones get status 429."""
 
 SQL_CHUNK_BYTES: Final = 256 * KIB
 """A result other than JSON is sent in pieces of this size, as fast as the client reads."""
@@ -155,7 +155,7 @@ class SqlApi:
             self._running -= 1
 
     async def query(self, by: By | None, query: QueryRequest) -> QueryReply:
-        """Run it with this user's permissions, under a new id. Cancelling the task cancels the query.
+        """Run a query with this user's permissions, under a new id. Cancelling the task cancels the query.
         Raises EtcdError if the members refuse the user or do not answer."""
         channel = self.channel
         if channel is None:

@@ -58,7 +58,7 @@ class Passwords:
         self._clock = clock
         self._threads = ThreadPoolExecutor(THREADS, "passwords")
         self._flood_threads = ThreadPoolExecutor(THREADS, "passwords-flood", initializer=_lower_priority)
-        """Others, because a thread cannot raise its priority again."""
+        """These threads are a separate pool, because a thread cannot raise its priority again."""
         self._turns = asyncio.Semaphore(THREADS)
         self._wrong_at: deque[float] = deque(maxlen=FLOOD_WRONG_PASSWORDS)
         self._key = os.urandom(32)

@@ -48,7 +48,7 @@ class TokenUses:
             self._dispatcher.start(self._send())
 
     async def is_in_use(self, token: bytes) -> bool:
-        """Whether any member holds it as valid. Raises EtcdError if none answers."""
+        """Whether any member considers the token valid. Raises EtcdError if none answers."""
         if token not in self._questions:
             self._questions[token] = asyncio.get_running_loop().create_future()
             self.report(token, 0.0)

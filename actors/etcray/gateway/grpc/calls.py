@@ -59,7 +59,7 @@ class Call:
         self.session: object = None
         """The cached token, set by `auth.callers`."""
         self.tally = tally if tally is not None else Tally()
-        """The counters of its method."""
+        """The counters of the call's method."""
 
     def metadata(self, name: str) -> str | None:
         """The first value of this lower-case name."""
@@ -139,7 +139,7 @@ class CallStream(Stream, Limited):
         self.head_sent = False
         self._incomplete_bytes = 0
         self._stands_for: i64 = call.tally.begin()
-        """The weight of its duration in the histogram; negative once its end is counted."""
+        """The weight of the call's duration in the histogram; negative once its end is counted."""
         self._began_at = monotonic() if self._stands_for or shared.audit is not None else 0.0
         self.sent_bytes: i64 = 0
         """The size of the messages sent."""

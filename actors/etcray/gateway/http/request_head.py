@@ -13,7 +13,7 @@ _OF_CONNECTIONS: Final = frozenset(
 """Connection-specific fields of HTTP/1.1, which make an HTTP/2 request malformed."""
 _TIMEOUT: Final = "grpc-timeout"
 CACHED_HEADS_MAX: Final = 32
-"""Heads with a timeout that one connection caches."""
+"""The most heads with a timeout that one connection caches."""
 CACHED_HEAD_BYTES_MAX: Final = 4096
 """Larger heads are not cached."""
 

@@ -46,7 +46,7 @@ class ClusterPages:
         self.feed = feed
         self._context = context
         self._under_way: set[asyncio.Future[str]] = set()
-        """Changes, also those whose clients have left."""
+        """The running changes, including those whose clients have left."""
 
     async def show(self, request: HttpRequest) -> HttpResponse:
         by = await self._context.caller_of(request)

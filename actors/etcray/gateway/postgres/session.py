@@ -57,7 +57,7 @@ ResultT = TypeVar("ResultT")
 class Statement:
     command: Command
     oids: list[int] = field(default_factory=list)
-    """The types of its parameters."""
+    """The types of the statement's parameters."""
     size: int = 0
     declared: list[int] = field(default_factory=list)
     """The oids that the client gave."""

@@ -275,7 +275,7 @@ class _Watching(StreamSession):
     # --- responses --------------------------------------------------------------------------------
 
     def responses_taken(self) -> None:
-        """Send what waits, as far as the client takes it."""
+        """Send the queued responses, as far as the client's flow control allows."""
         stream, responses = self._stream, self._responses
         was_busy = bool(stream.queue) and self.is_busy()
         while stream.queue and not responses.is_behind():

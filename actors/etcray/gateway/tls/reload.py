@@ -23,7 +23,7 @@ POLL_SECONDS: Final = 1.0
 EXPIRY_SECONDS: Final = 60.0
 """How often their dates are checked while they do not change."""
 REPEAT_SECONDS: Final = 3_600.0
-"""A warning is repeated so often while it holds."""
+"""The interval at which a warning is repeated while its cause lasts."""
 
 
 class ServerTls:

@@ -19,7 +19,7 @@ from etcray.protocol.member import HistoryReply, HistoryRequest, Outcome
 from etcray_storage.limits import MIB
 
 WATCH_CATCH_UPS_MAX: Final = 4
-"""Reads of the past that one gateway has under way."""
+"""The most concurrent reads of past events in one gateway."""
 
 WATCH_CATCH_UP_RANGES_MAX: Final = 16
 """Up to this many lagging key ranges are read separately. Above it, their watchers share reads of all

@@ -71,7 +71,7 @@ class Encoded(NamedTuple):
 
     header: bytes
     tail: bytes
-    """Everything behind the watch id."""
+    """The encoded response after the watch id."""
     first_revision: int
     continued: bool
     """This response continues a revision that began in the previous one: both are sent, or neither."""

@@ -121,7 +121,7 @@ class WatchStream:
         """The rest of each queued response, which many watchers share."""
         self.queued_bytes = 0
         self.parked: dict[Watcher, None] = {}
-        """Watchers that found no room; they wait for the client to read."""
+        """The watchers that wait for the client to read, because the stream's buffer is full."""
         self.progress_at: float | None = None
         """When progress is to be reported next; None if no watcher wants it."""
         self.error: EtcdError | None = None

@@ -58,7 +58,7 @@ class ReadPart(msgspec.Struct, frozen=True, tag=True):
 
 
 class ReportDamage(msgspec.Struct, frozen=True, tag=True):
-    """A part did not match its checksum. Answered by None."""
+    """Reports a part that did not match its checksum. The reply is None."""
 
 
 class NoteRequests(msgspec.Struct, frozen=True, tag=True):
