@@ -170,6 +170,21 @@ def test_an_idle_cluster_replaces_what_has_expired(
     assert bool(cluster.step().warning) == (expired in names)
 
 
+def test_a_write_after_an_idle_time_does_not_make_the_backup_older(cluster: Cluster, monkeypatch) -> None:
+    """Or it would be overdue until the next one is confirmed."""
+    times, rng = [], random.Random(1)
+    # The schedule calls this with each new status, also in the middle of a step.
+    monkeypatch.setattr(cluster, "set_superseded", lambda _: times.append(cluster._schedule.status.time_ms))
+    for _ in range(4):
+        for _ in range(rng.randint(2, 3)):
+            cluster.step()
+        for _ in range(rng.randint(1, 2)):
+            cluster.write()
+            cluster.step()
+    assert times == sorted(times)
+    assert times[0] < times[-1]
+
+
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_an_emptied_location_is_not_a_new_one(
     cluster: Cluster, location: AnyLocation, tmp_path: Path, is_restarted: bool

@@ -65,6 +65,8 @@ class Schedule:
         """When the next backup that counts for `keep` is due; None until the location has been listed."""
         self._began_at = self._listed_at = -math.inf
         self._found: Backup | None = None
+        self._shown: Backup | None = None
+        """The backup that `status` is about."""
         self._is_idle = False
 
     @cached_property
@@ -209,6 +211,9 @@ class Schedule:
         time_ms = found.time_ms
         if content is not None and self.plan.is_continuous and content.is_in(found):
             time_ms = content.time_ms
+        elif found == self._shown and before.time_ms <= wall_ms():
+            time_ms = max(time_ms, before.time_ms)  # it had everything until an idle cluster's next write
+        self._shown = found
         self.status = BackupStatus(found.revision, time_ms, problem, warning)
         self.results += (problem, warning) != (before.problem, before.warning)
         self._source.set_superseded(False)
