@@ -46,13 +46,13 @@ def start(host, unit, until):
 
 
 def start_services(hosts, config):
-    """Returns what `etcray up` has printed."""
+    """Returns the terminal of `etcray up`."""
     for host in hosts:
         shutil.copytree(config, host.var / CONFIG, dirs_exist_ok=True)
     start(hosts[0], UNITS["ray"], "Ray runtime started")
     for ray in [start(host, UNITS["ray"].replace(AS_HEAD, AS_WORKER), "") for host in hosts[1:]]:
         ray.wait_for("Ray runtime started")
-    return start(hosts[0], UNITS["etcray"], "is ready").output
+    return start(hosts[0], UNITS["etcray"], "is ready")
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not on PATH")
@@ -78,7 +78,7 @@ def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_di
         (config / "ca.key").unlink()
         (config / "env").write_text(example("production.md", "RAY_USE_TLS"))
         (config / "etcray.yaml").write_text(settings := example("production.md", "auto-restore:"))
-        printed = start_services(hosts, config)
+        printed = start_services(hosts, config).output
         assert "created a new cluster" in printed
         assert "this Ray cluster" not in printed, "Ray has no token or no TLS"
         (config / "etcray.yaml").write_text(f"{settings}must-exist: true\n")
@@ -102,9 +102,20 @@ def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_di
         other.retry("etcray backup --check /var/backups/etcray | grep 'revisions 1 to [3-9]'")
 
     with three_hosts(tmp_path / "new", share) as hosts:
-        assert "restored the newest backup" in start_services(hosts, config)
+        service = start_services(hosts, config)
+        assert "auto-restore: restored the newest backup" in service.output
         other = hosts[1]
         other.run(ENVIRONMENT)
         other.retry(HEALTH_CHECK)
         assert other.run('etcray get /app/greeting --user "app:app\'s"') == "/app/greeting\nagain\n"
         assert "user name is empty" in other.run("! etcray get /app/greeting")
+
+        head = hosts[0]
+        head.run(ENVIRONMENT)
+        head.run("sleep 1; before=$(date '+%F %T.%3N'); sleep 1")
+        head.run('etcray del /app/ --prefix --user "app:app\'s"')
+        service.interrupt()
+        assert "warning: the original cluster" not in head.run(example("production.md", "--take-over"))
+        assert "auto-restore: using the data" in start(head, UNITS["etcray"], "is ready").output
+        other.retry(HEALTH_CHECK)
+        assert other.run('etcray get /app/greeting --user "app:app\'s"') == "/app/greeting\nagain\n"

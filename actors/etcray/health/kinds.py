@@ -321,7 +321,7 @@ CLUSTER_VERSION_PENDING: Final = Kind(
     "ClusterVersionPending",
     WARNING,
     "the cluster has not reached the configured --cluster-version",
-    "Upgrade all members, and run `etcray restart`",
+    "If this lasts, upgrade all members, and run `etcray restart`",
     (),
     60,
 )
