@@ -1,4 +1,5 @@
-"""When a message arrives. Reads no clock: the prediction uses the same rules in simulated time."""
+"""Computes when a message arrives. It reads no clock: the prediction uses the same rules in simulated
+time."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ from etcray_bench.systems import throttling
 
 
 def predict(model: Model, configuration: Configuration) -> tuple[Outcome, str]:
-    """The outcome, and what it extrapolates. Raises LaboratoryError."""
+    """Also returns the variables that lie outside the fitted ranges. Raises LaboratoryError."""
     if configuration.transport not in model.transports:
         raise LaboratoryError(f"the model was not fitted for the transport {configuration.transport}")
     outcome = simulate(configuration, model.transports[configuration.transport])

@@ -46,7 +46,7 @@ class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
     segment: int
     base_index: Index
     base_term: Term
-    """The last entry before this segment."""
+    """This is the term of the entry at `base_index`, the last one before this segment."""
     previous_checksum: Checksum
     """The checksum of the previous row, where the chain starts once older segments are removed."""
     resets: bool

@@ -24,7 +24,7 @@ KEEP_ALIVE_BATCH_LEASES_MAX: Final = 8_192
 """Renewals in one call to the leader."""
 
 KEEP_ALIVE_BATCHES_IN_FLIGHT_MAX: Final = 4
-"""Such calls in flight from one gateway."""
+"""One gateway has at most this many calls with renewals in flight."""
 
 
 @final

@@ -54,8 +54,9 @@ def jsonb(text: str) -> str:
 
 
 def part(text: str, steps: str, options: str) -> str | None:
-    """The part at a path. A step is a key, an index, or a list with a text that may be either. `options` has
-    b for jsonb, t for a result as text, and p if every step may be either."""
+    """Return the value at a path in a JSON document. A step is a key, an array index, or a one-element list
+    whose text may be either. The letters in `options` mean: b, the document is jsonb; t, return text; p,
+    every step may be a key or an index."""
     found: Any = msgspec.Raw(text.strip().encode())
     for given in json.loads(steps):
         step = [given] if "p" in options else given
