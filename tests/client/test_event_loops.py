@@ -111,3 +111,19 @@ def test_a_connection_that_waits_for_the_preface_is_closed_too(ended_by):
         peer.settimeout(5)
         while peer.recv(4096):
             pass
+
+
+@pytest.mark.parametrize("turns", range(5))
+def test_a_close_from_another_loop_leaves_no_socket_however_soon_the_first_loop_ends(gateway, turns):
+    gc.collect()
+    kv, before = AsyncClient(gateway.address), connections_to(gateway.address)
+
+    async def use():
+        await kv.get("any")
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(asyncio.run, kv.close()).result()
+        for _ in range(turns):
+            await asyncio.sleep(0)
+
+    asyncio.run(use())
+    assert connections_to(gateway.address) <= before

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
@@ -12,11 +13,14 @@ T = TypeVar("T")
 
 class PerLoop(Generic[T]):
     """One value for each loop, made on first use. `end(value)` runs in that loop, when it shuts down as
-    `asyncio.run` does, or after `close`."""
+    `asyncio.run` does, and after `close`; so it may run twice."""
 
     def __init__(self, make: Callable[[], T], end: Callable[[T], Awaitable[None]]) -> None:
         self._make, self._end = make, end
         self._entries: dict[asyncio.AbstractEventLoop, tuple[T, AsyncGenerator[None, None]]] = {}
+        self._closed: list[tuple[asyncio.AbstractEventLoop, AsyncGenerator[None, None]]] = []
+        """The generators of other loops after `close`. A loop that shuts down cancels the task that ends its
+        value, and then closes the generators that still exist."""
 
     def current(self) -> T:
         loop = asyncio.get_running_loop()
@@ -36,11 +40,18 @@ class PerLoop(Generic[T]):
         return [(loop, value) for loop, (value, _) in self._entries.copy().items()]
 
     async def close(self) -> None:
-        """Waits only for the value of the running loop. Another loop closes its generator once that is
-        dropped."""
+        """Waits only for the value of the running loop."""
         entries, self._entries = self._entries, {}
-        if (entry := entries.get(asyncio.get_running_loop())) is not None:
-            await entry[1].aclose()
+        own = entries.pop(asyncio.get_running_loop(), None)
+        kept = [*self._closed, *((loop, ending) for loop, (_, ending) in entries.items())]
+        self._closed = [(loop, ending) for loop, ending in kept if not loop.is_closed()]
+        for loop, (value, _) in entries.items():
+            call_in(loop, partial(self._start_ending, value))
+        if own is not None:
+            await own[1].aclose()
+
+    def _start_ending(self, value: T) -> asyncio.Future[None]:
+        return asyncio.ensure_future(self._end(value))
 
 
 async def _ending(value: T, end: Callable[[T], Awaitable[None]]) -> AsyncGenerator[None, None]:
