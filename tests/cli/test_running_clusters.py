@@ -98,6 +98,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Recorded:
     return recorded
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "asked", "told"),
     [

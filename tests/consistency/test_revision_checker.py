@@ -290,6 +290,7 @@ def test_deletes_and_their_counts_are_checked() -> None:
     assert kinds([FIRST, nothing], events[:1]) == {Kind.LOST_UPDATE}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("defect", list(Defect), ids=lambda defect: defect.name.lower())
 def test_brute_force_agrees_on_every_random_history(defect: Defect) -> None:
     """The oracle is an exhaustive search over a model with revisions."""
@@ -317,6 +318,7 @@ EXPECTED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("defect", list(EXPECTED), ids=lambda defect: defect.name.lower())
 def test_a_broken_store_is_caught_by_name(defect: Defect) -> None:
     named: set[Kind] = set()

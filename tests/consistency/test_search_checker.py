@@ -103,6 +103,7 @@ def test_a_search_that_takes_too_long_says_so() -> None:
     assert finding(*puts, never) is Finding.ILLEGAL
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("defect", list(Defect), ids=lambda defect: defect.name.lower())
 def test_the_exact_check_rejects_every_history_that_the_search_rejects(defect: Defect) -> None:
     """The other way round need not hold: the search does not see what only revisions show."""

@@ -6,6 +6,7 @@ import asyncio
 from typing import Any
 
 import grpc
+import pytest
 
 from etcray.gateway.dispatch.dispatcher import PROBE_SECONDS_MAX
 from etcray.gateway.services.cluster import new_member_id
@@ -90,6 +91,7 @@ def test_alarms_are_told_in_the_status_as_go_prints_them(gateway: ServingGateway
     assert list(status.errors) == ["alarm:CORRUPT ", "memberID:5 alarm:NOSPACE "]
 
 
+@pytest.mark.slow
 def test_a_busy_member_is_waited_for(gateway: ServingGateway, monkeypatch) -> None:
     status = LocalMember.status
 

@@ -170,6 +170,7 @@ def test_transactions_and_deletes_come_in_pieces(cluster):
     assert cluster.largest_reply < 2 * PIECE_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_live", [False, True])
 def test_a_large_revision_reaches_a_watcher_in_pieces(cluster, monkeypatch, is_live):
     for module in (past_events, watching):
@@ -200,6 +201,7 @@ def test_the_json_api_gets_the_whole_answer(cluster):
     assert Kind.PIECE in cluster.calls
 
 
+@pytest.mark.slow
 def test_a_slow_client_gets_one_revision_while_others_write_and_compact(cluster):
     expected = whole(cluster, rpc.RangeRequest(**ALL))
     with SlowReader(cluster, rpc.RangeRequest(**ALL)) as reader:
@@ -288,6 +290,7 @@ def test_concurrent_lists_queue_within_the_budget(cluster, monkeypatch, place):
     assert 0 < max(peaks) <= (budget if place == "member" else 4 * budget)  # a drop reaches the member later
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", ["are smaller", "wait for its memory"])
 def test_a_list_completes_while_others_keep_arriving(cluster, monkeypatch, others):
     expected = whole(cluster, rpc.RangeRequest(**ALL))
@@ -326,6 +329,7 @@ def test_a_range_above_the_budget_does_not_wait_for_held_bodies(cluster, monkeyp
         assert other.finish()[0] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [(held_answers, "HELD_ANSWERS_MAX"), (large_answers, "LARGE_ANSWERS_MAX")])
 def test_past_the_limit_a_list_is_refused_and_small_reads_pass(cluster, monkeypatch, limit):
     monkeypatch.setattr(*limit, 1)

@@ -95,9 +95,10 @@ def in_metrics(text):
     return as_seen(found), page["etcray_healthy"].value()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "failure",
-    [pytest.param(one, marks=[pytest.mark.slow] * (one.seconds > 200)) for one in FAILURES],
+    FAILURES,
     ids=lambda one: f"{one.heading or 'job'}: {one.title}",
 )
 def test_every_output_says_the_same(failure, served, monkeypatch):

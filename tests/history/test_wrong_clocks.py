@@ -131,6 +131,7 @@ def wall(monkeypatch: pytest.MonkeyPatch) -> WallClock:
     return clock
 
 
+@pytest.mark.slow
 def test_no_time_has_another_state_in_silence(is_long: bool) -> None:
     answered = right = 0
     for seed in range(2_000 if is_long else 200):

@@ -275,6 +275,7 @@ def test_a_result_that_is_too_large_for_the_store_is_refused_with_advice(jobs, t
     assert jobs.map(bytes, sizes, name="j", codec="pickle", storage=tmp_path) == list(map(bytes, sizes))
 
 
+@pytest.mark.slow
 def test_an_iterator_holds_a_bounded_number_of_items_and_leaves_a_partial_job(jobs, monkeypatch):
     class Item:
         def __init__(self, number):

@@ -171,6 +171,7 @@ def test_renewals_keep_a_lease_alive_and_others_answer_0(tmp_path: Path) -> None
         assert cluster.wait_until_equal() == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["renewal", "relayed renewal", "time to live"])
 def test_a_lease_is_reported_as_ended_only_once_its_keys_are_deleted(tmp_path, monkeypatch, way):
     monkeypatch.setattr(expiry.LeaseManager, "do_round", lambda self: None)
@@ -201,6 +202,7 @@ def test_a_lease_is_reported_as_ended_only_once_its_keys_are_deleted(tmp_path, m
         assert cluster.dump(cluster.leader().spec.id).keys() == left != keys.keys()
 
 
+@pytest.mark.slow
 def test_a_lease_that_cannot_be_ended_is_not_reported_as_ended(tmp_path: Path) -> None:
     with SteppedCluster(tmp_path, timing=STEADY) as cluster:
         client = Client(cluster)

@@ -20,6 +20,7 @@ _TEST = "tests/raft/test_properties.py::test_two_majorities_share_a_voter"
 _QUORUM = "quorum.majority"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_mutant_fits_the_sources(mutant: Mutant) -> None:
     texts = mutated(ROOT, mutant)

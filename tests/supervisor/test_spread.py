@@ -243,6 +243,7 @@ def test_the_status_warns_of_a_drain_and_of_a_single_member_among_several_nodes(
 # --- any churn --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(start, start + 100) for start in (0, 100, 200)])
 def test_after_any_churn_the_members_are_whole_and_spread_and_nothing_moves_any_more(seeds):
     """The model also asserts that no removal costs the majority."""

@@ -49,6 +49,7 @@ def test_anchors_and_merges_that_lose_nothing_are_read():
         read_yaml("a: &base {x: 1}\nb: {<<: *base, x: 2}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text", ["a: &a [*a]", "&a {b: *a}", "{[a]: b}", "a: 2026-13-01", "[" * 2_000], ids=range(5)
 )

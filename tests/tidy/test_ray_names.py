@@ -40,6 +40,7 @@ def private_names(text: str) -> set[str]:
     }
 
 
+@pytest.mark.slow
 def test_private_names_of_ray_are_in_one_module() -> None:
     texts = {name_of(path): text for path in PRODUCT if re.search(r"\bray\b", text := path.read_text())}
     found = {name: private for name, text in texts.items() if (private := private_names(text))}

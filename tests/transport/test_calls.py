@@ -61,6 +61,7 @@ def test_an_ack_is_the_return_value_of_its_append(tmp_path, monkeypatch, acks):
         assert acks.count("call") <= 4, "only while the log's own thread writes what the election left"
 
 
+@pytest.mark.slow
 def test_with_a_slow_disk_the_ack_follows_in_a_call_of_its_own(tmp_path, monkeypatch, acks):
     monkeypatch.setattr("etcray.member.consensus.exchange.WRITE_SECONDS_MAX", 1e-9)
     with LocalCluster(tmp_path, timing=PATIENT) as cluster:

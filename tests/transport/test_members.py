@@ -46,6 +46,7 @@ def test_what_is_put_reaches_all_members_and_survives_a_restart_of_each(tmp_path
         assert cluster.get(b"key") == b"3"
 
 
+@pytest.mark.slow
 def test_a_member_is_added_promoted_and_removed(tmp_path: Path) -> None:
     """The removed one is told so, by streams of members that do not listen to it any more."""
     with StreamCluster(tmp_path) as cluster:
@@ -62,6 +63,7 @@ def test_a_member_is_added_promoted_and_removed(tmp_path: Path) -> None:
         assert cluster.wait_until_equal() == {b"key": b"again"}
 
 
+@pytest.mark.slow
 def test_a_member_that_was_removed_while_it_was_away_is_told_when_it_comes_back(tmp_path: Path) -> None:
     with StreamCluster(tmp_path) as cluster:
         cluster.open_session(1)
@@ -338,6 +340,7 @@ def test_members_on_other_hosts_are_reached_by_tcp(tmp_path: Path) -> None:
 # --- processes that end, and that are paused --------------------------------------------------
 
 
+@pytest.mark.slow
 def test_writes_go_on_when_the_leaders_process_is_killed_or_paused(tmp_path: Path) -> None:
     spec = make_stream_spec(tmp_path)
     ways = {member.id: calls_of(spec, member.id) for member in spec.members}

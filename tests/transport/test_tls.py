@@ -77,6 +77,7 @@ def test_calls_of_any_size_come_through(alone: SpreadCluster) -> None:
     assert {api.decode_status(status).member for status in asyncio.run(ask())} == {member}
 
 
+@pytest.mark.slow
 def test_strangers_are_refused(alone: SpreadCluster) -> None:
     member = only_member(alone)
     address = alone.address(member)

@@ -35,6 +35,7 @@ def test_the_first_version_has_exactly_the_commands_of_the_release():
     assert set(versions.commands_of(versions.NEWEST)) == set(CommandKind)
 
 
+@pytest.mark.slow
 def test_the_version_rises_only_when_every_member_supports_it_and_then_stays(tmp_path, monkeypatch):
     old_names, envelope = {"m3"}, Fence.envelope
 

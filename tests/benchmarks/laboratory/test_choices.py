@@ -34,6 +34,7 @@ def test_an_experiment_asks_a_question_of_variables_and_has_plots(experiment: Ex
         assert {type(value) for value in (*variable.values, *variable.quick)} == {type(variable.values[0])}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("experiment", ALL, ids=lambda each: each.name)
 def test_every_point_has_a_cluster_and_a_load_that_can_be(experiment: Experiment) -> None:
     for quick in (False, True):

@@ -70,6 +70,7 @@ OPTIONS = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(OPTIONS, min_size=4, max_size=4))
 def test_every_condition_of_every_point_can_be_read_from_the_report(options):
     points = [{"a": a, "b": b} for a in "xy" for b in "xy"]

@@ -38,6 +38,7 @@ def test_the_interval_of_a_mean_covers_95_percent(count) -> None:
     assert share(covers) == pytest.approx(0.95, abs=SLACK)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("counts", "sizes", "noise"),
     [

@@ -51,6 +51,7 @@ def test_every_watcher_gets_every_event(server: str, watchers_per_stream: int) -
     assert 0 < result.latency_ms["p50"] <= result.latency_ms["p99"]
 
 
+@pytest.mark.slow
 def test_idle_watchers_are_all_there_and_told_of_their_key_only(server: str) -> None:
     measured = iter([{"all": 1_000}, {"all": 5_000}])
     result = run_idle([server], 700, 3, lambda: next(measured))

@@ -117,6 +117,7 @@ def test_a_damaged_manifest_is_not_overwritten(store: HistoryStore, tmp_path: Pa
     assert path_of(tmp_path / "b", 2).read_bytes() == b"half"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("revision", [20, 30, 31])
 def test_a_cluster_that_was_rolled_back_adds_a_backup_only_by_taking_over(model, tmp_path, revision) -> None:
     """The same cluster id and the same revisions, with other writes. It may even have caught up."""

@@ -242,6 +242,7 @@ def test_row_of_another_log_in_its_place_is_refused(tmp_path: Path) -> None:
     assert _outcome(tmp_path / "log", 9) == "refused"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [

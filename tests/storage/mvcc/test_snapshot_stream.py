@@ -37,6 +37,7 @@ def add_all(receiver: StreamReceiver, parts: Iterable[Part]) -> None:
         receiver.add(part)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_stream_carries_what_a_compaction_leaves(tmp_path: Path, seed: int) -> None:
     model, tables = Model(seed), Tables.open(tmp_path / "source")
@@ -98,6 +99,7 @@ DAMAGE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGE)
 def test_a_damaged_stream_leaves_nothing_and_the_next_one_is_taken(
     tmp_path: Path, source: Tables, damage: str
