@@ -127,3 +127,16 @@ def test_a_close_from_another_loop_leaves_no_socket_however_soon_the_first_loop_
 
     asyncio.run(use())
     assert connections_to(gateway.address) <= before
+
+
+@pytest.mark.parametrize("turns", range(5))
+def test_a_close_during_the_shutdown_of_another_loop_leaves_no_task(gateway, turns):
+    kv = AsyncClient(gateway.address)
+    with asyncio.Runner() as runner, ThreadPoolExecutor(1) as pool:
+        loop = runner.get_loop()
+        runner.run(kv.get("any"))
+        pool.submit(asyncio.run, kv.close()).result()
+        for _ in range(turns):
+            loop.call_soon(loop.stop)
+            loop.run_forever()
+        assert not asyncio.all_tasks(loop)

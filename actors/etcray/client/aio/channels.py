@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from typing import Self, cast
 
-from etcray.client.aio.loops import PerLoop
+from etcray.client.aio.loops import PerLoop, Tasks
 from etcray.client.core.http2 import Call, Http2, Metadata, no_listener
 from etcray.client.core.sockets import (
     STREAM_CONNECT_SECONDS_MAX,
@@ -255,15 +255,13 @@ class _LoopConnections:
         """Also those that still wait for the preface, or finish their calls after a GOAWAY."""
         self.login_lock = asyncio.Lock()
 
-    async def close(self) -> None:
+    def close(self) -> Tasks:
         made, self.newest = [*self.newest.values()], {}
         for task in made:
             task.cancel()
-        if made:
-            await asyncio.wait(made)
         for connection in list(self.opened):
             connection.close()
-        await asyncio.sleep(0)  # lets the loop close the sockets
+        return made
 
 
 class AsyncChannels:

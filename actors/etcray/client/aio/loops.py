@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
+Tasks = list[asyncio.Task[Any]]
 
 
 class PerLoop(Generic[T]):
     """One value for each loop, made on first use. `end(value)` runs in that loop, when it shuts down as
-    `asyncio.run` does, and after `close`; so it may run twice."""
+    `asyncio.run` does, and after `close`; so it may run twice. It returns the tasks that it has cancelled.
+    It is no coroutine, because a task that starts during the shutdown may never finish."""
 
-    def __init__(self, make: Callable[[], T], end: Callable[[T], Awaitable[None]]) -> None:
+    def __init__(self, make: Callable[[], T], end: Callable[[T], Tasks]) -> None:
         self._make, self._end = make, end
         self._entries: dict[asyncio.AbstractEventLoop, tuple[T, AsyncGenerator[None, None]]] = {}
         self._closed: list[tuple[asyncio.AbstractEventLoop, AsyncGenerator[None, None]]] = []
-        """The generators of other loops after `close`. A loop that shuts down cancels the task that ends its
-        value, and then closes the generators that still exist."""
+        """Keeps the generators of other loops after `close`: the finalizer of one would start a task."""
 
     def current(self) -> T:
         loop = asyncio.get_running_loop()
@@ -46,20 +47,19 @@ class PerLoop(Generic[T]):
         kept = [*self._closed, *((loop, ending) for loop, (_, ending) in entries.items())]
         self._closed = [(loop, ending) for loop, ending in kept if not loop.is_closed()]
         for loop, (value, _) in entries.items():
-            call_in(loop, partial(self._start_ending, value))
+            call_in(loop, partial(self._end, value))
         if own is not None:
             await own[1].aclose()
 
-    def _start_ending(self, value: T) -> asyncio.Future[None]:
-        return asyncio.ensure_future(self._end(value))
 
-
-async def _ending(value: T, end: Callable[[T], Awaitable[None]]) -> AsyncGenerator[None, None]:
+async def _ending(value: T, end: Callable[[T], Tasks]) -> AsyncGenerator[None, None]:
     """A loop has no callback for its shutdown, but it closes the generators that were started in it."""
     try:
         yield
     finally:
-        await end(value)
+        if tasks := end(value):
+            await asyncio.wait(tasks)
+        await asyncio.sleep(0)  # lets the loop close the sockets
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:

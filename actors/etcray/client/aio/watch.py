@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Self, Unpack
 
 from etcray.client.aio.channels import AsyncChannels, Stream
-from etcray.client.aio.loops import PerLoop, call_in
+from etcray.client.aio.loops import PerLoop, Tasks, call_in
 from etcray.client.core import known_writes, watching
 from etcray.client.core.forks import PARENT, ProcessBound
 from etcray.client.core.retry import EndpointRotation
@@ -62,13 +62,12 @@ class _LoopStream:
             self._task = None
             self.hub.dropped()
 
-    async def close(self) -> None:
-        """Cancels all watches, and returns when the task has ended."""
+    def close(self) -> Tasks:
+        """Cancel all watches."""
         self.hub.fail(WatchCancelledError(Code.CANCELED, "the client was closed"))
         task = self._task
         self.drop_if_idle()
-        if task is not None:
-            await asyncio.wait([task])
+        return [] if task is None else [task]
 
     async def _run(self) -> None:
         while not self.hub.is_idle:
