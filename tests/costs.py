@@ -23,7 +23,7 @@ import pytest
 VARIABLE: Final = "ETCRAY_TEST_COSTS"
 
 RING1_CPU_SECONDS_MAX: Final = 800
-"""Ring 1 takes about 540. The rest is for a machine that is slower, or shares its cores."""
+"""Ring 1 takes about 400. The rest is for a machine that is slower, or shares its cores."""
 
 LARGEST_FILES: Final = 12
 

@@ -3,6 +3,7 @@
 import configparser
 import itertools
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -115,6 +116,8 @@ def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_di
         head.run("sleep 1; before=$(date '+%F %T.%3N'); sleep 1")
         head.run('etcray del /app/ --prefix --user "app:app\'s"')
         service.interrupt()
+        checked = head.run("etcray backup --check /var/backups/etcray").replace(",", "")
+        head.run(f"last={max(map(int, re.findall(r'revisions? [0-9]+ to ([0-9]+)', checked)))}")
         assert "warning: the original cluster" not in head.run(example("production.md", "--take-over"))
         assert "auto-restore: using the data" in start(head, UNITS["etcray"], "is ready").output
         other.retry(HEALTH_CHECK)
