@@ -15,7 +15,7 @@ from etcray import Client
 from etcray.gateway.dispatch.relays import Relays
 from etcray.gateway.dispatch.tickets import FutureTicket
 from etcray.gateway.server import GatewayServer
-from etcray.member.relay import merging
+from etcray.member.consensus import merging
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Timing
 from etcray.protocol.tuning import RELAY_ABOVE_GATEWAYS

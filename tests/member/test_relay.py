@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
-from etcray.member.relay import merging
-from etcray.member.relay.merging import GatewayCall, MergeQueue
+from etcray.member.consensus import merging
+from etcray.member.consensus.merging import GatewayCall, MergeQueue
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.support.waiters import Waiter, run

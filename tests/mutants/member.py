@@ -121,8 +121,8 @@ MUTANTS = (
         (
             Edit(
                 "Calls.read",
-                "            if request.linearizable:\n                try:\n",
-                "            if False:\n                try:\n",
+                "            if request.linearizable:\n                if confirm is None:\n",
+                "            if False:\n                if confirm is None:\n",
             ),
         ),
         ("tests/member/test_member.py::test_a_deposed_leader_answers_no_linearizable_read",),
@@ -277,9 +277,8 @@ MUTANTS = (
             ),
             Edit(
                 "Calls._keep_alive",
-                "            return self._keep_alive_reply(e.leader)\n        yield",
-                "            return self._keep_alive_reply(e.leader, 1, [60 for _ in request.leases])\n"
-                "        yield",
+                "        if not (yield from self._confirm(request.call, len(request.leases), True)):\n",
+                "        if False:\n",
             ),
         ),
         (_LEASES + "only_the_leader_renews",),

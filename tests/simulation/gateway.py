@@ -35,7 +35,7 @@ class Gateway:
         self.name = name
         self._on_answer = on_answer
         """Sees every answer to a batch before the real code does."""
-        self.router = BatchRouter(hosts.hosts)
+        self.router = BatchRouter(hosts.hosts, random.Random(name).getrandbits(62))
         self.proposals = Proposals(self.router, random.Random(self._world.rng.getrandbits(64)))
         self.linearizable_reads = Reads(self.router, linearizable=True)
         self.serializable_reads = Reads(self.router, linearizable=False)

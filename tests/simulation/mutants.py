@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.merging import Merged
 from etcray.member.leases.expiry import LeaseManager
-from etcray.member.relay.merging import Merged
 from etcray.member.relay.relay import Relay
 from etcray.raft import leader, membership
 from etcray.raft.messages import AppendResponse, Message, VoteResponse

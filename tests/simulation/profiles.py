@@ -53,6 +53,9 @@ _SMALL_LOG: dict[str, float] = {
     "STREAM_CHUNK_BYTES": 700,
 }
 
+_GROUPS: dict[str, float] = {"LOADED_REQUESTS_MIN": 1, "SHARED_GAP_SECONDS": 1.0}
+"""With few clients, most batches have one command."""
+
 PROFILES: tuple[tuple[float, Profile], ...] = (
     (1, Profile("calm", seconds=4, faults_per_second=0.0, clients=6, watchers=2)),
     (
@@ -94,7 +97,7 @@ PROFILES: tuple[tuple[float, Profile], ...] = (
             loss=0.03,
             long_delay_chance=0.05,
             faults={"crash_gateway": 3, "crash": 2, "cut_gateway": 4, "pause": 2, "cut_off": 2},
-            limits={"SESSIONS_MAX": 6, "FORMER_SESSIONS_MAX": 6, "SESSION_ANSWERS_MAX": 4},
+            limits={"SESSIONS_MAX": 6, "FORMER_SESSIONS_MAX": 6, "SESSION_ANSWERS_MAX": 4, **_GROUPS},
         ),
     ),
     (
@@ -146,7 +149,7 @@ PROFILES: tuple[tuple[float, Profile], ...] = (
                 "pause": 1,
                 "zombie": 1,
             },
-            limits={"BUSY_CALLS": 0.1},  # about this load, so that gateways change between both paths
+            limits={"BUSY_CALLS": 0.1, **_GROUPS},  # about this load, so that gateways change paths
         ),
     ),
     (

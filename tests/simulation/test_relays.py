@@ -26,13 +26,13 @@ GATEWAYS = 10
 
 @contextmanager
 def running(
-    seed: int, clients: int, think_seconds: float, **limits: float
+    seed: int, clients: int, think_seconds: float, gateways: int = GATEWAYS, **limits: float
 ) -> Iterator[tuple[Simulation, list[float]]]:
     """Also yields the duration of every request. The clients' history is checked at the end."""
     profile = Profile(
         "relays",
         members=(3,),
-        gateways=GATEWAYS,
+        gateways=gateways,
         clients=clients,
         keys=20,
         watchers=0,
@@ -60,7 +60,8 @@ def running(
                 client.is_stopping = True
             Calls(simulation).during(0.6)
             assert simulation._clients_are_done()
-            simulation._check_history()
+            if clients:
+                simulation._check_history()
         finally:
             simulation_over(simulation)
 

@@ -231,6 +231,7 @@ class OpenMember:
             wall_ms,
             election_seconds,
             write_seconds_max,
+            cluster.transport is Transport.RAY,
             self.request_failed,
         )
         self.relay = Relay(

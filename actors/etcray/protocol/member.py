@@ -115,6 +115,11 @@ def call_of_batch(session: int, sequence: int) -> int:
     return session ^ sequence
 
 
+def gateway_of_call(call: int) -> int:
+    """Tells gateways apart: each numbers its calls from a random start, so only the low bits change."""
+    return call >> 32
+
+
 PIECE_BYTES: Final = 2 * 1024 * 1024
 """A larger body is held by its member, and fetched in pieces of this size, or of one larger value."""
 

@@ -18,18 +18,20 @@ T = TypeVar("T")
 class Waiter(Generic[T]):
     """A one-shot future. It uses a bare lock, which costs half as much as a threading.Event."""
 
-    __slots__ = ("_lock", "_then", "value")
+    __slots__ = ("_lock", "_then", "is_resolved", "value")
 
     def __init__(self) -> None:
         self.value: T | None = None
         """The result. After the wait, None means a timeout or an abort (leadership lost, member stopping)."""
+        self.is_resolved = False
+        """After a wait, this tells an abort from a timeout."""
         self._lock = threading.Lock()
         self._lock.acquire()
         self._then: Callable[[], None] | None = None
 
     def resolve(self, value: T | None) -> None:
         """Call at most once. Callers ensure that by first removing the waiter from its table."""
-        self.value = value
+        self.value, self.is_resolved = value, True
         self._lock.release()
         then = self._then
         if then is not None:
@@ -44,11 +46,6 @@ class Waiter(Generic[T]):
         self._then = call
         if not self._lock.locked():
             call()
-
-    @property
-    def is_resolved(self) -> bool:
-        """Whether a result is ready, for polling. It is False again after `wait`, which takes the lock."""
-        return not self._lock.locked()
 
     def wait(self, timeout_seconds: float) -> T | None:
         """The value, or None after the time-out."""

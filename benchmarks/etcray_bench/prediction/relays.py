@@ -8,7 +8,7 @@ from functools import partial
 from math import inf
 
 from etcray.gateway.dispatch.relays import Relays
-from etcray.member.relay.merging import GatewayCall, Merged, MergeQueue
+from etcray.member.consensus.merging import GatewayCall, Merged, MergeQueue
 from etcray.support.waiters import Waiter
 from etcray_bench.prediction.members import Follower, Leader
 from etcray_bench.prediction.world import Batch, World

@@ -170,13 +170,15 @@ class Applier:
         return waiter
 
     def forget(self, batch: BatchId, waiter: BatchWaiter) -> None:
-        """Unregister a waiter that gave up, since its batch may never be applied."""
+        """Abort a waiter, unless it is resolved, since its batch may never be applied."""
         with self._changing:
             waiting = self._answers.get(batch)
-            if waiting is not None and waiter in waiting:
-                waiting.remove(waiter)
-                if not waiting:
-                    del self._answers[batch]
+            if waiting is None or waiter not in waiting:
+                return
+            waiting.remove(waiter)
+            if not waiting:
+                del self._answers[batch]
+        waiter.resolve(None)
 
     def give_up_all(self) -> None:
         """Leadership is lost: every waiting proposal must be sent to the new leader."""

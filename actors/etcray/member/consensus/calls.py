@@ -19,13 +19,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, cast
 
 from etcray.member.consensus import refusals
 from etcray.member.consensus.applier import Applier, BatchId, BatchWaiter
 from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.fence import Fence
+from etcray.member.consensus.group_commit import GroupCommit
 from etcray.member.consensus.load import LoadMeter
+from etcray.member.consensus.merging import Merged
 from etcray.member.consensus.reconfiguration import LeaderView, check_change, unwrap
 from etcray.member.leases.expiry import LeaseManager, Renewed
 from etcray.member.leases.token_table import TokenTable
@@ -50,6 +52,7 @@ from etcray.protocol.member import (
     decode_read_index_request,
     decode_read_request,
     decode_transfer_request,
+    gateway_of_call,
 )
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Role
@@ -109,6 +112,15 @@ def _stages(begun: float, logged: float, waiter: BatchWaiter) -> Stages | None:
     return {"log": logged - begun, "sync": committed - logged, "apply": now - committed}
 
 
+def _confirmed(confirm: Callable[[], ReadWaiter], seconds: float, is_brief_then: bool) -> Steps[bool]:
+    try:
+        waiter = confirm()
+    except NotLeaderError:
+        return False
+    yield Wait(waiter, seconds, is_brief_then=is_brief_then)
+    return waiter.value is not None
+
+
 def renewal_errors(
     request: KeepAliveRequest, read: Callable[[bytes, Sequence[bytes]], list[Answer]]
 ) -> list[int]:
@@ -141,12 +153,17 @@ class Calls:
         time_ms: Callable[[], int],
         election_seconds: float,
         write_seconds_max: float,
+        has_group_commit: bool,
         on_request_failed: Callable[[Exception], None],
     ) -> None:
-        """A proposal's own thread writes the log while a write takes at most `write_seconds_max`."""
+        """A proposal's own thread writes the log while a write takes at most `write_seconds_max`.
+        `has_group_commit` needs a transport that ends waits on time."""
         self._fence = fence
         self._member = fence.member
         self._write_seconds_max = write_seconds_max
+        self._has_group_commit = has_group_commit
+        self._proposals = GroupCommit(clock, self._append_group)
+        self._rounds = GroupCommit(clock, self._confirm_group)
         self._applier = applier
         self._driver = driver
         self._leases = leases
@@ -184,10 +201,18 @@ class Calls:
                     return refusal
                 return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP))
             yield from self._answers.fetch_ahead(batch)
+            is_grouped = self._is_grouped(self._proposals, call, len(batch.kinds), len(encoded_batch))
             del batch  # freeing it is cheapest while its requests are in the CPU cache
+            if is_grouped:
+                return (yield from self._propose_in_group(batch_id, encoded_batch, takes_pieces))
             return (yield from self._propose(batch_id, encoded_batch, EntryKind.COMMANDS, takes_pieces))
         finally:
             self.working.discard(call)
+
+    def _is_grouped(self, groups: GroupCommit, call: int, requests: int, size: int) -> bool:
+        if not self._has_group_commit or len(self._applier.machine.membership.voters) == 1:
+            return False
+        return groups.admits(gateway_of_call(call), requests, size)
 
     def _refused(self, batch: Batch) -> dict[int, int]:
         machine = self._applier.machine
@@ -220,6 +245,23 @@ class Calls:
         logged = time.monotonic()
         self._driver.write_and_apply(self._write_seconds_max)
         yield Wait(waiter, ANSWER_TIMEOUT_SECONDS)
+        return (yield from self._reply(batch_id, waiter, begun, logged, takes_pieces))
+
+    def _propose_in_group(self, batch_id: BatchId, encoded: bytes, takes_pieces: bool) -> Steps[ProposeReply]:
+        begun, waiter = time.monotonic(), self._applier.expect(batch_id)
+        yield from self._proposals.join((batch_id, encoded), len(encoded), waiter, ANSWER_TIMEOUT_SECONDS)
+        return (yield from self._reply(batch_id, waiter, begun, begun, takes_pieces))
+
+    def _append_group(self, group: Merged) -> None:
+        if self._append([call.request[1] for call in group]):
+            self._driver.write_and_apply(self._write_seconds_max)
+            return
+        for call in group:
+            self._applier.forget(call.request[0], cast(BatchWaiter, call.waiter))
+
+    def _reply(
+        self, batch_id: BatchId, waiter: BatchWaiter, begun: float, logged: float, takes_pieces: bool
+    ) -> Steps[ProposeReply]:
         if waiter.value is None:
             self.failed_proposals += 1
             self._applier.forget(batch_id, waiter)
@@ -349,14 +391,13 @@ class Calls:
         is_brief = _is_brief(request)
         self.working.add(request.call)
         try:
-            self.meter.calls += request.linearizable and confirm is None
             if request.linearizable:
-                try:
-                    waiter = self._driver.read_index() if confirm is None else confirm()
-                except NotLeaderError as e:
-                    return self._no_reads(e.leader)
-                yield Wait(waiter, confirm_seconds, is_brief_then=is_brief)
-                if waiter.value is None:
+                if confirm is None:
+                    self.meter.calls += 1
+                    is_confirmed = yield from self._confirm(request.call, len(request.kinds), is_brief)
+                else:
+                    is_confirmed = yield from _confirmed(confirm, confirm_seconds, is_brief)
+                if not is_confirmed:
                     return self._no_reads(self._driver.soft_state.leader)
             if self._applier.state.locked() if is_brief else not request.linearizable:
                 elsewhere = ReadWaiter()  # move to a worker: this thread has other messages to handle
@@ -369,6 +410,23 @@ class Calls:
             return self._read_reply(columns, begun, confirmed, request.linearizable)
         finally:
             self.working.discard(request.call)
+
+    def _confirm(self, call: int, requests: int, is_brief_then: bool) -> Steps[bool]:
+        """Wait for a ReadIndex round that begins after this call. Returns False if this member does not lead.
+        A relay's call has no ID, and is already a group."""
+        if not call or not self._is_grouped(self._rounds, call, requests, 0):
+            return (yield from _confirmed(self._driver.read_index, ANSWER_TIMEOUT_SECONDS, is_brief_then))
+        waiter = ReadWaiter()
+        yield from self._rounds.join(None, 0, waiter, ANSWER_TIMEOUT_SECONDS)
+        return waiter.value is not None
+
+    def _confirm_group(self, group: Merged) -> None:
+        waiters = [cast(ReadWaiter, call.waiter) for call in group]
+        try:
+            self._driver.read_index_for(waiters)
+        except NotLeaderError:
+            for waiter in waiters:
+                waiter.resolve(None)
 
     def checked_read(self, encoded_read: bytes) -> Steps[ReadReply]:
         """As `read`, for a `CheckedRead`."""
@@ -448,12 +506,7 @@ class Calls:
             valid = self._tokens.exchange(request.tokens, time.monotonic())
             return KeepAliveReply(Outcome.ANSWERED, state.leader, state.term, self._member, 0, [], [], valid)
         self.meter.calls += request.calls
-        try:
-            waiter = self._driver.read_index()
-        except NotLeaderError as e:
-            return self._keep_alive_reply(e.leader)
-        yield Wait(waiter, ANSWER_TIMEOUT_SECONDS, is_brief_then=True)
-        if waiter.value is None:
+        if not (yield from self._confirm(request.call, len(request.leases), True)):
             return self._keep_alive_reply(self._driver.soft_state.leader)
         errors = renewal_errors(request, self._applier.read)
         leases = [0 if error else lease for lease, error in zip(request.leases, errors, strict=True)]

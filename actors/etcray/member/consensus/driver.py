@@ -243,13 +243,18 @@ class Driver:
         """A waiter that is resolved once everything that was committed when this was called is
         applied here, or given up when this member loses its leadership. Raises NotLeaderError."""
         waiter = ReadWaiter()
+        self.read_index_for([waiter], reader)
+        return waiter
+
+    def read_index_for(self, waiters: Sequence[ReadWaiter], reader: MemberId = NOBODY) -> None:
+        """As `read_index`, with one round for all these waiters. NotLeaderError has no effect on them."""
         with self._mutex:
             if self._retired:
                 raise NotLeaderError(NOBODY)
-            token = self._raft.read_index(self._clock(), reader)
-            self._reads[token] = waiter
+            now = self._clock()
+            for waiter in waiters:
+                self._reads[self._raft.read_index(now, reader)] = waiter
             self._perform()
-        return waiter
 
     def checked_read_index(
         self, term: Term, followers: tuple[MemberId, ...], reader: MemberId = NOBODY

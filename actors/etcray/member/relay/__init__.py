@@ -16,6 +16,6 @@ timers only decide when to send and when to give up.
 While there is no leader, calls wait at the relay, which learns of the next leader before any gateway does.
 That leader therefore gets one call of each kind from each relay, instead of one from each gateway.
 
-`merging` decides when to send, and is pure. `relay` has the threads and the three kinds of calls. The
+`consensus.merging` decides when to send. `relay` has the threads and the three kinds of calls. The
 leader's side is in `consensus.calls`.
 """

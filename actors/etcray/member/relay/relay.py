@@ -13,8 +13,8 @@ from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.calls import Calls
 from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.fence import Fence
+from etcray.member.consensus.merging import GatewayCall, Merged, MergeQueue
 from etcray.member.consensus.peers import Peers
-from etcray.member.relay.merging import GatewayCall, Merged, MergeQueue
 from etcray.protocol import member as api
 from etcray.protocol.member import KeepAliveReply, KeepAliveRequest, Outcome, ProposeReply, ReadReply
 from etcray.protocol.methods import Kind

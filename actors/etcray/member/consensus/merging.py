@@ -1,5 +1,5 @@
 # etcray: pure
-"""Decides when a relay sends its next call of one kind, and which gateways' calls go into it.
+"""Decides which gateways' calls are merged, and when: into a relay's call, or into the leader's log entry.
 
 One merged call is in flight, and new calls wait for the next. Gateways that were just answered are about to
 call again, so the next call is held until as many calls wait as the last round had, or the hold time is over.
@@ -9,6 +9,7 @@ A single gateway never waits, since it is all of the last round. The caller pass
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 from typing import Any, Final
 
 from etcray.support.waiters import Waiter
@@ -26,7 +27,7 @@ RETRY_SECONDS: Final = 0.05
 
 
 class GatewayCall:
-    """A gateway's call that waits at the relay."""
+    """A gateway's call that waits to be merged."""
 
     __slots__ = ("attempts", "deadline", "request", "size", "waiter")
 
@@ -46,7 +47,12 @@ Merged = list[GatewayCall]
 class MergeQueue:
     """The unanswered calls of one kind."""
 
-    def __init__(self) -> None:
+    def __init__(self, hold_factor: float = 1.0, overlap_seconds: float = inf) -> None:
+        """`hold_factor` multiplies HOLD_SECONDS_PER_CALL. After `overlap_seconds`, the next calls no longer
+        wait for those in flight."""
+        self._hold_factor = hold_factor
+        self._overlap_seconds = overlap_seconds
+        self._sent_at = 0.0
         self._waiting: deque[GatewayCall] = deque()
         self._waiting_bytes = 0
         self._in_flight: Merged | None = None
@@ -54,6 +60,10 @@ class MergeQueue:
         """The calls that were answered or waiting at the end of the last round."""
         self._hold_until = 0.0
         self._retry_at = 0.0
+
+    @property
+    def is_in_flight(self) -> bool:
+        return self._in_flight is not None
 
     def add(self, now: float, call: GatewayCall) -> bool:
         """Queue a call. Returns False if too many wait."""
@@ -65,9 +75,11 @@ class MergeQueue:
         return True
 
     def due_at(self) -> float | None:
-        """When `take` has something to send; None while nothing waits or a call is in flight."""
-        if not self._waiting or self._in_flight is not None:
+        """When `take` has something to send; None while nothing waits, or they wait for an answer."""
+        if not self._waiting:
             return None
+        if self._in_flight is not None:
+            return None if self._overlap_seconds == inf else self._sent_at + self._overlap_seconds
         is_full = len(self._waiting) >= self._expected or self._waiting_bytes >= MERGED_BYTES_MAX
         return self._retry_at if is_full else max(self._retry_at, self._hold_until)
 
@@ -85,7 +97,7 @@ class MergeQueue:
             size += call.size
             merged.append(call)
         self._waiting_bytes -= size
-        self._in_flight = merged
+        self._in_flight, self._sent_at = merged, now
         return merged
 
     def answered(self, now: float, merged: Merged) -> bool:
@@ -95,8 +107,17 @@ class MergeQueue:
             return False
         self._in_flight = None
         self._expected = len(merged) + len(self._waiting)
-        self._hold_until = now + min(HOLD_SECONDS_MAX, HOLD_SECONDS_PER_CALL * self._expected)
+        hold_seconds = self._hold_factor * HOLD_SECONDS_PER_CALL * self._expected
+        self._hold_until = now + min(HOLD_SECONDS_MAX, hold_seconds)
         return True
+
+    def ended(self, now: float, call: GatewayCall) -> None:
+        """Record that one call has its answer, or needs none any more. The first of a merged call ends it."""
+        if not call.attempts:
+            self._waiting.remove(call)
+            self._waiting_bytes -= call.size
+        elif self._in_flight is not None and call in self._in_flight:
+            self.answered(now, self._in_flight)
 
     def failed(self, now: float, merged: Merged) -> None:
         """Queue these calls again, to be sent after a pause."""
