@@ -207,12 +207,12 @@ MUTANTS = (
         (
             Edit(
                 "leader.tick",
-                "    if leading.voter_progress and state.now >= state.quorum_heard_at()",
-                "    if False and state.now >= state.quorum_heard_at()",
+                "    if leading.voter_progress and state.now >= _step_down_at(",
+                "    if False and state.now >= _step_down_at(",
             ),
             Edit(
                 "leader.next_deadline",
-                "        deadline = min(deadline, state.quorum_heard_at() + state.silence_s())\n",
+                "        deadline = min(deadline, _step_down_at(state, leading))\n",
                 "        pass\n",
             ),
         ),

@@ -26,6 +26,12 @@ BACKOFF_ELECTION_TIMEOUTS: Final = 100.0
 period. Heartbeats travel behind entries, and gateways resend their batches to each new leader. So if one
 batch takes longer than the election timeout, every leader would be deposed before it commits anything."""
 
+IDLE_ELECTION_TIMEOUTS: Final = 10.0
+"""A leader is idle after this long without a proposal or a read."""
+IDLE_HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 3.0
+"""An idle leader sends no more than this to a peer that answers them. Followers are not told, and keep their
+timeouts, so a leader that fails while it is idle is replaced no later than a busy one."""
+
 
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """All times are in seconds, on the clock that the caller passes as `now`."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 from math import inf
 
 from etcray.raft import preferred, quorum, transfer
+from etcray.raft.config import IDLE_ELECTION_TIMEOUTS, IDLE_HEARTBEATS_PER_ELECTION_TIMEOUT
 from etcray.raft.errors import DropReason, ProposalDroppedError
 from etcray.raft.messages import AppendRequest, AppendResponse
 from etcray.raft.progress import Progress, ProgressState
@@ -45,6 +46,7 @@ def propose(state: State, leading: Leadership, data: bytes, kind: EntryKind) -> 
     index = _append(state, data, kind)
     leading.uncommitted.append((index, size))
     leading.uncommitted_bytes += size
+    leading.active_at = state.now
     leading.flush_due = True
     return index
 
@@ -77,6 +79,7 @@ def read_index(state: State, leading: Leadership, reader: MemberId) -> int:
 def checked_read_index(
     state: State, leading: Leadership, term: Term, followers: tuple[MemberId, ...], reader: MemberId
 ) -> Index | None:
+    leading.active_at = state.now
     voters = state.membership.voters
     checked = sum([voter == state.member or voter in followers for voter in voters])
     if state.term != term or state.commit < leading.first_index or checked < quorum.majority(len(voters)):
@@ -254,9 +257,28 @@ def _confirm_reads(state: State, leading: Leadership) -> None:
 # --- time -------------------------------------------------------------------------------------
 
 
-def tick(state: State, leading: Leadership) -> None:
+def _idle_delay(state: State, leading: Leadership, since: float) -> float:
+    """By how much the heartbeat after this time is delayed, because the leader was idle then."""
     config = state.config
-    if leading.voter_progress and state.now >= state.quorum_heard_at() + state.silence_s():
+    if since < leading.active_at + IDLE_ELECTION_TIMEOUTS * config.election_s:
+        return 0.0
+    return max(0.0, config.election_s / IDLE_HEARTBEATS_PER_ELECTION_TIMEOUT - config.heartbeat_s)
+
+
+def _heartbeat_at(state: State, leading: Leadership, progress: Progress) -> float:
+    at = progress.sent_at + state.config.heartbeat_s
+    is_up_to_date = progress.asked_at == inf and progress.known_commit >= state.log.last_index
+    return at + _idle_delay(state, leading, progress.sent_at) if is_up_to_date else at
+
+
+def _step_down_at(state: State, leading: Leadership) -> float:
+    """A quorum has as long to answer an idle leader's heartbeat as any other."""
+    heard_at = state.quorum_heard_at()
+    return heard_at + state.silence_s() + _idle_delay(state, leading, heard_at)
+
+
+def tick(state: State, leading: Leadership) -> None:
+    if leading.voter_progress and state.now >= _step_down_at(state, leading):
         state.note_timeout()
         state.cause = Cause(
             f"no response from a quorum for {1000 * (state.now - state.quorum_heard_at()):.0f} ms"
@@ -270,7 +292,7 @@ def tick(state: State, leading: Leadership) -> None:
             progress.become_probe(Index(progress.match_index + 1))
         if state.now >= progress.commit_due_at:
             progress.heartbeat_due = True
-        if state.now >= progress.sent_at + config.heartbeat_s:
+        if state.now >= _heartbeat_at(state, leading, progress):
             progress.heartbeat_due = True
             if progress.next_index <= state.log.base_index:
                 progress.probe_sent = False  # ask for a snapshot again; otherwise the heartbeat is the probe
@@ -284,12 +306,12 @@ def next_deadline(state: State, leading: Leadership) -> float:
     infinite without peers."""
     deadline = inf
     for progress in leading.progress.values():
-        deadline = min(deadline, progress.sent_at + state.config.heartbeat_s, progress.commit_due_at)
+        deadline = min(deadline, _heartbeat_at(state, leading, progress), progress.commit_due_at)
     if state.config.append_delay_s:
         lacks_since = min((progress.lacks_since for progress in leading.progress.values()), default=inf)
         deadline = min(deadline, lacks_since + state.config.append_delay_s)
     if leading.voter_progress:
-        deadline = min(deadline, state.quorum_heard_at() + state.silence_s())
+        deadline = min(deadline, _step_down_at(state, leading))
     if leading.transfer is not None:
         deadline = min(deadline, leading.transfer.deadline)
     return deadline

@@ -57,6 +57,9 @@ class Leadership:
         self.removed_at = Index(0)
         """The entry that removed this leader, or 0. It leads until the others know of the commit: see
         transfer.py."""
+        self.active_at = now
+        """When this leader last took a proposal or a checked read. A ReadIndex round does not count: it has
+        heartbeats of its own, and even an idle cluster runs some."""
         self.flush_due = True
         """Some peer may have a message to be sent."""
 
