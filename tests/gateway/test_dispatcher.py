@@ -12,6 +12,7 @@ import pytest
 import uvloop
 
 from etcray.gateway.dispatch.dispatcher import PROBE_SECONDS_MAX, Dispatcher
+from etcray.support.tick_clock import TICK_SECONDS
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.errors import EtcdError
@@ -242,5 +243,25 @@ def test_stop_answers_everything_that_waits() -> None:
         for future in waiting:
             with pytest.raises(EtcdError):
                 await future
+
+    run(story())
+
+
+def test_the_clock_has_long_ticks_only_while_no_request_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcray.gateway.dispatch.dispatcher.IDLE_AFTER_SECONDS", 0.3)
+
+    async def story() -> None:
+        member = LocalMember()
+        dispatcher = Dispatcher({MEMBER_ID: member}, random.Random(1))
+        dispatcher.router.observe_leader(MEMBER_ID, MEMBER_ID, Term(1))
+        for _ in range(2):
+            async with asyncio.timeout(30):
+                while dispatcher.clock.tick_seconds == TICK_SECONDS:
+                    await asyncio.sleep(0.02)
+            put = dispatcher.propose(CommandKind.PUT, PUT)
+            await asyncio.sleep(0)
+            assert dispatcher.clock.tick_seconds == TICK_SECONDS
+            await put
+        await dispatcher.stop()
 
     run(story())

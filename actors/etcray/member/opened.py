@@ -138,7 +138,7 @@ class OpenMember:
         self.writer = LogWriter(
             log,
             self.fail,
-            self.directory.check_owned,
+            self._after_sync,
             lambda: self.storage.disk_is_full(),
             self._notes.slow_write,
         )
@@ -256,7 +256,7 @@ class OpenMember:
         )
         self.storage: MemberStorage = storage
         self.maintainer = Maintainer(storage.maintain, self.fail)
-        self.flusher = Flusher(storage.flush, storage.is_flush_due, self._poll, self.fail)
+        self.flusher: Flusher = Flusher(storage.flush, storage.is_flush_due, self._poll, self.fail)
         self.sender: SnapshotSender = SnapshotSender(storage, self.fence, driver, self.peers, self.maintainer)
         self.installer: SnapshotInstaller = SnapshotInstaller(
             storage, self.fence, driver, self.maintainer, self._notes.snapshot_refused
@@ -288,6 +288,11 @@ class OpenMember:
     def _leader_changed(self, before: SoftState, now: SoftState) -> None:
         self._leader_log.note(before, now)
         self.relay.leader_changed()
+        self.flusher.wake()
+
+    def _after_sync(self) -> None:
+        self.directory.check_owned()
+        self.flusher.wake()
 
     def _applied(self, entry: Entry, machine: StateMachine) -> None:
         self.hashes.applied(entry.index, machine.state_hash)
@@ -324,6 +329,7 @@ class OpenMember:
         self.storage.cluster = cluster
         self.duties.set_upkeep(cluster.upkeep, cluster.settings_version)
         self.storage.quota_bytes = self.alarms.quota_bytes
+        self.flusher.wake()
 
     def _poll(self) -> None:
         """The flusher's short periodic jobs. Ownership is checked first: if the directory was replaced, it
@@ -336,7 +342,10 @@ class OpenMember:
         self.installer.poll()
         self.storage.check_free_space()
         self.calls.held.expire()
-        self.calls.meter.update(self.clock(), self.driver.status())
+        meter = self.calls.meter
+        meter.update(self.clock(), self.driver.status())
+        if meter.load is not None and meter.load.calls_per_second:
+            self.flusher.wake()  # gateways choose relays by this report, also if they only read
         self.duties.poll()
         self.storage.quota_bytes = self.alarms.quota_bytes
 

@@ -53,7 +53,7 @@ from etcray_storage.errors import (
 from etcray_storage.types import NOBODY
 
 LOOP_INTERVAL_SECONDS: Final = 0.25
-"""The longest sleep of the control loop."""
+"""The longest sleep of the control loop. In an idle cluster it sleeps until the leader is polled."""
 
 NAME_PAUSE_SECONDS: Final = 0.05
 SEARCH_PAUSE_SECONDS: Final = 0.1
@@ -248,7 +248,8 @@ class Lifecycle:
         """Sleep until there is something to do, and handle the deaths and results that have arrived."""
         now = self.clock()
         pauses = [one.state.due - now for one in self.records.values() if not one.state.is_alive]
-        for name in self._runtime.wait(min([LOOP_INTERVAL_SECONDS, *pauses])):
+        longest = STATUS_INTERVAL_SECONDS if self._polls.is_idle else LOOP_INTERVAL_SECONDS
+        for name in self._runtime.wait(min([longest, *pauses])):
             self._on_death(self.records[name], f"process {self.records[name].process_id} ended")
         while not self._results.empty():
             self._results.get()()

@@ -32,10 +32,11 @@ class Polls:
         self._pace = Pace()
         self._seen: object = None
         self._changed_at = 0.0
+        self.is_idle = False
 
     def due(self, records: dict[str, ActorRecord], now: float) -> list[ActorRecord]:
         """The actors to poll now."""
-        is_idle = self._is_idle(members_of(records), now)
+        self.is_idle = is_idle = self._is_idle(members_of(records), now)
         due = [
             one
             for one in records.values()

@@ -33,7 +33,8 @@ class TickClock:
 
     def __init__(self, monotonic: Callable[[], float], tick_seconds: float = TICK_SECONDS) -> None:
         """`monotonic` is the system's clock."""
-        self.tick_seconds: Final = tick_seconds
+        self.tick_seconds = tick_seconds
+        """The owner may change it, right after a reading."""
         self._monotonic = monotonic
         self._lock = threading.Lock()
         self._read_at = monotonic()

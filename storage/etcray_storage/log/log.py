@@ -303,8 +303,8 @@ class Log:
 
     def maintain(self) -> None:
         """Background work: sync the high-water mark, preallocate the next journal, close a journal that is
-        too old, and convert closed journals to segments. Call it every 100 ms from one thread. Raises
-        StorageFullError: the journal stays, and a later call tries again."""
+        too old, and convert closed journals to segments. Call it from one thread, every 100 ms while the log
+        grows. Raises StorageFullError: the journal stays, and a later call tries again."""
         self._check_usable()
         self._sync_mark()
         if self._journal.rows >= LOG_PREALLOCATE_ROWS and self._has_space(self._segment_bytes):

@@ -13,12 +13,14 @@ output of a detached cluster.
 from __future__ import annotations
 
 import os
+import queue
 import re
 import signal
 import subprocess
 import sys
 import time
 from collections import deque
+from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 from typing import Final
@@ -41,7 +43,7 @@ from etcray.support.job_paths import persistent_path
 from etcray_storage.compiled import is_compiled
 
 LOG_NAME: Final = "up.log"
-REFRESH_SECONDS: Final = 0.5
+REFRESH_SECONDS: Final = 1.0
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 RAY_RESTARTS_MAX: Final = 3
 RAY_RESTARTS_SECONDS: Final = 600.0
@@ -65,6 +67,8 @@ class _Signals:
 
     def __init__(self) -> None:
         self.came = False
+        self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
+        """Unlike an event, this may be used in a signal handler. It holds at most one item."""
         self.install(ray_runs=False)
 
     def install(self, *, ray_runs: bool) -> None:
@@ -83,13 +87,15 @@ class _Signals:
 
     def wait(self, seconds: float) -> bool:
         """Wait up to `seconds` for a stop signal, and return whether one has arrived."""
-        deadline = time.monotonic() + seconds
-        while not self.came and time.monotonic() < deadline:
-            time.sleep(min(0.05, seconds))
+        if not self.came:
+            with suppress(queue.Empty):
+                self._wakeups.get(timeout=seconds)
         return self.came
 
     def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
-        self.came = True
+        if not self.came:
+            self.came = True
+            self._wakeups.put(None)
 
 
 def cluster_directory(options: LaunchOptions) -> Path:

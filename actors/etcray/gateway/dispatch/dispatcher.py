@@ -28,7 +28,7 @@ from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import DEFAULT_TIMING, Timing
 from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
-from etcray.support.tick_clock import TickClock
+from etcray.support.tick_clock import TICK_SECONDS, TickClock
 from etcray.transport.link import AsyncLink, MemberUnreachableError
 from etcray_storage.commands import OWN, By, CommandKind, ReadKind, command_by, read_by
 from etcray_storage.errors import READ_ONLY, STOPPED, EtcdError, error_by_number
@@ -42,6 +42,9 @@ SLOW_PROBE_SECONDS: Final = 1.5
 """The same for a relay, which serves many gateways, and when no member has answered in the shorter time."""
 LEADER_CONFIRMED_SECONDS = 1.0
 """For how long an answer of the leader proves that there is one. Not final, because tests shorten it."""
+IDLE_AFTER_SECONDS: Final = 5.0
+IDLE_TICK_SECONDS: Final = 0.5
+"""The clock's tick once no request has waited for IDLE_AFTER_SECONDS."""
 
 _WRITES: Final = frozenset(
     (
@@ -100,6 +103,9 @@ class Dispatcher:
         self._hold_timer: asyncio.TimerHandle | None = None
         """Fires when a batch has waited long enough for more requests."""
         self._timer: asyncio.TimerHandle | None = None
+        """Set while a batch is unanswered."""
+        self._clock_timer: asyncio.TimerHandle | None = None
+        self._busy_at = self.clock()
         self._tasks: set[asyncio.Task[None]] = set()
         self._calls: set[asyncio.Future[bytes]] = set()
         """The calls in flight."""
@@ -241,9 +247,13 @@ class Dispatcher:
         the relays that have failed.
         """
         now = self.clock()
+        if self._clock_timer is not None:
+            self._clock_timer.cancel()
         if not self._stopped:
             self._poll(self.router.due_checks(now))
-            self._loop.call_later(self.clock.tick_seconds / 2, self._keep_time)
+            is_idle = now >= self._busy_at + IDLE_AFTER_SECONDS
+            self.clock.tick_seconds = IDLE_TICK_SECONDS if is_idle else TICK_SECONDS
+            self._clock_timer = self._loop.call_later(self.clock.tick_seconds / 2, self._keep_time)
 
     def _schedule_advance(self) -> None:
         if not self._advance_scheduled:
@@ -273,7 +283,9 @@ class Dispatcher:
             self._poll(self.router.probe_targets(now))
         wakeup = self.router.next_wakeup(now)
         if wakeup is not None and self._timer is None:
-            self._timer = self._loop.call_later(wakeup - now, self._tick)
+            self._timer, self._busy_at = self._loop.call_later(wakeup - now, self._tick), now
+            if self.clock.tick_seconds != TICK_SECONDS:
+                self._keep_time()
 
     def _hold(self, seconds: float) -> None:
         """Run `_advance` after this time. An earlier timer is kept: `_advance` then sets the next one."""

@@ -34,7 +34,7 @@ REPORT_VALID_SECONDS: Final = 5.0
 
 
 class AlarmMonitor:
-    """Raises and clears alarms while this member leads. The flusher calls `do_round` ten times a second;
+    """Raises and clears alarms while this member leads. The flusher calls `do_round` in each round;
     other threads call it as soon as a state hash differs."""
 
     def __init__(

@@ -5,14 +5,16 @@ only costs applying those entries again. They lag on purpose: one large flush co
 (`FLUSH_ROWS`).
 
 The flusher runs short jobs ten times a second: log maintenance, checks of free space and alarms, and a flush
-when one is due. The maintainer runs jobs that can take seconds: table rewrites after a compaction,
-checkpoints and snapshots. When idle, it scrubs stored data, to find damage before the data is needed.
+when one is due. An idle member runs them once a second. The maintainer runs jobs that can take seconds: table
+rewrites after a compaction, checkpoints and snapshots. When idle, it scrubs stored data, to find damage
+before the data is needed.
 """
 
 from __future__ import annotations
 
 import queue
 import threading
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -20,6 +22,10 @@ from etcray_storage.limits import FLUSH_INTERVAL_SECONDS
 
 LOG_MAINTAIN_SECONDS: Final = 0.1
 """How often `Log.maintain` should be called: the high-water mark lags by at most this long."""
+
+IDLE_AFTER_SECONDS: Final = 5.0
+IDLE_PAUSE_SECONDS: Final = 1.0
+"""The flusher's pause once `wake` has not been called for IDLE_AFTER_SECONDS."""
 
 MAINTENANCE_JOBS_MAX: Final = 16
 """The most jobs that may be queued for the maintainer."""
@@ -29,7 +35,7 @@ MAINTENANCE_INTERVAL_SECONDS: Final = 2.0
 
 
 class Flusher:
-    """Calls `poll` ten times a second, and `flush` periodically, when `is_due` says so, and on `close`."""
+    """Calls `poll` in each round, and `flush` periodically, when `is_due` says so, and on `close`."""
 
     def __init__(
         self,
@@ -43,26 +49,37 @@ class Flusher:
         self._poll = poll
         self._on_failure = on_failure
         self._closed = threading.Event()
+        self._woken = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flusher", daemon=True)
 
     def start(self) -> None:
         self._thread.start()
 
+    def wake(self) -> None:
+        """End the idle time. Any thread may call this often; it does not block."""
+        if not self._woken.is_set():
+            self._woken.set()
+
     def close(self) -> None:
         self._closed.set()
+        self._woken.set()
         if self._thread.is_alive():
             self._thread.join()
             self._flush()
 
     def _run(self) -> None:
         try:
-            rounds = 0
+            woken_at = flushed_at = time.monotonic()
             while not self._closed.wait(LOG_MAINTAIN_SECONDS):
+                if time.monotonic() >= woken_at + IDLE_AFTER_SECONDS:
+                    self._woken.wait(IDLE_PAUSE_SECONDS - LOG_MAINTAIN_SECONDS)
+                if self._woken.is_set():
+                    self._woken.clear()
+                    woken_at = time.monotonic()
                 self._poll()
-                rounds += 1
-                if rounds * LOG_MAINTAIN_SECONDS >= FLUSH_INTERVAL_SECONDS or self._is_due():
-                    rounds = 0
+                if time.monotonic() >= flushed_at + FLUSH_INTERVAL_SECONDS or self._is_due():
                     self._flush()
+                    flushed_at = time.monotonic()
         except BaseException as e:
             self._on_failure(e)
             raise
