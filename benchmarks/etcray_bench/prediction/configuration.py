@@ -17,6 +17,7 @@ from etcray_bench.prediction.costs import REQUEST_OVERHEAD_BYTES
 from etcray_bench.results.records import Variables
 from etcray_bench.systems import throttling
 from etcray_storage import limits
+from etcray_storage.machine.members import REPLICAS_MAX
 
 ONE_SITE: Final = Network(sites=("site1",))
 
@@ -35,11 +36,12 @@ READ_RATIOS: Final = {"put": 0.0, "range": 1.0, "mixed": 0.5, "ycsb-a": 0.5, "yc
 
 _OF_STORED_RUNS: Final = ("can_be_slowed", "purpose", "seconds", "warmup_seconds", "keys", "seed", "prefix")
 """Options that change nothing in a prediction."""
-_ONLY: Final = {"system": "etcray", "durability": "synced", "learners": 0, "processes": 1}
+_ONLY: Final = {"system": "etcray", "durability": "synced", "processes": 1}
 """Options of which only this value is modelled."""
 
 _RANGES: Final = {
     "members": (1, 7),
+    "learners": (0, REPLICAS_MAX),
     "gateways": (1, limits.GATEWAYS_MAX),
     "groups": (1, 16),
     "clients": (1, 1_000_000),
@@ -59,6 +61,8 @@ class Configuration:
 
     transport: str = "ray"
     members: int = 3
+    learners: int = 0
+    """Further members that do not vote, such as read replicas."""
     gateways: int = 1
     history: bool = True
     tuning: Tuning = DEFAULT_TUNING

@@ -79,6 +79,7 @@ class Gateway:
     ) -> None:
         chosen = world.configuration
         self._world = world
+        self._number = number
         self._process = world.process("gateway", ("gateway", number))
         self._cost, self._request_bytes = world.costs["gateway"], chosen.request_bytes
         self._generator = generator
@@ -146,7 +147,7 @@ class Gateway:
         def answer() -> None:
             inward.send(back, partial(work, partial(self._answered, queue, taken, now)))
 
-        batch = Batch(queue.is_read, number, answer)
+        batch = Batch(queue.is_read, number, answer, self._number)
         out, back = queue.leader.sizes(batch)
         direct = (queue.leader, queue.out, queue.back)
         member, outward, inward = queue.relayed if queue.relayed and out <= RELAYED_BYTES_MAX else direct

@@ -8,11 +8,14 @@ from functools import lru_cache, partial
 from math import inf
 from typing import Final
 
+from etcray.member.consensus.group_commit import GroupCommit
+from etcray.member.consensus.merging import Merged
 from etcray.member.opened import APPEND_DELAY_SECONDS
 from etcray.protocol.spec import DEFAULT_TIMING, Transport
 from etcray.raft.config import RaftConfig
 from etcray.raft.messages import AppendRequest, Message
 from etcray.raft.raft import Raft
+from etcray.support.waiters import Steps, Waiter
 from etcray_bench.prediction.configuration import Configuration
 from etcray_bench.prediction.machines import Action, Process
 from etcray_bench.prediction.world import Batch, World
@@ -24,6 +27,7 @@ STARTED_AT: Final = 10.0
 _UNLIMITED: Final = 1 << 60
 _NO_ELECTION_SECONDS: Final = 1e6
 _TIMER_STEP_SECONDS: Final = 0.001
+_WAIT_SECONDS_MIN: Final = 1e-6
 _MESSAGE_BYTES: Final = 100
 _RESPONSE_BYTES: Final = 16
 
@@ -46,8 +50,9 @@ class _EmptyLog:
 def _elected(chosen: Configuration) -> list[Raft]:
     """The Raft cores of a group, after the first has been elected."""
     voters = tuple(MemberId(number + 1) for number in range(chosen.members))
-    cores = []
-    for member in voters:
+    learners = tuple(MemberId(chosen.members + number + 1) for number in range(chosen.learners))
+    membership, cores = Membership(voters, learners), []
+    for member in (*voters, *learners):
         config = RaftConfig(
             member=member,
             election_s=_NO_ELECTION_SECONDS,
@@ -59,9 +64,7 @@ def _elected(chosen: Configuration) -> list[Raft]:
             log_cache_bytes=_UNLIMITED,
         )
         state = HardState(Term(0), MemberId(0), Index(0))
-        cores.append(
-            Raft(config, _EmptyLog(), state, Membership(voters), Index(0), random.Random(member), 0.0)
-        )
+        cores.append(Raft(config, _EmptyLog(), state, membership, Index(0), random.Random(member), 0.0))
     cores[0].state.election_deadline = 0.0
     cores[0].tick(STARTED_AT)
     while waiting := [core for core in cores if core.has_ready()]:
@@ -183,11 +186,15 @@ class Leader(_Member):
         site = chosen.network.leader_site(chosen.members)
         first = next(host for host in range(chosen.members) if chosen.network.site_of_member(host) == site)
         hosts = [(first + group + number) % chosen.members for number in range(chosen.members)]
+        hosts += range(chosen.members, chosen.members + chosen.learners)
         cores = _elected(chosen)
         super().__init__(world, cores[0], "leader", hosts[0])
         self.uses_calls = chosen.transport == Transport.RAY
         self._history = history
-        self.followers = [Follower(world, cores[at], hosts[at], self) for at in range(1, chosen.members)]
+        self.followers = [Follower(world, cores[at], hosts[at], self) for at in range(1, len(hosts))]
+        self._has_group_commit = self.uses_calls and chosen.members > 1
+        self._group_commits = [GroupCommit(lambda: world.clock.now, self._start_group) for _ in range(2)]
+        """Of writes, and of reads."""
         self._writes: dict[int, Batch] = {}
         self._reads: dict[int, Batch] = {}
         self._tick_at = inf
@@ -207,15 +214,41 @@ class Leader(_Member):
             self.world.work(self.process, cost.batch / 2, size * cost.byte / 2, partial(self._begin, batch))
 
     def _begin(self, batch: Batch) -> None:
-        now = self.world.clock.now
-        if batch.is_read:
-            self._reads[self.core.read_index(now)] = batch
-            self._perform()
+        grouping, size = self._group_commits[batch.is_read], 0 if batch.is_read else self.sizes(batch)[0]
+        gateway = batch.gateway if self._has_group_commit else None
+        if gateway is None or not grouping.admits(gateway, batch.requests, size):
+            self._start([batch])
             return
-        size, _ = self.sizes(batch)
-        self._writes[self.core.propose(_payload(size), now)] = batch
+        waiter: Waiter[bool] = Waiter()
+
+        def answer() -> None:
+            waiter.resolve(True)
+            batch.answer()
+
+        steps = grouping.join(batch._replace(answer=answer), size, waiter, inf)
+        waiter.then(steps.close)
+        self._resume(steps)
+
+    def _resume(self, steps: Steps[None]) -> None:
+        if (wait := next(steps, None)) is not None and wait.seconds < inf:
+            self.world.clock.after(max(wait.seconds, _WAIT_SECONDS_MIN), partial(self._resume, steps))
+
+    def _start_group(self, group: Merged) -> None:
+        self._start([call.request for call in group])
+
+    def _start(self, batches: list[Batch]) -> None:
+        """Each batch is an entry of its own, as the fit counts them, but they share their messages."""
+        now, written = self.world.clock.now, 0
+        for batch in batches:
+            if batch.is_read:
+                self._reads[self.core.read_index(now)] = batch
+            else:
+                size, _ = self.sizes(batch)
+                self._writes[self.core.propose(_payload(size), now)] = batch
+                written += size
         self._perform()
-        self.process.run(size * self.cost.byte / 2, lambda: None)  # it writes its log after it has sent
+        if written:  # it writes its log after it has sent
+            self.process.run(written * self.cost.byte / 2, lambda: None)
 
     def receive_responses(self, follower: Follower, responses: list[Message]) -> None:
         def step() -> None:

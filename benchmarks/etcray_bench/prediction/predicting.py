@@ -42,6 +42,8 @@ def _extrapolated(model: Model, chosen: Configuration) -> Iterator[str]:
         yield "network"
     if chosen.tuning != DEFAULT_TUNING:
         yield "tuning"
+    if chosen.learners:
+        yield "learners"
     if chosen.groups > 1:
         yield "groups"
 

@@ -22,6 +22,8 @@ class Batch(NamedTuple):
     requests: int
     answer: Action
     """Sends the response, from the leader."""
+    gateway: int | None = None
+    """None for a relay's call."""
 
 
 class World:
