@@ -60,4 +60,4 @@ def test_commands_behind_the_published_figures(machine, size):
 
 
 def test_commands_behind_the_predicted_limits(machine):
-    assert machine.run(example("prediction.md", "cores=16"), seconds=HOURS).count("requests/s") == 3
+    assert machine.run(example("prediction.md", "cores=16"), seconds=HOURS).count("requests/s") == 4

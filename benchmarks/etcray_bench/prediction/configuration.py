@@ -115,6 +115,11 @@ class Configuration:
         return self.value_bytes + REQUEST_OVERHEAD_BYTES
 
     @property
+    def read_calls(self) -> int:
+        """A gateway's calls for a batch of reads without a relay: one to each member of a quorum."""
+        return self.members // 2 + 1
+
+    @property
     def open_connections(self) -> int:
         """The number of connections that the load generator would open."""
         return min(self.clients, max(self.gateways, self.connections))

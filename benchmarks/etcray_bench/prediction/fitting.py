@@ -31,7 +31,7 @@ _TERMS: Final = {
     "generator": ("second", "call", *_WRITES, *_READS),
     "gateway": ("second", "call", *_WRITES, *_READS),
     "leader": ("second", "call", *_WRITES, *_READS),
-    "follower": ("second", "call", *_WRITES),
+    "follower": ("second", "call", *_WRITES, "read_batch"),
     "tables": ("second", "request", "byte"),
     "history": ("second", "request", "byte"),
     "ray": ("second",),
@@ -67,13 +67,14 @@ class Observation:
         writes, reads = count("gateway_writes"), count("gateway_reads")
         batches = count("gateway_write_batches") + count("gateway_read_batches")
         copies = {"follower": chosen.members - 1, "tables": chosen.members}.get(role, 1)
+        read_calls = {"gateway": chosen.read_calls / 2, "follower": chosen.read_calls - 1}.get(role, 1)
         units = {
             "second": self.seconds * (chosen.gateways if role == "gateway" else copies),
             "call": min(writes + reads, batches * chosen.open_connections / chosen.gateways),
             "batch": count("gateway_write_batches") * copies,
             "request": writes * copies,
             "byte": writes * chosen.request_bytes * copies,
-            "read_batch": count("gateway_read_batches"),
+            "read_batch": count("gateway_read_batches") * read_calls,
             "read": reads,
             "read_byte": reads * chosen.request_bytes,
         }

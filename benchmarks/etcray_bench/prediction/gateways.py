@@ -17,6 +17,7 @@ from etcray_bench.prediction.members import Leader
 from etcray_bench.prediction.relays import Relay
 from etcray_bench.prediction.world import Batch, World
 
+_CHECK_BYTES: Final = 100
 _TICK_SECONDS: Final = 0.001
 """The resolution of a gateway's clock, which is that of its event loop."""
 _DRAWN_MAX: Final = 32
@@ -43,6 +44,8 @@ class _Queue:
         self.share = (chosen.read_ratio if is_read else 1 - chosen.read_ratio) / chosen.groups
         self.out, self.back = world.wire(site, leader.site), world.wire(leader.site, site)
         self.relayed = relay and (relay, world.wire(site, relay.site), world.wire(relay.site, site))
+        checked = leader.nearest_quorum() if is_read else []
+        self.checks = [(one, world.wire(site, one.site), world.wire(one.site, site)) for one in checked]
         if is_read:
             further, in_flight = FURTHER_READS_MIN, tuning.gateway_read_batches_in_flight
             most = min(tuning.gateway_read_batch_requests, ANSWER_BYTES // chosen.request_bytes)
@@ -141,17 +144,30 @@ class Gateway:
         queue.pending -= number
         queue.unanswered += number
         queue.in_flight += 1
-        fixed = (self._cost.read_batch if queue.is_read else self._cost.batch) / 2
+        fixed = (self._cost.read_batch / 2 if queue.is_read else self._cost.batch) / 2
         work = partial(self._world.work, self._process, fixed, 0.0)
 
+        missing = 1
+
+        def replied() -> None:
+            nonlocal missing
+            missing -= 1
+            if not missing:
+                self._answered(queue, taken, now)
+
         def answer() -> None:
-            inward.send(back, partial(work, partial(self._answered, queue, taken, now)))
+            inward.send(back, partial(work, replied))
 
         batch = Batch(queue.is_read, number, answer, self._number)
         out, back = queue.leader.sizes(batch)
         direct = (queue.leader, queue.out, queue.back)
         member, outward, inward = queue.relayed if queue.relayed and out <= RELAYED_BYTES_MAX else direct
         work(partial(outward.send, out, partial(member.receive, batch)))
+        checks = queue.checks if member is queue.leader else []
+        missing += len(checks)
+        for follower, there, here in checks:
+            reply = partial(here.send, _CHECK_BYTES, partial(work, replied))
+            work(partial(there.send, _CHECK_BYTES, partial(follower.check_term, reply)))
 
     def _answered(self, queue: _Queue, taken: list[_Requests], sent_at: float) -> None:
         number = sum(requests.number for requests in taken)

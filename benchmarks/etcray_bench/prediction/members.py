@@ -152,6 +152,9 @@ class Follower(_Member):
         fixed = cost.call + len(entries) * cost.batch
         self.world.work(self.process, fixed, _size(entries) * cost.byte / 2, partial(self._step, messages))
 
+    def check_term(self, then: Action) -> None:
+        self.world.work(self.process, self.cost.read_batch, 0.0, then)
+
     def _step(self, messages: list[Message]) -> None:
         for message in messages:
             self.core.step(message, self.world.clock.now)
@@ -193,8 +196,7 @@ class Leader(_Member):
         self._history = history
         self.followers = [Follower(world, cores[at], hosts[at], self) for at in range(1, len(hosts))]
         self._has_group_commit = self.uses_calls and chosen.members > 1
-        self._group_commits = [GroupCommit(lambda: world.clock.now, self._start_group) for _ in range(2)]
-        """Of writes, and of reads."""
+        self._group_commit = GroupCommit(lambda: world.clock.now, self._start_group)
         self._writes: dict[int, Batch] = {}
         self._reads: dict[int, Batch] = {}
         self._tick_at = inf
@@ -214,10 +216,17 @@ class Leader(_Member):
             self.world.work(self.process, cost.batch / 2, size * cost.byte / 2, partial(self._begin, batch))
 
     def _begin(self, batch: Batch) -> None:
-        grouping, size = self._group_commits[batch.is_read], 0 if batch.is_read else self.sizes(batch)[0]
+        if batch.is_read and batch.gateway is not None:  # a checked read
+            self._answer(batch)
+            return
+        if batch.is_read:
+            self._reads[self.core.read_index(self.world.clock.now)] = batch
+            self._perform()
+            return
+        grouping, (size, _) = self._group_commit, self.sizes(batch)
         gateway = batch.gateway if self._has_group_commit else None
         if gateway is None or not grouping.admits(gateway, batch.requests, size):
-            self._start([batch])
+            self._propose([batch])
             return
         waiter: Waiter[bool] = Waiter()
 
@@ -234,21 +243,24 @@ class Leader(_Member):
             self.world.clock.after(max(wait.seconds, _WAIT_SECONDS_MIN), partial(self._resume, steps))
 
     def _start_group(self, group: Merged) -> None:
-        self._start([call.request for call in group])
+        self._propose([call.request for call in group])
 
-    def _start(self, batches: list[Batch]) -> None:
+    def _propose(self, batches: list[Batch]) -> None:
         """Each batch is an entry of its own, as the fit counts them, but they share their messages."""
-        now, written = self.world.clock.now, 0
+        written = 0
         for batch in batches:
-            if batch.is_read:
-                self._reads[self.core.read_index(now)] = batch
-            else:
-                size, _ = self.sizes(batch)
-                self._writes[self.core.propose(_payload(size), now)] = batch
-                written += size
+            size, _ = self.sizes(batch)
+            self._writes[self.core.propose(_payload(size), self.world.clock.now)] = batch
+            written += size
         self._perform()
-        if written:  # it writes its log after it has sent
-            self.process.run(written * self.cost.byte / 2, lambda: None)
+        self.process.run(written * self.cost.byte / 2, lambda: None)  # it writes its log after it has sent
+
+    def nearest_quorum(self) -> list[Follower]:
+        """The followers whose terms a gateway checks for a read."""
+        chosen = self.world.configuration
+        voters = self.followers[: chosen.members - 1]
+        voters.sort(key=lambda one: chosen.network.path(self.site, one.site).delay)
+        return voters[: chosen.read_calls - 1]
 
     def receive_responses(self, follower: Follower, responses: list[Message]) -> None:
         def step() -> None:

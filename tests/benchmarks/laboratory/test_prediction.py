@@ -40,13 +40,24 @@ def outcome_of(costs, **options):
 
 @pytest.mark.parametrize("transport", ["ray", "direct"])
 def test_a_write_waits_for_each_step_in_turn(transport):
-    costs = costs_of(0.004, gateway=Cost(batch=0.001), leader=Cost(batch=0.002), follower=Cost(call=0.003))
+    leader, follower = Cost(batch=0.002, read_batch=0.002), Cost(call=0.003, read_batch=0.003)
+    costs = costs_of(0.004, gateway=Cost(batch=0.001), leader=leader, follower=follower)
     found = outcome_of(costs, transport=transport, clients=1, rtt_ms=10.0)
     assert found.latency_ms_p50 == pytest.approx(1 + 2 + 10 + 3 + 4, rel=0.01)
     assert found.requests_per_second == pytest.approx(50, rel=0.1)
     assert found.bottleneck == "round trips"
     read = outcome_of(costs, transport=transport, clients=1, rtt_ms=10.0, workload="range")
-    assert read.latency_ms_p50 == pytest.approx(10 + 3, rel=0.01)
+    assert read.latency_ms_p50 == pytest.approx(10 + 3, rel=0.01), "the leader and a follower, in parallel"
+
+
+def test_learners_take_a_share_of_the_relays_work():
+    costs = costs_of(leader=Cost(read_batch=0.001))
+
+    def reads(learners):
+        options = {"gateways": 256, "clients": 256, "learners": learners, "workload": "range"}
+        return simulate(configuration_of(options), costs, rounds=4).requests_per_second
+
+    assert reads(2) > 1.5 * reads(0)
 
 
 def test_latency_follows_the_leader_and_its_nearest_quorum():
