@@ -50,7 +50,8 @@ def _cell(point: Point | None, etcd: Point | None, measure: str) -> str:
     found = estimate(ours)
     text, about = number(found.value), interval(found)
     if theirs:
-        ratio, about = change_cells(contrast(theirs, ours))
-        text += f": x{ratio}"
+        change = contrast(theirs, ours)
+        value, about = change_cells(change)
+        text += f": {'x' if change.is_ratio else ''}{value}"
     failures = sum(sample.failures for sample in point.samples)
     return text + (f" ({about})" if found.interval else "") + (f", {failures:,} failed" if failures else "")

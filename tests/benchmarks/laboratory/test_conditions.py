@@ -130,6 +130,13 @@ def test_an_unknown_row_or_cluster_is_refused_before_anything_starts(chosen):
         checking.check(PERFORMANCE, PERFORMANCE.points(chosen, quick=True), SETTINGS)
 
 
+def test_a_rate_of_zero_is_shown_as_a_difference_and_not_as_a_ratio():
+    points = PERFORMANCE.points({"row": ["put-64"], "cluster": ["etcd", "ray-3"]}, quick=False)
+    failing = [replace(one, failures=64) for one in repeated(0)]
+    run = run_of(points, lambda one: repeated(1000) if one["cluster"] == "etcd" else failing, "performance")
+    assert ": difference -1,000" in performance.table(run).rows[0][2]
+
+
 def test_the_table_shows_wins_losses_and_failures():
     def samples_of(one):
         if one["row"] == "killed-leader":
