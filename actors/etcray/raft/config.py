@@ -27,7 +27,7 @@ period. Heartbeats travel behind entries, and gateways resend their batches to e
 batch takes longer than the election timeout, every leader would be deposed before it commits anything."""
 
 IDLE_ELECTION_TIMEOUTS: Final = 10.0
-"""A leader is idle after this long without a proposal or a read."""
+"""A leader is idle after this long without a proposal or a checked read."""
 IDLE_HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 3.0
 """An idle leader sends no more than this to a peer that answers them. Followers are not told, and keep their
 timeouts, so a leader that fails while it is idle is replaced no later than a busy one."""
