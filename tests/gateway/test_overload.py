@@ -13,6 +13,7 @@ from etcray.gateway.dispatch.reads import Reads
 from etcray.gateway.dispatch.routing import (
     REQUEST_SECONDS,
     RESEND_SECONDS,
+    SENT_BYTES_PER_SECOND_MIN,
     SILENCE_SECONDS,
     BatchRouter,
     BatchType,
@@ -22,7 +23,7 @@ from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray_storage import commands
 from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import Term
+from etcray_storage.types import NOBODY, Term
 from tests.gateway.simulated_cluster import MEMBERS
 from tests.gateway.test_proposals import opened
 
@@ -64,6 +65,30 @@ def test_a_cluster_that_answers_slowly_is_not_polled_and_a_quick_one_soon_again(
         router.measure_round(now, number)
         router.answered(number, LEADER, LEADER, Term(1))
     assert polls == [True, *[False] * 9, True]
+
+
+@pytest.mark.parametrize("size", [0, 500_000, 2_000_000])
+def test_the_polls_for_a_large_batch_begin_after_its_transfer_time(size):
+    router = BatchRouter(MEMBERS)
+    router.observe_leader(LEADER, LEADER, Term(1))
+    router.add(BatchType.PROPOSE, bytes(size))
+    router.sends(0.0)
+    due = SILENCE_SECONDS + size / SENT_BYTES_PER_SECOND_MIN
+    assert polls_during(router, 0.0, 2)[0] == pytest.approx(due, abs=0.04)
+
+
+@pytest.mark.parametrize("is_elected_again", [False, True])
+def test_a_leader_that_has_stepped_down_is_not_sent_the_batch_again_on_the_word_of_others(is_elected_again):
+    router = BatchRouter(MEMBERS)
+    router.observe_leader(LEADER, LEADER, Term(1))
+    router.add(BatchType.PROPOSE, b"")
+    (send,) = router.sends(0.0)
+    router.refused(0.1, send, NOBODY, Term(1))
+    router.observe_leader(MEMBERS[1], LEADER, Term(1))
+    assert router.sends(1.0) == []
+    successor = LEADER if is_elected_again else MEMBERS[2]
+    router.observe_leader(MEMBERS[1], successor, Term(2))
+    assert [send.member for send in router.sends(1.0)] == [successor]
 
 
 def test_polls_become_rare_while_there_is_no_leader_and_are_quick_the_next_time():

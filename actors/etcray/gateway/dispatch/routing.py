@@ -14,7 +14,7 @@ machine applies a batch once. So the rules are simple:
 - After `SILENCE_SECONDS` without a reply, the caller polls all members (`should_probe`). If another member
   leads in a higher term, the batch goes there without waiting for the old call.
 - Polls cost the members as much as batches do, so a slow cluster must not get more of them. The silence
-  threshold follows recent round times, and polls become rarer the longer nothing moves.
+  threshold follows recent round times and the batch's size, and polls become rarer the longer nothing moves.
 - A status lists the calls that its member is working on. That counts as progress, so a slow call is never
   resent.
 - A call to the leader without progress for `RESEND_SECONDS` counts as lost, and is resent.
@@ -65,7 +65,7 @@ PROBE_DELAY_SHARE: Final = 0.125
 """The interval between polls is this share of the time for which polling has gone on."""
 RESEND_SECONDS: Final = 2.0
 SENT_BYTES_PER_SECOND_MIN: Final = 2 * 1024 * 1024
-"""The timeout of a large call grows by its transfer time at this rate."""
+"""A large call counts as silent only after its transfer time at this rate."""
 BEHIND_SECONDS: Final = 0.25
 """A lagging member on this host is avoided for this long, by when it has learnt of the latest commit."""
 AWAY_SECONDS: Final = 5.0
@@ -153,8 +153,10 @@ class _Batch:
         self.not_before = 0.0
 
     def silence(self, now: float) -> float:
-        """Seconds since the newest attempt was sent, or since its last reported progress."""
-        return now - max(self.sent_at, self.worked_at)
+        """Seconds since the newest attempt was sent, or since its last reported progress, less its transfer
+        time."""
+        transfer_seconds = max(0, len(self.data) - RELAYED_BYTES_MAX) / SENT_BYTES_PER_SECOND_MIN
+        return now - max(self.sent_at, self.worked_at) - transfer_seconds
 
 
 class BatchRouter:
@@ -178,8 +180,8 @@ class BatchRouter:
         """The highest term known to have had a leader. `leader` is that leader, or NOBODY."""
         self._preferred: MemberId = self._members[0] if self._members else NOBODY
         self._suspected: dict[MemberId, Term] = {}
-        """Leaders whose call failed, with their term. Other members' claims that they lead in it are
-        ignored.
+        """Leaders that failed or refused a call, with their term. Other members' claims that they lead in it
+        are ignored.
         """
         self._probe_not_before = 0.0
         self._probing_since: float | None = None
@@ -378,7 +380,8 @@ class BatchRouter:
             self._again(now, send, PAUSE_SECONDS)
             return
         if self.leader == send.member and term >= self.term:
-            self.leader = NOBODY  # a member knows best that it does not lead
+            # A member knows best that it does not lead. Its followers name it until they time out.
+            self.leader, self._suspected[send.member] = NOBODY, self.term
         self.observe_leader(send.member, leader, term)
         self._again(now, send, PAUSE_SECONDS if self._target(send.type) == send.member else 0.0)
 
@@ -468,8 +471,8 @@ class BatchRouter:
 
     def observe_leader(self, member: MemberId, leader: MemberId, term: Term) -> None:
         """Record a member's claim about the leader of a term. A term without a leader is ignored: a member
-        that is cut off from its peers may stay a candidate in a high term for ever. A leader whose call
-        failed is accepted again only on its own claim.
+        that is cut off from its peers may stay a candidate in a high term for ever. A leader that failed or
+        refused a call is accepted again only on its own claim.
         """
         if leader not in self._members or term < self.term:
             return
@@ -545,7 +548,7 @@ class BatchRouter:
                 self._give_up_check(now, batch)
             if batch.member == NOBODY:
                 continue
-            silence = batch.silence(now) - len(batch.data) // SENT_BYTES_PER_SECOND_MIN
+            silence = batch.silence(now)
             timeout = self._silence_seconds if batch.worked_at < batch.sent_at else RESEND_SECONDS
             if batch.type is BatchType.READ_SERIALIZABLE and silence >= timeout:
                 self._suspect(batch.member)
