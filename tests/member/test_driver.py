@@ -10,18 +10,31 @@ import random
 from collections import deque
 from collections.abc import Callable
 
+import pytest
+
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.driver import Driver
+from etcray.member.consensus.exchange import Exchange
 from etcray.member.consensus.fence import Fence, SelfReport
 from etcray.member.consensus.peers import LinkEvents, Peers
 from etcray.raft.config import RaftConfig
-from etcray.raft.messages import AppendRequest, AppendResponse, Message, VoteRequest, VoteResponse
+from etcray.raft.messages import (
+    AppendRequest,
+    AppendResponse,
+    Message,
+    PreVoteRequest,
+    PreVoteResponse,
+    VoteRequest,
+    VoteResponse,
+)
+from etcray.raft.progress import ProgressState
 from etcray.raft.raft import Raft
 from etcray.raft.ready import ReadyRecord, Role
 from etcray_storage.commands import Batch, Payload, encode_batch, encode_payload
 from etcray_storage.log import Record
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.types import (
+    NOBODY,
     ClusterId,
     Entry,
     EntryKind,
@@ -100,6 +113,7 @@ class Bench:
         config = RaftConfig(member=ME, election_s=election_s, heartbeat_s=0.1)
         raft = Raft(config, self.disk, HardState(), Membership(voters), Index(0), random.Random(1), 0.0)
         fence = Fence(ClusterId(1), ME, Incarnation(1), lambda _: False, lambda: SelfReport(Index(0), 0, 0))
+        self.fence = fence
         self.peers = Peers(NoLinks(), fence, LinkEvents(*[no_failure] * 4))
         self.peers.connect({OTHER: None})
         self.driver = Driver(
@@ -131,6 +145,15 @@ class Bench:
         while self.applier.apply_queued():
             pass
 
+    def win_election(self) -> None:
+        """Become the leader with the vote of OTHER."""
+        self.now += 10.0
+        self.driver.tick()
+        self.driver.step([PreVoteResponse(OTHER, ME, Term(0), True, Index(0), Term(0))])
+        self.writer.sync()
+        self.driver.step([VoteResponse(OTHER, ME, Term(1), True)])
+        assert self.driver.soft_state.role is Role.LEADER
+
 
 def opening() -> bytes:
     batch = Batch(SESSION, 0, 0, b"", [])
@@ -156,6 +179,36 @@ def test_a_deadline_that_comes_closer_wakes_the_timer() -> None:
         wait_for(lambda: driver.soft_state.role is Role.PRE_CANDIDATE or None, "a campaign")
     finally:
         driver.close()
+
+
+@pytest.mark.parametrize(("is_late", "leader"), [(True, OTHER), (False, NOBODY)])
+def test_a_follower_suspects_its_leader_for_a_failed_call_but_not_for_a_late_one(is_late, leader) -> None:
+    bench = Bench(ME, OTHER, MemberId(3))
+    bench.driver.step([append(1, 1)])
+    bench.driver.peer_unreachable(OTHER, is_late=is_late)
+    assert bench.driver.soft_state.leader == leader
+
+
+def test_a_leader_probes_a_peer_whose_reply_is_late() -> None:
+    bench = Bench(ME, OTHER)
+    bench.win_election()
+    bench.driver.step(
+        [AppendResponse(OTHER, ME, Term(1), Index(1), Index(0), Index(0), Index(0), Term(0), 0)]
+    )
+    assert bench.driver.status().peers[0].state is ProgressState.REPLICATE
+    bench.driver.peer_unreachable(OTHER, is_late=True)
+    assert bench.driver.status().peers[0].state is ProgressState.PROBE
+
+
+def test_appends_do_not_travel_in_the_reply_to_a_call_of_a_peer() -> None:
+    bench = Bench(ME, OTHER)
+    bench.win_election()
+    exchange = Exchange(bench.fence, bench.driver, bench.peers, lambda _: None, no_failure)
+    other = Fence(ClusterId(1), OTHER, Incarnation(1), lambda _: False, lambda: SelfReport(Index(0), 0, 0))
+    envelope = other.envelope(ME, [PreVoteRequest(OTHER, ME, Term(1), Index(0), Term(0))])
+    assert exchange.receive([envelope], reply_to=OTHER) == (b"", False)
+    assert exchange.received_bytes == {OTHER: len(envelope)}
+    assert any(isinstance(message, AppendRequest) and message.entries for message in bench.sent())
 
 
 def test_a_vote_leaves_when_its_record_is_durable() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import os
 import queue
 import threading
 from concurrent.futures import Future, wait
@@ -14,10 +16,13 @@ from etcray.protocol.envelope import decode_envelope
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Timing
 from etcray.raft.messages import AppendResponse
+from etcray.runtime.actor_settings import INLINE_BYTES
 from etcray.transport import calls
 from etcray.transport.calls import CallTransport, envelope_in_reply, envelope_in_request
+from etcray.transport.large_replies import MARGIN_BYTES
 from etcray.transport.link import MemberUnreachableError
-from etcray.transport.ray import ABANDONED_CALLS_MAX, PIECE_BYTES, RayAddress, joined
+from etcray.transport.ray import ABANDONED_CALLS_MAX, PREFIXED_BYTES_MAX, RayAddress, joined
+from etcray_storage.limits import KIB
 from tests.member import local_cluster
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for
@@ -133,9 +138,18 @@ def test_a_silent_peer_is_reported_and_tried_again():
         link.send(b"envelope", reply_to=1)
         wait_for(lambda: ("flush",) in observer.events or None, "a link that is ready")
         assert callee.begun.get().abandoned.is_set()
-        assert ("lost",) in observer.events
+        assert ("lost", True) in observer.events
         with pytest.raises(MemberUnreachableError, match="did not answer within"):
             link.call(Kind.STATUS, b"", 0.01)
+
+
+def test_a_call_that_fails_is_not_reported_as_late():
+    callee, observer = Silent(), Observer()
+    with closing(CallTransport(60.0).link(2, callee, observer)) as link:
+        link.send(b"envelope", reply_to=1)
+        callee.begun.get().future.set_exception(MemberUnreachableError("its process has ended"))
+        wait_for(lambda: ("flush",) in observer.events or None, "a link that is ready")
+        assert ("lost", False) in observer.events
 
 
 def test_the_next_process_of_a_peer_does_not_wait_for_a_call_to_the_one_before():
@@ -144,7 +158,9 @@ def test_the_next_process_of_a_peer_does_not_wait_for_a_call_to_the_one_before()
         link.send(b"envelope", reply_to=1)
         link.redirect(Silent())
         wait_for(lambda: link.is_ready or None, "a link that is ready")
-        assert ("lost",) not in observer.events, "that would say that the new process is dead"
+        assert "lost" not in [event[0] for event in observer.events], (
+            "that would say that the new process is dead"
+        )
 
 
 def test_a_gateway_calls_each_process_of_a_member_before_a_client_needs_it():
@@ -171,13 +187,27 @@ class Handle:
         return self.futures[-1]
 
 
-@pytest.mark.parametrize("size", [0, PIECE_BYTES - 1, PIECE_BYTES, 3 * PIECE_BYTES + 7])
-def test_no_argument_is_so_large_that_ray_would_use_its_object_store(size):
-    handle, request = Handle(), bytes(range(256)) * (size // 256) + bytes(size % 256)
-    RayAddress(handle, "node").begin(Kind.READ, request)
-    (pieces,) = handle.arguments
-    assert max(map(len, pieces)) < 100 * 1024
-    assert joined(pieces) == (Kind.READ, request)
+@pytest.mark.parametrize("limit", [16 * KIB, 100 * KIB, INLINE_BYTES])
+def test_a_request_has_few_arguments_and_none_that_ray_would_put_into_its_object_store(monkeypatch, limit):
+    monkeypatch.setenv("RAY_max_direct_call_object_size", str(limit))
+    piece = limit - MARGIN_BYTES
+    for size in (
+        0,
+        1,
+        PREFIXED_BYTES_MAX - 1,
+        PREFIXED_BYTES_MAX,
+        piece - 1,
+        piece,
+        piece + 1,
+        3 * piece + 7,
+    ):
+        handle, request = Handle(), os.urandom(size)
+        RayAddress(handle, "node").begin(Kind.READ, request)
+        (arguments,) = handle.arguments
+        assert max(map(len, arguments)) <= piece
+        assert len(arguments) <= 2 + math.ceil(size / piece)
+        assert joined(arguments) == (Kind.READ, request)
+        assert b"".join(arguments) == bytes([Kind.READ]) + request, "what earlier releases expect"
 
 
 def test_calls_do_not_pile_up_at_a_paused_member():

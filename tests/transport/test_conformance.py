@@ -15,7 +15,7 @@ from etcray.protocol.spec import member_actor_name
 from etcray.runtime import ray_runtime, state_file
 from etcray.transport.link import MemberUnreachableError
 from etcray.transport.memory import MemoryAddress
-from etcray.transport.ray import PIECE_BYTES, RayAddress
+from etcray.transport.ray import RayAddress
 from etcray.transport.selection import transport_of
 from etcray_bench import failures
 from etcray_storage.commands import Batch, encode_batch
@@ -124,7 +124,7 @@ def test_a_call_reaches_the_member_that_is_meant(links):
     assert all(link.is_local() for link in links.values())
 
 
-@pytest.mark.parametrize("size", [1, PIECE_BYTES, 1_400_000])
+@pytest.mark.parametrize("size", [1, 96 * 1024, 1_400_000])
 def test_requests_envelopes_and_answers_arrive_whole(links, size):
     value = os.urandom(size)
     put(links, b"key", value)

@@ -57,7 +57,7 @@ class HistoryCalls:
         self._service.note_requests(api.decode_requests_note(note))
         return b""
 
-    def receive(self, envelopes: Sequence[bytes], reply_to: MemberId) -> tuple[bytes, bool]:
+    def receive(self, envelopes: Sequence[bytes | memoryview], reply_to: MemberId) -> tuple[bytes, bool]:
         raise FrameError("the history takes no Raft messages")
 
     def fail(self, error: BaseException) -> None:

@@ -40,7 +40,7 @@ SWITCH_INTERVAL_SECONDS: Final = 0.0005
 class Member:
     """One Raft member, and the `link.Service` of its transport. Any thread may call it."""
 
-    receive: Callable[[Sequence[bytes], MemberId], tuple[bytes, bool]]
+    receive: Callable[[Sequence[bytes | memoryview], MemberId], tuple[bytes, bool]]
     fail: Callable[[BaseException], None]
 
     def __init__(

@@ -58,7 +58,7 @@ from etcray.support.waiters import Waiter, run
 from etcray.transport.link import PeerTransport
 from etcray_storage import versions
 from etcray_storage.errors import EtcdError, OperatingError, StorageCorruptError, StorageFullError
-from etcray_storage.limits import DISK_FREE_LOW_BYTES
+from etcray_storage.limits import APPENDS_IN_FLIGHT_BYTES_MAX, DISK_FREE_LOW_BYTES, KIB
 from etcray_storage.log import LogWriter
 from etcray_storage.log.table import read_piece
 from etcray_storage.machine.machine import StateMachine
@@ -69,6 +69,11 @@ from etcray_storage.types import Entry, Index, MemberId, Membership
 APPEND_DELAY_SECONDS: Final = {Transport.DIRECT: 0.025, Transport.RAY: 0.075}
 """`RaftConfig.append_delay_s` for each transport. After a late response, every entry goes to all followers
 for a second. On `ray` that doubles the leader's calls, and a busy follower often takes 25 ms."""
+
+APPEND_WINDOW_BYTES: Final = {Transport.DIRECT: APPENDS_IN_FLIGHT_BYTES_MAX, Transport.RAY: 1536 * KIB}
+"""`RaftConfig.appends_in_flight_bytes_max` for each transport. On `ray` a whole window travels in one call,
+and neither side hears from the other until it has arrived. On a busy host, 8 MiB take longer than the
+election timeout."""
 
 PROPOSAL_WRITE_SECONDS_MAX: Final = {Transport.DIRECT: 0.001, Transport.RAY: 0.02}
 """A proposal's own thread writes the log while a write takes no longer than this. On `direct` that thread
@@ -163,7 +168,7 @@ class OpenMember:
         events = LinkEvents(
             received=lambda envelope: self.exchange.receive([envelope]),
             rejected=lambda envelope: self.exchange.rejected(envelope),
-            lost=lambda member: self.driver.peer_unreachable(member),
+            lost=lambda member, is_late: self.driver.peer_unreachable(member, is_late=is_late),
             failed=self.fail,
         )
         self.peers = Peers(transport, self.fence, events)
@@ -174,6 +179,7 @@ class OpenMember:
             append_delay_s=APPEND_DELAY_SECONDS[cluster.transport],
             append_bytes_max=cluster.tuning.append_bytes,
             appends_in_flight_max=cluster.tuning.appends_in_flight,
+            appends_in_flight_bytes_max=APPEND_WINDOW_BYTES[cluster.transport],
         )
         membership, applied = recovered.tables.membership, machine.applied_index
         self.driver: Driver = Driver(

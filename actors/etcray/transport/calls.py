@@ -234,7 +234,7 @@ class CallLink(_Calling):
         if self._is_closed:
             return
         if reply is None and exchange.callee is self._callee:
-            observer.lost()
+            observer.lost(time.monotonic() >= exchange.began + self._timeout_seconds)
             time.sleep(RETRY_PAUSE_SECONDS)
         # Set this before processing the reply, so that Raft's response is sent with the waiting messages.
         self.is_ready = True
@@ -258,9 +258,9 @@ class CallLink(_Calling):
         return reply
 
 
-def envelope_in_request(request: bytes) -> bytes:
+def envelope_in_request(request: bytes) -> memoryview:
     """Return the envelope in a call of kind MESSAGES; empty for a ping."""
-    return request[_REQUEST.size :]
+    return memoryview(request)[_REQUEST.size :]
 
 
 def envelope_in_reply(reply: bytes) -> bytes:

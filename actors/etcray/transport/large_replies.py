@@ -19,8 +19,6 @@ from etcray_storage.limits import KIB, MIB
 
 MARGIN_BYTES: Final = 4 * KIB
 """Room for Ray's serialisation overhead."""
-PIECE_BYTES: Final = 96 * KIB
-"""A request is passed as arguments of this size, which is below Ray's default limit of 100 KiB."""
 KEPT_BYTES_MAX: Final = 512 * MIB
 """The total size of the replies that one actor keeps. Above it the least recently used are dropped, and their
 calls fail.
@@ -32,11 +30,16 @@ Beginning = tuple[int, int, bytes]
 """The number of a kept reply, its size, and its first piece."""
 
 
+def inline_piece_bytes() -> int:
+    """The largest argument or reply that this process can send without the object store."""
+    return max(inline_bytes() - MARGIN_BYTES, MARGIN_BYTES)
+
+
 class LargeReplies:
     """Keeps an actor's large replies until they are fetched. Thread-safe."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic, piece_bytes: int = 0) -> None:
-        self._piece_bytes = piece_bytes or max(inline_bytes() - MARGIN_BYTES, MARGIN_BYTES)
+        self._piece_bytes = piece_bytes or inline_piece_bytes()
         self._clock = clock
         self._lock = threading.Lock()
         self._kept: dict[int, tuple[bytes, float]] = {}
@@ -104,7 +107,3 @@ class Assembly:
     def fetch(self, handle: Any) -> Any:
         """A reference to the next piece."""
         return handle.rest.remote(*self.next_piece)
-
-
-def pieces_of(request: bytes, start: int = 0) -> list[bytes]:
-    return [request[at : at + PIECE_BYTES] for at in range(start, len(request), PIECE_BYTES)]

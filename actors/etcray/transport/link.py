@@ -38,8 +38,9 @@ class Observer(Protocol):
 
     def reached(self, is_reached: bool) -> None: ...
 
-    def lost(self) -> None:
-        """Envelopes may have been lost, and the peer may be dead."""
+    def lost(self, is_late: bool = False) -> None:
+        """Envelopes may have been lost, and the peer may be dead. `is_late`: a call has timed out, as it also
+        does if the peer is busy."""
 
     def round_trip(self, seconds: float) -> None: ...
 
@@ -109,7 +110,7 @@ class Service(Protocol):
     """Handlers that yield their waits instead of blocking, by `Kind`."""
 
     @property
-    def receive(self) -> Callable[[Sequence[bytes], MemberId], tuple[bytes, bool]]:
+    def receive(self) -> Callable[[Sequence[bytes | memoryview], MemberId], tuple[bytes, bool]]:
         """Takes a peer's envelopes, and the member whose messages to return instead of sending them, or
         NOBODY. Returns an envelope or nothing, and whether that rejects a removed sender. Raises
         msgspec.DecodeError."""

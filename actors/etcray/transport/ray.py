@@ -17,9 +17,9 @@ import ray
 from ray.exceptions import GetTimeoutError, RayError
 
 from etcray.protocol.methods import Kind
-from etcray.transport.large_replies import PIECE_BYTES, Assembly, pieces_of
+from etcray.transport.large_replies import Assembly, inline_piece_bytes
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.limits import STREAM_CALLS_MAX
+from etcray_storage.limits import KIB, STREAM_CALLS_MAX
 
 ABANDONED_CALLS_MAX: Final = 4
 """Calls of one link that timed out and have not ended. At the limit the member is not called until one ends:
@@ -29,6 +29,9 @@ PROBES_MAX: Final = 256
 """A link that has reached ABANDONED_CALLS_MAX still sends a status call every PROBE_SECONDS, with at most
 PROBES_MAX in flight. Only sending reveals a silently dropped connection, whose calls would otherwise never
 end."""
+
+PREFIXED_BYTES_MAX: Final = 64 * KIB
+"""A request up to this size shares an argument with its kind. A larger one is not copied for that."""
 
 _TAKES_PIECES: Final = b""
 """The last argument of a call. Without it, an actor of e5b45ba8 returns a large reply whole."""
@@ -45,6 +48,7 @@ class RayAddress:
         """Abandoned calls, or all calls of an event loop. Single operations on a set are atomic."""
         self._probes: set[Future[bytes]] = set()
         self._called_at = 0.0
+        self._piece_bytes = inline_piece_bytes()
 
     def __reduce__(self) -> tuple[Any, ...]:
         return RayAddress, (self._handle, self._node)
@@ -104,9 +108,8 @@ class RayAddress:
             method = self._handle.exchange
         else:
             method = self._handle.probe if kind == Kind.STATUS else self._handle.call
-        first = bytes([kind]) + request[:PIECE_BYTES]
         try:
-            return method.remote(first, *pieces_of(request, PIECE_BYTES), _TAKES_PIECES)
+            return method.remote(*arguments_of(kind, request, self._piece_bytes))
         except RayError as error:
             raise _unreachable(error) from error
 
@@ -120,9 +123,17 @@ class RayAddress:
                 probe.add_done_callback(self._probes.discard)
 
 
-def joined(pieces: tuple[bytes, ...]) -> tuple[int, bytes]:
-    """Return the kind and the request from the arguments of a call."""
-    return pieces[0][0], b"".join((memoryview(pieces[0])[1:], *pieces[1:]))
+def arguments_of(kind: int, request: bytes, piece_bytes: int) -> tuple[bytes, ...]:
+    """The arguments of a call: as few as possible, because Ray releases the GIL for each."""
+    if len(request) < min(PREFIXED_BYTES_MAX, piece_bytes):
+        return bytes([kind]) + request, _TAKES_PIECES
+    pieces = [request[at : at + piece_bytes] for at in range(0, len(request), piece_bytes)]
+    return bytes([kind]), *pieces, _TAKES_PIECES
+
+
+def joined(arguments: tuple[bytes, ...]) -> tuple[int, bytes]:
+    """Return the kind and the request from the arguments of a call. A single piece is not copied."""
+    return arguments[0][0], b"".join(filter(None, (arguments[0][1:], *arguments[1:])))
 
 
 class _RayCall:

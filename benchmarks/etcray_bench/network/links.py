@@ -408,8 +408,8 @@ class _Observed:
     def reached(self, is_reached: bool) -> None:
         self._observer.reached(is_reached)
 
-    def lost(self) -> None:
-        self._observer.lost()
+    def lost(self, is_late: bool = False) -> None:
+        self._observer.lost(is_late)
 
     def received(self, envelope: bytes) -> None:
         self._observer.received(envelope)

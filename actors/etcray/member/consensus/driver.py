@@ -205,10 +205,12 @@ class Driver:
         if not self._closed:
             self._on_failure(error)
 
-    def peer_unreachable(self, member: MemberId, *, is_dead: bool = False) -> None:
+    def peer_unreachable(self, member: MemberId, *, is_dead: bool = False, is_late: bool = False) -> None:
+        """A late reply makes a leader probe the peer. A follower ignores it: a busy leader replies late while
+        its appends still arrive, and a silent one is left to the election timeout."""
         why = "its process ended" if is_dead else "a call to it failed"
         with self._mutex:
-            if not self._retired:
+            if not self._retired and (not is_late or self.soft_state.role is Role.LEADER):
                 self._raft.leader_suspected(member, why, self._clock(), is_dead=is_dead)
                 self._perform()
 

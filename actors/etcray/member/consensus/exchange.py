@@ -12,6 +12,7 @@ from etcray.member.consensus.fence import Fence
 from etcray.member.consensus.peers import Peers
 from etcray.protocol.envelope import Envelope, decode_envelope
 from etcray.raft.messages import InstallSnapshotRequest, Message
+from etcray.raft.ready import Role
 from etcray_storage.types import NOBODY, MemberId
 
 WRITE_SECONDS_MAX: Final = 0.02
@@ -42,11 +43,14 @@ class Exchange:
         self.was_rejected = False
         """A peer has said that this member was removed."""
 
-    def receive(self, envelopes: Sequence[bytes], reply_to: MemberId = NOBODY) -> tuple[bytes, bool]:
+    def receive(
+        self, envelopes: Sequence[bytes | memoryview], reply_to: MemberId = NOBODY
+    ) -> tuple[bytes, bool]:
         """See `link.Service.receive`. All envelopes share one synced write."""
         decoded = [(decode_envelope(payload), len(payload)) for payload in envelopes]
         rejection = reply = b""
-        peer = self._peers.peer(reply_to)
+        # A leader's appends keep to its own link, where a call's timeout allows for their size.
+        peer = None if self._driver.soft_state.role is Role.LEADER else self._peers.peer(reply_to)
         if peer is not None:
             peer.hold()
         try:

@@ -48,7 +48,7 @@ class LinkEvents(NamedTuple):
 
     received: Callable[[bytes], object]
     rejected: Callable[[bytes], None]
-    lost: Callable[[MemberId], None]
+    lost: Callable[[MemberId, bool], None]
     failed: Callable[[BaseException], None]
 
 
@@ -151,9 +151,9 @@ class Peer:
     def reached(self, is_reached: bool) -> None:
         self.is_reached = is_reached
 
-    def lost(self) -> None:
+    def lost(self, is_late: bool = False) -> None:
         self.failures += 1
-        self._events.lost(self.member)
+        self._events.lost(self.member, is_late)
 
     def round_trip(self, seconds: float) -> None:
         self.round_trips.note(seconds)
