@@ -144,6 +144,13 @@ def fill_disk(cluster, free_mib, *alarms):
     cluster.report(Member, alarms=tuple((cluster.victim.id, kind) for kind in alarms))
 
 
+def silence_leader_and_follower(cluster):
+    for member in cluster.world.running(Member):
+        member.leader = cluster.victim.id
+    cluster.run(3)
+    cluster.victim.host.is_paused = cluster.other.host.is_paused = True
+
+
 def join_with_other_data(cluster, *, is_paused=False):
     host = cluster.world.add_host(Disk({"member1": Directory(0xABC, 7, 1)}))
     cluster.world.boot(host)
@@ -236,6 +243,8 @@ FAILURES = (
     Failure("Loss of quorum", "machines are silent",
             lambda c: [setattr(one.host, "is_paused", True) for one in (c.victim, c.other)], 14,
             "NoQuorum MemberDown GatewayDown HistoryCopiesMissing", "serving", NOT_READY),
+    Failure("Loss of quorum", "the leader is among the silent", silence_leader_and_follower, 14,
+            "NoQuorum MemberDown GatewayDown HistoryCopiesMissing", "serving", NOT_READY, info=CHANGING),
     Failure("The Ray head fails", "silent head", delays(6, 0), 0, "RayHeadDown", "healing"),
     Failure("The Ray head fails", "blocked supervisor", delays(40, 40), 0, "RayHeadDown SupervisorStalled",
             "healing backups"),

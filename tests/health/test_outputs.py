@@ -148,6 +148,7 @@ def check_command(failure, status):
     headline, *lines = text.splitlines()
     assert (code, f") {failure.state}" in headline) == (exit_code(failure, ""), True)
     assert re.findall(r"worst condition: (\w+)", headline) == failure.conditions.split()[:1]
+    assert "NoQuorum" not in failure.conditions or "; no leader" in headline
     assert lines[: len(status.conditions)] == [condition_line(one) for one in status.conditions]
     for required in ("healthy", "healing", "backups"):
         assert run(f"--require={required}")[0] == exit_code(failure, required), required

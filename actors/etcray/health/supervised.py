@@ -17,6 +17,7 @@ from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.status import ActorReport, ClusterStatus
+from etcray_storage.types import NOBODY
 
 SILENT_SECONDS: Final = 5.0
 """An actor that leaves a poll unanswered for this long counts as down."""
@@ -104,6 +105,8 @@ def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus
         status,
         conditions=conditions,
         is_assessed=True,
+        # Silent members still count with their last status, which may name a leader.
+        leader=status.leader if first(kinds.NO_QUORUM) is None else NOBODY,
         serving=status.serving and first(kinds.NO_QUORUM) is None,
         ready=kinds.is_ready(conditions),
         warning="" if soon is None else soon.text,
