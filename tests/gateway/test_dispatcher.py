@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
+from collections import Counter
 from collections.abc import Coroutine
 from typing import Any
 
@@ -53,6 +54,32 @@ def test_silent_leader_is_given_up_when_another_leads() -> None:
         reply = await dispatcher.propose(CommandKind.PUT, PUT)
         assert (reply.revision, reply.member, reply.term) == (2, MEMBER_ID, 8)
         assert dispatcher.router.resend_count >= 1
+        await dispatcher.stop()
+
+    run(story())
+
+
+def test_a_member_is_not_polled_during_its_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcray.gateway.dispatch.dispatcher.pause_after_poll", lambda seconds: 1e6)
+    polls = Counter()
+
+    class Answering(LocalMember):
+        async def call(self, kind, request):
+            polls["answered"] += 1
+            return await super().call(kind, request)
+
+    class Failing(DeadMember):
+        async def call(self, kind, request):
+            polls["failed"] += 1
+            return await super().call(kind, request)
+
+    async def story() -> None:
+        dispatcher = Dispatcher({OTHER: Failing(), MEMBER_ID: Answering()}, random.Random(1))
+        dispatcher.router.term = Term(1_000)  # the member's claim to lead is outdated
+        waiting = dispatcher.propose(CommandKind.PUT, PUT)
+        while polls["failed"] < 3 and not waiting.done():
+            await asyncio.sleep(0.01)
+        assert (polls["answered"], waiting.cancel()) == (1, True)
         await dispatcher.stop()
 
     run(story())

@@ -17,6 +17,7 @@ from etcray.gateway.dispatch.routing import (
     SILENCE_SECONDS,
     BatchRouter,
     BatchType,
+    pause_after_poll,
 )
 from etcray.protocol import member as api
 from etcray.protocol.tuning import DEFAULT_TUNING
@@ -89,6 +90,11 @@ def test_a_leader_that_has_stepped_down_is_not_sent_the_batch_again_on_the_word_
     successor = LEADER if is_elected_again else MEMBERS[2]
     router.observe_leader(MEMBERS[1], successor, Term(2))
     assert [send.member for send in router.sends(1.0)] == [successor]
+
+
+def test_only_a_slow_poll_is_followed_by_a_pause_and_that_ends_before_a_resend():
+    assert pause_after_poll(0.0) == pause_after_poll(0.05) == 0
+    assert 0.3 < pause_after_poll(0.3) <= pause_after_poll(60.0) < RESEND_SECONDS
 
 
 def test_polls_become_rare_while_there_is_no_leader_and_are_quick_the_next_time():

@@ -21,7 +21,14 @@ from etcray.gateway.dispatch.keep_alives import KeepAlives
 from etcray.gateway.dispatch.large_answers import LargeAnswers
 from etcray.gateway.dispatch.proposals import Proposals, Reply, Result
 from etcray.gateway.dispatch.reads import Reads
-from etcray.gateway.dispatch.routing import REQUEST_SECONDS, RESEND_SECONDS, BatchRouter, BatchType, Send
+from etcray.gateway.dispatch.routing import (
+    REQUEST_SECONDS,
+    RESEND_SECONDS,
+    BatchRouter,
+    BatchType,
+    Send,
+    pause_after_poll,
+)
 from etcray.gateway.dispatch.slow_requests import OldestRequest, log_if_slow
 from etcray.gateway.dispatch.tickets import FutureTicket, Ticket, is_over
 from etcray.protocol import member as api
@@ -461,8 +468,11 @@ class Dispatcher:
                 self.start(self._probe(member))
 
     async def _probe(self, member: MemberId) -> None:
-        """A slow member gets no second poll before it has answered the first."""
-        await self.status_of(member, RESEND_SECONDS)
+        """A member gets no second poll before it has answered the first, and `pause_after_poll` is over."""
+        began = self.clock()
+        if await self.status_of(member, RESEND_SECONDS) is not None:
+            self._schedule_advance()
+            await asyncio.sleep(pause_after_poll(self.clock() - began))
         self._probed.discard(member)
         self._schedule_advance()
 

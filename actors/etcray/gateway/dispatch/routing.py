@@ -14,7 +14,8 @@ machine applies a batch once. So the rules are simple:
 - After `SILENCE_SECONDS` without a reply, the caller polls all members (`should_probe`). If another member
   leads in a higher term, the batch goes there without waiting for the old call.
 - Polls cost the members as much as batches do, so a slow cluster must not get more of them. The silence
-  threshold follows recent round times and the batch's size, and polls become rarer the longer nothing moves.
+  threshold follows recent round times and the batch's size. Polls become rarer the longer nothing moves, and
+  the longer they take.
 - A status lists the calls that its member is working on. That counts as progress, so a slow call is never
   resent.
 - A call to the leader without progress for `RESEND_SECONDS` counts as lost, and is resent.
@@ -63,6 +64,8 @@ PROBE_INTERVAL_SECONDS: Final = 0.05
 PROBE_INTERVAL_SECONDS_MAX: Final = 0.5
 PROBE_DELAY_SHARE: Final = 0.125
 """The interval between polls is this share of the time for which polling has gone on."""
+PROBE_PAUSE_FACTOR: Final = 5.0
+"""See `pause_after_poll`."""
 RESEND_SECONDS: Final = 2.0
 SENT_BYTES_PER_SECOND_MIN: Final = 2 * 1024 * 1024
 """A large call counts as silent only after its transfer time at this rate."""
@@ -80,6 +83,12 @@ CHECK_SECONDS: Final = 0.05
 """How long the leader's reply to a checked read waits for the followers' terms."""
 UNCHECKED_SECONDS: Final = 5.0
 NEVER: Final = -1e18
+
+
+def pause_after_poll(seconds: float) -> float:
+    """How long a member is not polled after it took this long to answer a poll. Without a pause, the polls of
+    many gateways take the CPU time that an overloaded member needs to answer its peers."""
+    return min(PROBE_PAUSE_FACTOR * max(0.0, seconds - PROBE_INTERVAL_SECONDS), SILENCE_SECONDS_MAX)
 
 
 class BatchType(Enum):
