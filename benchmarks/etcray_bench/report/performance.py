@@ -32,7 +32,8 @@ def table(run: Run) -> Table:
         for (row, more), points in rows.items()
     ]
     headings = [_heading(str(one), run) for one in clusters]
-    return Table("Geometric means, and x the ratio to etcd, with 95 % intervals", ["", *headings], cells, 1)
+    ratios = ", and x the ratio to etcd" if ETCD in clusters else ""
+    return Table(f"Geometric means{ratios}, with 95 % intervals", ["", *headings], cells, 1)
 
 
 def _heading(cluster: str, run: Run) -> str:
