@@ -79,7 +79,7 @@ class Writers:
 
     def check(self, client: Client) -> None:
         """Nothing acknowledged is lost, and nothing was applied twice."""
-        assert self.errors == []
+        assert self.errors == [], self.errors
         for key, number in self.last.items():
             pair = client.get(key)
             assert pair is not None
