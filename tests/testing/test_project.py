@@ -74,7 +74,7 @@ def run(project, *command):
 
 
 def test_the_examples_pass_without_ray(project):
-    assert "4 passed" in run(project, sys.executable, "-m", "pytest", "-W", "error", "tests")
+    assert "5 passed" in run(project, sys.executable, "-m", "pytest", "-W", "error", "tests")
 
 
 def test_a_run_without_the_fixture_loads_no_server(project):
@@ -84,7 +84,7 @@ def test_a_run_without_the_fixture_loads_no_server(project):
 
 
 def test_a_type_checker_mypy_finds_exactly_the_marked_errors(project):
-    assert "5 source files" in run(project, sys.executable, "-m", "mypy", "--strict", "job.py", "tests")
+    assert "6 source files" in run(project, sys.executable, "-m", "mypy", "--strict", "job.py", "tests")
 
 
 @pytest.mark.skipif(not shutil.which("pyright"), reason="needs pyright")
@@ -92,4 +92,4 @@ def test_a_type_checker_pyright_finds_exactly_the_marked_errors(project):
     settings = {"typeCheckingMode": "strict", "reportUnnecessaryTypeIgnoreComment": "error"}
     (project / "pyrightconfig.json").write_text(json.dumps({**settings, "include": ["job.py", "tests"]}))
     summary = json.loads(run(project, "pyright", "--outputjson", "--pythonpath", sys.executable))["summary"]
-    assert (summary["filesAnalyzed"], summary["errorCount"], summary["warningCount"]) == (5, 0, 0)
+    assert (summary["filesAnalyzed"], summary["errorCount"], summary["warningCount"]) == (6, 0, 0)

@@ -1,6 +1,7 @@
 """`LocalServer`, as clients of every kind see it."""
 
 import json
+import os
 import socket
 import sys
 import tempfile
@@ -10,7 +11,8 @@ import urllib.request
 import grpc
 import pytest
 
-from etcray.client import AccessDeniedError, Client
+from etcray.client import AccessDeniedError, Client, EtcrayError
+from etcray.support.processes import descendants
 from etcray.testing import LocalServer, server
 from etcray.testing.plugin import etcray_server
 from etcray_storage.errors import ListenError
@@ -98,3 +100,20 @@ def test_a_failed_start_leaves_nothing(nothing_is_left, monkeypatch):
     monkeypatch.setattr(server, "LocalGateway", refuse)
     with pytest.raises(ListenError):
         LocalServer()
+
+
+def test_sql_without_the_history_names_the_option(etcray_server):
+    with pytest.raises(EtcrayError, match=r"LocalServer\(history=True\)"):
+        etcray_server.client().sql("SELECT 1")
+
+
+def test_the_history_has_every_write_at_once_outlasts_a_compaction_and_leaves_nothing(nothing_is_left):
+    children = set(descendants(os.getpid()))
+    with LocalServer(history=True) as store:
+        kv = store.client(30)
+        for number in range(1, 4):
+            kv.compact(kv.put("a", bytes([number]) * 500_000).revision)
+            rows = kv.sql("SELECT value FROM history ORDER BY mod_revision").fetchall()
+            assert rows == [(bytes([one + 1]) * 500_000,) for one in range(number)]
+        assert set(descendants(os.getpid())) - children
+    assert set(descendants(os.getpid())) <= children

@@ -4,10 +4,11 @@
         etcray_server.client().put("/a", "1")
 
 Requests take the same path as in a cluster, through Raft, the log and DuckDB, with function calls in place of
-Ray's. There is no history and no supervisor, and so no SQL and no `map`.
+Ray's. The history, which SQL needs, is an option. There is no supervisor, and no `map`.
 
     server        `LocalServer`, the only public name
     plugin        the fixture
+    history       the optional history
     gateway       a gateway on a thread of its own, over any links to members
     loop_thread   that thread
     specs         the spec of a cluster in one folder

@@ -1,4 +1,4 @@
-"""`LocalServer`: one member and its gateway in this process."""
+"""`LocalServer`: one member, its gateway and optionally a history, in this process."""
 
 from __future__ import annotations
 
@@ -29,18 +29,21 @@ READY_SECONDS_MAX: Final = 60.0
 POLL_SECONDS: Final = 0.005
 AUTH: Final = ClientAuth(bcrypt_cost=4)
 """The lowest cost, so that tests with users do not wait for password hashes."""
+NO_HISTORY: Final = "this test server runs without history: create it with LocalServer(history=True)"
 
 
 class LocalServer:
     """An empty store of one member that serves the etcd v3 API on a free loopback port, from threads of this
-    process. It is ready once it is created. `close`, or the end of a `with` block, deletes its data."""
+    process. It is ready once it is created. `close`, or the end of a `with` block, deletes its data.
+
+    With `history`, it also keeps past revisions, for SQL and change feeds."""
 
     host: str
     port: int
     endpoint: str
     """HOST:PORT, for any etcd client."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, history: bool = False) -> None:
         with ExitStack() as parts:
             directory = tempfile.mkdtemp(prefix="etcray-test-")
             parts.callback(shutil.rmtree, directory)
@@ -55,6 +58,12 @@ class LocalServer:
             parts.callback(self._gateway.break_connections)
             dispatcher = self._gateway.server.dispatcher
             self._gateway.run(_keep_contact(dispatcher))
+            if history:
+                from etcray.testing.history import serving_history
+
+                parts.enter_context(serving_history(Path(directory, "history"), member, self._gateway))
+            else:
+                self._gateway.server.sql.why_absent = NO_HISTORY
             self._parts = parts.pop_all()
         self._is_closed = False
         self.host, self.port, self.endpoint = self._gateway.host, self._gateway.port, self._gateway.address

@@ -113,6 +113,7 @@ class SqlApi:
         self.channel: HistoryChannel | None = None
         self.is_kept = False
         """Whether this cluster has a history at all."""
+        self.why_absent = ABSENT
         self._running = 0
         self._cancelling: set[asyncio.Task[None]] = set()
 
@@ -128,7 +129,7 @@ class SqlApi:
         if body.timeout_ms < 0 or body.rows_max < 0:
             return error_response(400, "invalid", "timeout_ms and rows_max cannot be negative")
         if self.channel is None and not self.is_kept:
-            return error_response(501, "unavailable", ABSENT)
+            return error_response(501, "unavailable", self.why_absent)
         query = QueryRequest(
             query_id="",
             sql=body.query,
@@ -159,7 +160,9 @@ class SqlApi:
         Raises EtcdError if the members refuse the user or do not answer."""
         channel = self.channel
         if channel is None:
-            return QueryReply(error_code="unavailable", error_message=AWAY if self.is_kept else ABSENT)
+            return QueryReply(
+                error_code="unavailable", error_message=AWAY if self.is_kept else self.why_absent
+            )
         if self._running >= SQL_REQUESTS_MAX:
             text = f"{SQL_REQUESTS_MAX} queries are already running at this gateway: retry later"
             return QueryReply(error_code="busy", error_message=text)
