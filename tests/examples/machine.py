@@ -19,6 +19,7 @@ from pathlib import Path
 
 import pytest
 
+from etcray.runtime.ray_settings import prepare_offline_home
 from etcray.support.event_log import FAILURE_LOG
 
 ADDRESS = "10.0.0.1"
@@ -66,6 +67,7 @@ class Machine:
         for name in ("home", "tmp", "lib", "backups", "log", "scripts"):
             (self.var / name).mkdir(parents=True, exist_ok=True)
         (self.var / "tmp").chmod(0o1777)
+        prepare_offline_home(self.home)
         (self.var / "hosts").write_text(f"127.0.0.1 localhost\n::1 localhost\n{address} {hostname}\n")
         (self.var / "scripts/state").write_text(f"cd {HOME}\n")
         self._terminals = []
@@ -239,4 +241,6 @@ def _environment():
         "PIP_DISABLE_PIP_VERSION_CHECK": "1",
         "PYTHONUNBUFFERED": "1",
         "RAY_USAGE_STATS_ENABLED": "0",
+        "RAY_USAGE_STATS_REPORT_URL": "none",
+        "RAY_worker_niceness": "0",  # at Ray's default, the test on the other core starves the members
     }

@@ -253,3 +253,12 @@ def test_what_ray_prints_stays_out_of_the_output_of_a_command(capsys, monkeypatc
         print("{}")
     out, err = capsys.readouterr()
     assert (out, "A worker died" in err) == ("[]\n{}\n", True)
+
+
+@pytest.mark.parametrize(
+    "path", [f"{SERVICES}:start_ray_process", "ray._private.ray_constants:PROCESS_TYPE_DASHBOARD"]
+)
+def test_no_dashboard_starts_that_would_contact_cloud_providers(remove, path):
+    remove(path)
+    with pytest.raises(MissingNameError, match="cloud providers"), ray_private.with_dashboard_variables({}):
+        pass

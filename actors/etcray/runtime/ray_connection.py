@@ -6,7 +6,7 @@ program made itself, or that it has because it is a Ray task, is used but never 
 
 An own Ray listens on loopback only, requires a token that is in its private `ray_directory`, has no dashboard
 unless asked, and runs its workers at normal priority (Ray's default, nice 15, starves members on a busy
-machine). Settings that the user has made are kept.
+machine). It opens no connection to another machine. Settings that the user has made are kept.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -324,14 +324,21 @@ def _start_in(directory: Path, dashboard: bool) -> RaySession:
         ),
     )
     try:
-        if threading.current_thread() is threading.main_thread():
-            start()
-        else:
-            _in_permanent_thread(start)
+        with _offline_dashboard(directory) if dashboard else nullcontext():
+            if threading.current_thread() is threading.main_thread():
+                start()
+            else:
+                _in_permanent_thread(start)
     except Exception as error:
         raise RayError(f"Ray could not be started on this machine: {error}") from error
     vital = ray_directory.processes_named(str(directory), VITAL_PROCESSES)
     return RaySession(*ray_runtime.connection(), True, str(directory), token_path, vital)
+
+
+def _offline_dashboard(directory: Path) -> AbstractContextManager[None]:
+    if os.environ.get("RAY_USAGE_STATS_ENABLED") == "1":  # the user wants Ray's reports
+        return nullcontext()
+    return ray_private.with_dashboard_variables(ray_settings.prepare_offline_home(directory / "home"))
 
 
 def _in_permanent_thread(start: Callable[[], None]) -> None:

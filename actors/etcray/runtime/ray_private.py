@@ -190,6 +190,23 @@ def few_prestarted_workers(most: int) -> Iterator[None]:
 
 
 @contextmanager
+def with_dashboard_variables(variables: Mapping[str, str]) -> Iterator[None]:
+    """Give these environment variables to the dashboard server, and to no other process of Ray. Raises
+    MissingNameError."""
+    purpose = "keep the dashboard from contacting cloud providers"
+    start_process = _need(f"{_SERVICES}:start_ray_process", purpose)
+    dashboard = _need(f"{_CONSTANTS}:PROCESS_TYPE_DASHBOARD", purpose)
+
+    def start(command: list[str], process_type: str, *arguments: Any, **options: Any) -> Any:
+        if process_type == dashboard:
+            options["env_updates"] = {**(options.get("env_updates") or {}), **variables}
+        return start_process(command, process_type, *arguments, **options)
+
+    with _replaced(_find(_SERVICES), "start_ray_process", start):
+        yield
+
+
+@contextmanager
 def without_helpers() -> Iterator[None]:
     """Start Ray without the autoscaler, the log monitor and the dashboard server. `ray start` has flags for
     the first two, `ray.init` has none. Each is a Python process; it still starts if Ray lacks the private

@@ -10,10 +10,12 @@ from __future__ import annotations
 import logging
 import os
 import signal
+import site
 import sys
 import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from pathlib import Path
 from types import FrameType
 from typing import Final
 
@@ -67,6 +69,21 @@ def without_helpers() -> Iterator[None]:
     """Start Ray without the Python processes that a cluster does not need. Each costs a second of CPU."""
     with ray_private.without_helpers(), with_idle_agents():
         yield
+
+
+def prepare_offline_home(home: Path) -> dict[str, str]:
+    """Create a home directory, and return the variables with which Ray's dashboard server uses it.
+
+    Even with usage statistics off, that server asks the clouds' metadata services who the provider is, unless
+    its home has an autoscaler's configuration. After `ray start` it also reports that statistics are off."""
+    home.mkdir(exist_ok=True)
+    (home / "ray_bootstrap_config.yaml").write_text("{}\n")
+    return {
+        "HOME": str(home),
+        "PYTHONUSERBASE": site.getuserbase(),  # the packages of `pip install --user` stay importable
+        "RAY_USAGE_STATS_ENABLED": "0",
+        "RAY_USAGE_STATS_REPORT_URL": "none",
+    }
 
 
 def with_idle_agents() -> AbstractContextManager[None]:

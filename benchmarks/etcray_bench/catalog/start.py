@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from etcray.client import Client, EtcrayError
+from etcray.runtime.ray_settings import prepare_offline_home
 from etcray_bench.etcd import EtcdCluster, free_ports
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
 from etcray_bench.experiments.variables import cluster_conditions
@@ -32,7 +33,7 @@ UP: Final = (sys.executable, "-m", "etcray.cli", "up")
 BARE_RAY: Final = "bare Ray"
 BARE_RAY_PROGRAM: Final = """
 import os, pathlib, sys
-os.environ.update({"RAY_USAGE_STATS_ENABLED": "0", "RAY_worker_niceness": "0"})
+os.environ["RAY_worker_niceness"] = "0"
 import ray
 ray.init(include_dashboard=False, log_to_driver=False, num_cpus=2, object_store_memory=200 * 2**20)
 
@@ -115,6 +116,7 @@ class Foreground:
             "ETCRAY_RUN_DIR": str(self._run_directory),
             "ETCRAY_RAY_DIR": self._ray_directory,
             "RAY_TMPDIR": self._ray_directory,
+            **prepare_offline_home(Path(self._ray_directory, "home")),
         }
         with self._log.open("w") as errors:
             self._process = subprocess.Popen(
