@@ -1,17 +1,31 @@
-"""`python -m tests.cluster.ray_command start ...` is `ray start`, with agents that start at once.
+"""`python -m tests.cluster.ray_command start ...` is `ray start` without the processes that no test uses.
 
-A raylet waits 15 s for its dashboard agent to import Ray, and crashes if a busy machine takes longer. No
-option of `ray start` changes that, not even fixed ports."""
+Each of them takes a second of CPU. Also, a raylet waits 15 s for its dashboard agent to import Ray, and
+crashes if a busy machine takes longer. No option of `ray start` changes that, not even fixed ports."""
 
 from __future__ import annotations
 
+import os
 import sys
-from contextlib import nullcontext
+from unittest import mock
 
+from ray._private.node import Node
 from ray.scripts.scripts import main
 
-from etcray.runtime.ray_settings import with_idle_agents
+from etcray.runtime.ray_settings import without_helpers
+
+LEAN = {
+    # Actors on a joined Ray have a runtime environment, so they cannot use a prestarted worker.
+    "RAY_enable_worker_prestart": "0",
+    "RAY_prestart_worker_first_driver": "0",
+    # Only the dashboard reads these.
+    "RAY_enable_metrics_collection": "0",
+    "RAY_task_events_report_interval_ms": "0",
+}
 
 if __name__ == "__main__":
-    with nullcontext() if "--include-dashboard=true" in sys.argv else with_idle_agents():
+    if "--include-dashboard=true" in sys.argv:
+        sys.exit(main())
+    os.environ.update(LEAN)
+    with without_helpers(), mock.patch.object(Node, "start_ray_client_server"):
         sys.exit(main())

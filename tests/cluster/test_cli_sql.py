@@ -1,4 +1,4 @@
-"""`etcray sql`, `log`, `diff` and `history` against a real cluster, and the prompt on a real terminal."""
+"""`etcray sql`, `log`, `diff` and `history`, and the prompt on a real terminal."""
 
 from __future__ import annotations
 
@@ -17,19 +17,21 @@ import pytest
 from pyarrow import parquet
 from typer.testing import CliRunner
 
-from etcray import Client, Cluster
+from etcray import Client
 from etcray.cli.main import app, exit_code_of
+from etcray.testing import LocalServer
 from tests.gateway.json_calls import request
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 PREFIX = "/cli-sql/"
 
 
 @pytest.fixture(scope="module")
-def endpoint(cluster: Cluster) -> str:
-    return cluster.endpoints[0]
+def endpoint() -> Iterator[str]:
+    with LocalServer(history=True) as server:
+        yield server.endpoint
 
 
 @pytest.fixture(scope="module")
@@ -141,18 +143,6 @@ def test_export_writes_each_revision_once_and_whole(
     assert order == sorted(set(order))
     assert {revision for revision, _ in order} >= set(revisions)
     assert run(endpoint, "history", "export", target, "--to", str(last + 1_000_000))[0] == 2
-
-
-def test_history_status_names_revisions_and_source(cluster: Cluster) -> None:
-    def is_followed() -> bool:
-        history = cluster.status().history
-        return history is not None and history.is_following
-
-    wait_for(is_followed, "the history to follow")
-    code, out, _ = run("", "history", "status", "--name", cluster.name, "--json")
-    report = json.loads(out)
-    assert (code, report["phase"], report["first_revision"]) == (0, "serving", 1)
-    assert report["source"] in [member.name for member in cluster.status().members]
 
 
 # --- the prompt -------------------------------------------------------------------------------

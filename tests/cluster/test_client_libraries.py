@@ -1,4 +1,4 @@
-"""Published client libraries work unchanged: on a plain cluster, and over TLS as a user with limited
+"""Published client libraries work unchanged: on a plain store, and over TLS as a user with limited
 permissions.
 
 pip cannot install those for Go, Java and Node. Their tests run if the language is on the `PATH` and finds the
@@ -16,14 +16,15 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from etcray import Client, Cluster
+from etcray import Client
 from etcray.protocol.spec import ClientAuth, ClientTls
+from etcray.testing import LocalServer
 from tests.gateway.serving import ServingGateway
 from tests.gateway.tls.authority import Authority
 
 pytestmark = pytest.mark.slow
 
-NOT_INSTALLED = pytest.mark.long("needs a library from Maven or npm")
+NOT_INSTALLED = pytest.mark.long(part="clients")
 
 HERE = Path(__file__).parent
 SECONDS_MAX = 240
@@ -64,10 +65,9 @@ LIBRARIES: Final = {
 }
 
 
-@pytest.mark.cluster
-def test_aetcd_works(cluster: Cluster) -> None:
+def test_aetcd_works(etcray_server: LocalServer) -> None:
     """Runs in its own process, because aetcd registers protobuf messages with the same names as etcray's."""
-    host, _, port = cluster.endpoints[0].rpartition(":")
+    host, _, port = etcray_server.endpoint.rpartition(":")
     done = subprocess.run(
         [sys.executable, str(HERE / "aetcd_client.py"), host, port],
         capture_output=True,
@@ -79,9 +79,8 @@ def test_aetcd_works(cluster: Cluster) -> None:
     assert done.stdout.split() == ["kv", "transaction", "watch", "lease", "lock"]
 
 
-@pytest.mark.cluster
 @NOT_INSTALLED
-def test_etcd3_of_npm_works(cluster: Cluster) -> None:
+def test_etcd3_of_npm_works(etcray_server: LocalServer) -> None:
     node = shutil.which("node")
     if node is None:
         pytest.skip("node is not installed")
@@ -89,7 +88,7 @@ def test_etcd3_of_npm_works(cluster: Cluster) -> None:
     if found.returncode != 0:
         pytest.skip("node cannot find the package etcd3: npm install etcd3, and set NODE_PATH")
     done = subprocess.run(
-        [node, str(HERE / "etcd3_client.js"), cluster.endpoints[0]],
+        [node, str(HERE / "etcd3_client.js"), etcray_server.endpoint],
         capture_output=True,
         text=True,
         timeout=SECONDS_MAX,

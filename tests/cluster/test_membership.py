@@ -19,20 +19,21 @@ from tests.cluster.writers import Writers, kill, leader_of
 from tests.etcd_tools import Etcdctl, require_release
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture
-def whole(victim: Cluster) -> Iterator[Cluster]:
-    wait_until_whole(victim)
-    yield victim
-    wait_until_whole(victim)
+def whole(cluster: Cluster) -> Iterator[Cluster]:
+    """Each test gets three voters that serve, and leaves three, although not the same."""
+    wait_until_whole(cluster)
+    yield cluster
+    wait_until_whole(cluster)
 
 
 @pytest.fixture
-def ctl(victim: Cluster) -> Etcdctl:
+def ctl(cluster: Cluster) -> Etcdctl:
     found = require_release("etcdctl")
-    return Etcdctl(found.etcdctl, found.version, victim.endpoints[0])
+    return Etcdctl(found.etcdctl, found.version, cluster.endpoints[0])
 
 
 def is_whole(status: ClusterStatus, voters: int = 3) -> bool:

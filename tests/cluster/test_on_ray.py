@@ -19,15 +19,17 @@ import asyncio
 import ray
 from ray.cluster_utils import Cluster as RayCluster
 from etcray import Client, Cluster
+from etcray.runtime.ray_settings import without_helpers
 
 nodes = RayCluster()
 for number, (disk, rack) in enumerate(zip(["ssd", "ssd", "hdd", "ssd", "ssd"], "aabcd"), 1):
-    nodes.add_node(
-        num_cpus=1,
-        include_dashboard=False,
-        node_ip_address=f"127.0.0.{number}",
-        labels={"disk": disk, "rack": rack},
-    )
+    with without_helpers():
+        nodes.add_node(
+            num_cpus=1,
+            include_dashboard=False,
+            node_ip_address=f"127.0.0.{number}",
+            labels={"disk": disk, "rack": rack},
+        )
 
 with Cluster.launch(
     nodes=3,

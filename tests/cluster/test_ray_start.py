@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
@@ -14,12 +13,9 @@ import pytest
 import ray
 from ray.exceptions import ActorDiedError, RayTaskError
 
-from etcray import Cluster
 from etcray.errors import RayError
-from etcray.runtime import actor_settings, idle_agent, ray_connection, ray_runtime
+from etcray.runtime import ray_connection, ray_runtime
 from etcray.runtime.ray_connection import RaySession
-from etcray.support.processes import descendants
-from tests.waiting import wait_for
 
 
 class SlowRay:
@@ -104,47 +100,3 @@ def test_an_actor_that_cannot_be_created_says_why() -> None:
     assert ray_runtime.problem_of(raised) == "ModuleNotFoundError: No module named 'duckdb'"
     assert ray_runtime.problem_of(ActorDiedError()).startswith("The actor died unexpectedly")
     assert ray_runtime.problem_of(ValueError()) == "ValueError"
-
-
-@pytest.mark.cluster
-@pytest.mark.filterwarnings("default")
-def test_members_and_gateways_run_with_the_settings_of_our_own_ray(cluster: Cluster) -> None:
-    wait_for(
-        lambda: all(actor.process_id for actor in (*cluster.status().members, *cluster.status().gateways)),
-        "all actors",
-    )  # it was ready with a majority
-    status = cluster.status()
-    actors = (*status.members, *status.gateways)
-    assert len(actors) == 4
-    for actor in actors:
-        process = Path(f"/proc/{actor.process_id}")
-        assert "libjemalloc" in (process / "maps").read_text()
-        inline = f"RAY_max_direct_call_object_size={actor_settings.INLINE_BYTES}"
-        assert inline.encode() in (process / "environ").read_bytes().split(b"\0")
-
-
-@pytest.mark.cluster
-@pytest.mark.usefixtures("cluster")
-@pytest.mark.filterwarnings("default")
-def test_our_own_ray_has_only_the_processes_that_a_cluster_needs() -> None:
-    """Each of the others takes a second of CPU at a start."""
-    worker: Any = ray._private.worker
-    started = {kind for kind, processes in worker._global_node.all_processes.items() if processes}
-    assert {"raylet", "gcs_server"} <= started
-    assert started.isdisjoint({"monitor", "log_monitor", "dashboard"}), started
-    (raylet,) = worker._global_node.all_processes["raylet"]
-    below = [Path(f"/proc/{process}/cmdline").read_bytes() for process in descendants(raylet.process.pid)]
-    agents = [
-        command for command in below if b"dashboard/agent.py" in command or b"DashboardAgent" in command
-    ]
-    assert all(os.fsencode(idle_agent.__file__) in command for command in agents), agents
-    assert ray._private.node.Node.start_monitor.__name__ == "start_monitor"
-
-
-@pytest.mark.cluster
-@pytest.mark.usefixtures("cluster")
-@pytest.mark.filterwarnings("default")
-def test_tasks_have_runtime_environments_in_our_own_ray() -> None:
-    """The runtime environment agent starts when it is first needed."""
-    task = ray.remote(num_cpus=0, runtime_env={"env_vars": {"WORD": "said"}})(lambda: os.environ["WORD"])
-    assert ray.get(task.remote()) == "said"

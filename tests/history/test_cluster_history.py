@@ -19,7 +19,7 @@ from etcray.protocol.status import HistoryReport
 from etcray_bench.failures import kill
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 EVERYTHING = """SELECT key, value, mod_revision, sub_revision, create_revision, version, lease, op,
     committed_at FROM history WHERE mod_revision <= ? ORDER BY mod_revision, sub_revision"""
