@@ -3,13 +3,13 @@
 
 ETCD_VERSION=v3.7.4
 PYRIGHT_VERSION=1.1.414
+PYTHON_VERSION=3.11
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/etcray
 work=$(mktemp -d) || exit
 trap 'rm -rf "$work"' EXIT
 declare -A background
 
 export ETCRAY_TEST_NO_SKIPS=1 ETCRAY_TEST_FAILED_LIST=$work/failed-tests ETCRAY_TEST_COSTS=$work/costs.tsv
-export ETCRAY_TEST_ROTATIONS=$work/rotations
 export PYTEST_ADDOPTS="--durations=20 ${PYTEST_ADDOPTS:-}"
 
 # stage NAME COMMAND... The summary is a file, so that stages in the background can add to it.
@@ -33,16 +33,15 @@ finish() {
 }
 
 print_costs() {
-    mkdir -p "$cache" && cp "$ETCRAY_TEST_COSTS" "$cache/test-costs.tsv" && echo "all files: $cache/test-costs.tsv"
+    mkdir -p "$cache" && cp "$ETCRAY_TEST_COSTS" "$cache/test-costs.tsv" && echo "all tests: $cache/test-costs.tsv"
     .venv/bin/python -m tests.costs "$ETCRAY_TEST_COSTS"
 }
 
 conclude() {
-    [ ! -e "$ETCRAY_TEST_COSTS" ] || stage "costs of the test files" print_costs
+    [ ! -e "$ETCRAY_TEST_COSTS" ] || stage "costs and count of the tests" print_costs
     echo "=== summary after $SECONDS s"
     cat "$work/summary"
-    [ ! -e "$ETCRAY_TEST_ROTATIONS" ] || cat "$ETCRAY_TEST_ROTATIONS"
-    [ ! -e "$ETCRAY_TEST_FAILED_LIST" ] || head -n 10 "$ETCRAY_TEST_FAILED_LIST"
+    [ ! -e "$ETCRAY_TEST_FAILED_LIST" ] || head -n 10 "$ETCRAY_TEST_FAILED_LIST" | cut -c 1-400
     grep -q ^FAILED "$work/summary"
     exit $(($? != 1))
 }
@@ -50,14 +49,6 @@ conclude() {
 pip_install() {
     .venv/bin/pip install -q --no-compile --root-user-action=ignore "$@"
 }
-
-# The number from which tests/rings.py makes its choices.
-sample_choice() {
-    echo "${ETCRAY_TEST_SAMPLE:-$((16#$(git rev-parse HEAD | cut -c 1-6)))}"
-}
-
-# The tests of mutants are meant to fail, so they are recorded nowhere.
-MUTANTS=(env -u ETCRAY_TEST_FAILED_LIST -u ETCRAY_TEST_COSTS .venv/bin/python -m tests.mutants)
 
 apt_install() {
     local sudo=()
@@ -101,8 +92,25 @@ build_current_etcd() (
         go build -o "$out/etcdutl" go.etcd.io/etcd/etcdutl/v3
 )
 
+# Chooses the `python3` that makes .venv. conda-forge's, which Ray's images use, is built with profile-guided
+# optimisation: it takes a quarter less CPU than a plain build, such as pyenv's.
+choose_python() {
+    local prefix=$cache/python-$PYTHON_VERSION
+    if [ -e .venv/pyvenv.cfg ]; then
+        PATH=$(sed -n 's/^home = //p' .venv/pyvenv.cfg):$PATH
+    elif command -v micromamba >/dev/null; then
+        [ -x "$prefix/bin/python3" ] || micromamba create --yes --quiet --prefix "$prefix" \
+            --override-channels --channel conda-forge "python=$PYTHON_VERSION" || return
+        PATH=$prefix/bin:$PATH
+    else
+        echo "micromamba is not installed, so the tests use this machine's Python, which may be slower"
+    fi
+    python3 -VV
+}
+
 install_programs() {
     local tools=$cache/etcd-$ETCD_VERSION pyright=$cache/pyright-$PYRIGHT_VERSION
+    stage "Python" choose_python
     stage "Debian packages" install_packages
     [ -x "$tools/etcdutl" ] || stage "build etcd $ETCD_VERSION" build_current_etcd "$tools"
     [ -x "$pyright/node_modules/.bin/pyright" ] ||

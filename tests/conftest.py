@@ -1,4 +1,4 @@
-"""What holds for every test: it leaves nothing outside its temporary folders, and it is in one ring."""
+"""What holds for every test: it has fixed seeds, and stays on this machine and in its temporary folders."""
 
 from __future__ import annotations
 
@@ -8,20 +8,25 @@ import signal
 import sys
 import tempfile
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
+from etcray.runtime.ray_settings import prepare_offline_home
 from etcray_bench.etcd import EtcdCluster, EtcdNotFoundError
 from etcray_storage.compiled import is_compiled
-from tests import long_parts, rings, rotation
+from tests import suites
 from tests.etcd_tools import etcd_program
 
 if TYPE_CHECKING:
     from etcray import Cluster
+
+SHARED_WITH_REAL_HOME = (".cache", ".config", ".gitconfig", ".m2", ".npmrc", ".pip", "go")
+"""The settings and caches of the tools that tests run."""
 
 # A shell that starts something in the background has it ignore Ctrl-C, and what it starts inherits that: the
 # programs whose end by Ctrl-C is tested would not end.
@@ -38,9 +43,13 @@ sys.dont_write_bytecode = False
 # they are told: `etcray up` reads etcd's variables as well, and refuses this one.
 EtcdCluster.environment = {**os.environ, "ETCD_UNSAFE_NO_FSYNC": "true"}
 
-# No test is a matter of speed.
-settings.register_profile("etcray", deadline=None)
+# Every run has the same examples, and no test is a matter of speed.
+settings.register_profile(
+    "etcray", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.load_profile("etcray")
+# Hypothesis would also draw the literals of all imported modules, which differ by commit and by selection.
+providers._get_local_constants = lambda: providers._local_constants
 
 # For tests whose failure is a verdict on a mutant (`tests/mutants`). Examples follow from the seed, also
 # where Hypothesis finds itself in CI and would take its own profile; and a slow machine fails nothing.
@@ -60,30 +69,29 @@ def run_directory() -> Iterator[None]:
         yield
 
 
-@pytest.fixture(scope="session")
-def kept_ray(run_directory: None) -> Iterator[ExitStack]:
-    with ExitStack() as sessions:
-        yield sessions
-
-
-@pytest.fixture(scope="module", autouse=True)
-def no_ray_beside_timing_sensitive_tests(request: pytest.FixtureRequest, kept_ray: ExitStack) -> None:
-    """They start, join and kill Rays of their own, whichever file ran before them."""
-    if request.node.nodeid.startswith(rings.TIMING_SENSITIVE):
-        kept_ray.close()
+@pytest.fixture(scope="session", autouse=True)
+def offline_home(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """No Ray that a test starts contacts a metadata service or reports its use, however it is started."""
+    home = tmp_path_factory.mktemp("home")
+    for name in SHARED_WITH_REAL_HOME:
+        if (real := Path.home() / name).exists():
+            (home / name).symlink_to(real.resolve())
+    os.environ.update(prepare_offline_home(home), AWS_EC2_METADATA_DISABLED="true")
 
 
 @pytest.fixture(scope="module")
-def own_ray(kept_ray: ExitStack) -> None:
-    """Stays after the file, so that later clusters of this process need not start one."""
+def own_ray() -> Iterator[None]:
+    """One Ray for all clusters that the tests of a file launch in this process."""
     from etcray.runtime import ray_connection
 
-    kept_ray.callback(ray_connection.leave, ray_connection.start_own())
+    session = ray_connection.start_own()
+    yield
+    ray_connection.leave(session)
 
 
 @pytest.fixture(scope="module")
 def cluster(own_ray: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three members on Ray and one gateway, shared because a start costs seconds. Tests do it no harm.
+    """Three members on Ray and one gateway, shared because a start costs seconds. Tests leave it healthy.
 
     Only within a file: an idle cluster takes a fifth of a core from all tests that run beside it."""
     from etcray import Cluster
@@ -115,10 +123,8 @@ def _skipped_without_etcd() -> Iterator[None]:
         pytest.skip(str(error))
 
 
-def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    pluginmanager.register(rotation)
-    parser.addoption("--long", action="store_true", help="also ring 3: campaigns and all cases of samples")
-    parser.addoption("--part", choices=list(long_parts.PARTS), help="only what --long adds in this part")
+def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(suites)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -126,40 +132,25 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.import_plugin(plugin)
     if os.environ.get("ETCRAY_TEST_WHEEL") and not is_compiled():
         raise pytest.UsageError("ETCRAY_TEST_WHEEL is set, but this Python imports etcray uncompiled")
-    if config.getoption("--part", None) and not config.getoption("--long"):
-        raise pytest.UsageError("--part needs --long")
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    build = "compiled" if is_compiled() else "uncompiled"
-    choice = f"; {rings.SAMPLE_VARIABLE}={rings.sample_choice()} repeats this choice of samples"
-    terminalreporter.write_line(f"etcray is {build}{'' if takes_everything(config) else choice}")
-    if FAILED_LIST:
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    terminalreporter.write_line(f"etcray is {'compiled' if is_compiled() else 'uncompiled'}")
+
+
+def pytest_runtest_logreport(report: pytest.TestReport | pytest.CollectReport) -> None:
+    if FAILED_LIST and report.failed:
+        reason = " ".join(str(getattr(report.longrepr, "reprcrash", report.longrepr)).split())
         with open(FAILED_LIST, "a") as file:
-            for report in (*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")):
-                reason = " ".join(str(getattr(report.longrepr, "reprcrash", report.longrepr)).split())
-                print(f"FAILED {report.nodeid}: {reason[:300]}", file=file)
+            print(f"FAILED {report.nodeid}: {reason}", file=file)
 
 
-def takes_everything(config: pytest.Config) -> bool:
-    """A test that is named on the command line runs whole, whatever its ring."""
-    return bool(config.getoption("--long", False)) or any("::" in argument for argument in config.args)
-
-
-@pytest.fixture
-def is_long(request: pytest.FixtureRequest) -> bool:
-    """For tests with many unnamed examples: without --long they take fewer."""
-    return takes_everything(request.config)
+pytest_collectreport = pytest_runtest_logreport
 
 
 def pytest_collection() -> None:
     """Collecting makes many objects and little garbage. `pytest_collection_finish` turns this on again."""
     gc.disable()
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    is_test = collection_path.match("test_*.py")
-    return (config.option.markexpr == "ring1" and is_test and rings.is_outside_ring1(collection_path)) or None
 
 
 @pytest.hookimpl(wrapper=True)
@@ -173,34 +164,9 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, A
     return report
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
-    """Marks each test with its ring before `-m` selects. Then puts the slowest files first, so that the
-    workers finish together."""
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if hasattr(config, "workerinput"):
         items.sort(key=lambda item: item.path)  # xdist needs the same order from all workers
-    config.stash[COLLECTED] = frozenset(item.nodeid for item in items)
-    rings.assign(items, with_third=takes_everything(config))
-    if part := config.getoption("--part", None):
-        chosen = {item for item in items if _is_in_part(item, part)}
-        config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
-        items[:] = [item for item in items if item in chosen]
-    yield
-    slow = {item.path for item in items if item.get_closest_marker("slow")}
-    clusters = {item.path for item in items if item.get_closest_marker("cluster")}
-    items.sort(
-        key=lambda item: (
-            not item.nodeid.startswith(rings.TIMING_SENSITIVE),
-            item.path.parent.name != "compiled",
-            item.path not in clusters,
-            item.path not in slow,
-        )
-    )
-
-
-def _is_in_part(item: pytest.Item, part: str) -> bool:
-    is_longer = item.get_closest_marker("ring3") or "is_long" in getattr(item, "fixturenames", ())
-    return bool(is_longer) and long_parts.part_of(item.nodeid) == part
 
 
 def pytest_collection_finish() -> None:
@@ -208,21 +174,3 @@ def pytest_collection_finish() -> None:
     gc.collect()
     gc.freeze()
     gc.enable()
-
-
-COLLECTED = pytest.StashKey[frozenset[str]]()
-"""The names of all tests, also of those that are left out."""
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """For several processes (`-n 2`). A file goes to one process, so that what it sets up is set up once.
-    All timing-sensitive files go to the same one, so that their clusters run one at a time."""
-    from xdist.scheduler import LoadScopeScheduling  # type: ignore[import-untyped]
-
-    class ByFile(LoadScopeScheduling):  # type: ignore[misc]
-        def _split_scope(self, nodeid: str) -> str:
-            return "timing" if nodeid.startswith(rings.TIMING_SENSITIVE) else nodeid.partition("::")[0]
-
-    config.option.loadscopereorder = False  # in the order of `pytest_collection_modifyitems`
-    return ByFile(config, log)

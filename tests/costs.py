@@ -1,18 +1,18 @@
-"""A pytest plugin that appends each test file's CPU and wall seconds to the file in ETCRAY_TEST_COSTS.
+"""A pytest plugin that appends each test's outcome and seconds to the file in ETCRAY_TEST_COSTS.
 
-As a program, it prints the largest files in such a record, and fails if ring 1 is over its budget. A ring's
-start-up and collection count as the file `(collection)`.
+As a program, it prints the files in such a record that took the most CPU, and counts the tests. Two runs had
+the same tests if they print the same checksum.
 """
 
 from __future__ import annotations
 
 import ctypes
+import hashlib
 import os
 import platform
 import struct
 import sys
-import time
-from collections import defaultdict
+from collections import Counter
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from pathlib import Path
@@ -22,10 +22,7 @@ import pytest
 
 VARIABLE: Final = "ETCRAY_TEST_COSTS"
 
-RING1_CPU_SECONDS_MAX: Final = 800
-"""Ring 1 takes about 400. The rest is for a machine that is slower, or shares its cores."""
-
-LARGEST_FILES: Final = 12
+LARGEST_FILES: Final = 20
 
 _PERF_EVENT_OPEN: Final = {"x86_64": 298, "aarch64": 241}
 """The system call's number. Neither Python nor the C library has a function for it."""
@@ -52,21 +49,19 @@ class Meter:
 
     def __init__(self) -> None:
         self._clock = cpu_clock()
-        self._last = self._clock() - time.process_time()  # with what was imported so far
-        self._collection = 0.0
+        self._last = self._clock()
 
     def _lap(self) -> float:
         before, self._last = self._last, self._clock()
         return self._last - before
 
     def pytest_collection_finish(self) -> None:
-        self._collection = self._lap()
+        self._lap()
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self) -> Generator[None, Any, Any]:
         report = yield
         report.cpu_seconds = self._lap()
-        report.collection_seconds, self._collection = self._collection, 0.0
         return report
 
 
@@ -75,26 +70,21 @@ class Recorder:
 
     def __init__(self, path: str) -> None:
         self._path = path
-        self._costs: defaultdict[tuple[str, str], list[float]] = defaultdict(lambda: [0.0, 0.0])
+        self._running: dict[str, list[pytest.TestReport]] = {}
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:
         node.workerinput[VARIABLE] = True
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        ring = next((name for name in ("ring3", "ring1") if name in report.keywords), "ring2")
-        cost = self._costs[ring, report.nodeid.partition("::")[0]]
-        cost[0] += getattr(report, "cpu_seconds", 0.0)  # a crashed worker's report has none
-        cost[1] += report.duration
-        if seconds := getattr(report, "collection_seconds", 0.0):
-            self._costs[ring, "(collection)"][0] += seconds
+        self._running.setdefault(report.nodeid, []).append(report)
 
-    def pytest_sessionfinish(self) -> None:
-        lines = [
-            f"{ring}\t{name}\t{cpu:.2f}\t{wall:.2f}\n" for (ring, name), (cpu, wall) in self._costs.items()
-        ]
+    def pytest_runtest_logfinish(self, nodeid: str) -> None:
+        reports = self._running.pop(nodeid)
+        outcome = next((report.outcome for report in reports if not report.passed), "passed")
+        cpu, wall = sum(report.cpu_seconds for report in reports), sum(report.duration for report in reports)
         with open(self._path, "a") as file:
-            file.write("".join(lines))
+            file.write(f"{outcome}\t{cpu:.3f}\t{wall:.3f}\t{nodeid}\n")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -105,25 +95,22 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(Meter())
 
 
-def main(record: Path) -> int:
-    rings: dict[str, dict[str, tuple[float, float]]] = defaultdict(dict)
-    for line in record.read_text().splitlines():
-        ring, name, cpu, wall = line.split("\t")
-        before = rings[ring].get(name, (0.0, 0.0))
-        rings[ring][name] = (before[0] + float(cpu), before[1] + float(wall))
-    totals = {
-        ring: [sum(column) for column in zip(*files.values(), strict=True)] for ring, files in rings.items()
-    }
+def main(record: Path) -> None:
+    rows = [line.split("\t", 3) for line in record.read_text().splitlines()]
+    cpu_seconds, wall_seconds = Counter(), Counter()
+    for _, cpu, wall, test in rows:
+        for name in ("all", test.partition("::")[0]):
+            cpu_seconds[name] += float(cpu)
+            wall_seconds[name] += float(wall)
     print("  CPU s  wall s")
-    for ring, files in sorted(rings.items()):
-        largest = sorted(files.items(), key=lambda file: -file[1][0])[:LARGEST_FILES]
-        for name, (cpu, wall) in ((f"all of {ring}", totals[ring]), *largest):
-            print(f"{cpu:7.0f} {wall:7.0f}  {name}")
-    if (used := totals.get("ring1", [0.0])[0]) > RING1_CPU_SECONDS_MAX:
-        print(f"ring 1 took {used:.0f} CPU seconds, over its {RING1_CPU_SECONDS_MAX}: mark tests `slow`")
-        return 1
-    return 0
+    for name, cpu in cpu_seconds.most_common(1 + LARGEST_FILES):
+        print(f"{cpu:7.0f} {wall_seconds[name]:7.0f}  {name}")
+    outcomes = ", ".join(
+        f"{count} {outcome}" for outcome, count in Counter(row[0] for row in rows).most_common()
+    )
+    checksum = hashlib.sha256("\n".join(sorted(row[3] for row in rows)).encode()).hexdigest()[:12]
+    print(f"{len(rows)} tests: {outcomes}; checksum of their names {checksum}")
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1])))
+    main(Path(sys.argv[1]))

@@ -8,13 +8,9 @@ from typing import Final
 
 import pytest
 
-from tests import rotation
-
 VARIABLE: Final = "ETCRAY_TEST_NO_SKIPS"
 
 EXPECTED: Final = (
-    "needs --long: ",
-    rotation.SKIP_REASON,
     # Cases for one of several releases of etcd; a newer one runs them.
     "etcd 3.4 has no AuthStatus",
     "3.4 cannot only count",

@@ -189,7 +189,6 @@ def test_calls_that_wait_share_one_login(root: Client, ann: Client, monkeypatch:
     assert len(logins) == 1
 
 
-@pytest.mark.sample(4)  # each kind of token, and both clients
 @pytest.mark.slow
 def test_watches_leases_locks_and_elections_outlive_a_token(root: Client, ann: Client) -> None:
     lease = ann.lease(2)

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from etcray import Cluster
 from etcray.protocol.spec import DEFAULT_TIMING
 from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import Etcdctl, Facts, distributions, require_etcd
@@ -30,13 +28,6 @@ def etcray_endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield served.address
 
 
-@pytest.fixture
-def victim(tmp_path: Path) -> Iterator[Cluster]:
-    """Three members for one test alone, which may kill them or change the membership."""
-    with Cluster.launch(nodes=3, name="victim", data_dir=str(tmp_path), listen="127.0.0.1:0") as launched:
-        yield launched
-
-
 @dataclass(frozen=True)
 class Target:
     """Etcdctl and what it talks to."""
@@ -47,15 +38,13 @@ class Target:
 
 
 def _targets() -> list[Any]:
-    """Only with --long is etcd asked too, since that checks the test and not etcray."""
     releases = [found for found in distributions() if found.etcdctl is not None]
     if not releases:
         return [pytest.param(None, marks=pytest.mark.skip(reason="no etcdctl on PATH"))]
-    again = pytest.mark.long("checks the test itself against etcd")
-    cases = [("etcray", found, pytest.mark.slow) for found in releases]
-    cases += [("etcd", found, again) for found in releases]
     return [
-        pytest.param((kind, found), id=f"{kind}-{found.version}", marks=mark) for kind, found, mark in cases
+        pytest.param((kind, found), id=f"{kind}-{found.version}", marks=pytest.mark.slow)
+        for kind in ("etcray", "etcd")
+        for found in releases
     ]
 
 

@@ -34,7 +34,8 @@ class RayNodes:
             [sys.executable, "-m", "tests.cluster.ray_nodes", *names],
             stdout=subprocess.PIPE,
             text=True,
-            env={**os.environ, **FAST_HEALTH_CHECKS},
+            # At Ray's default, nice 15, other tests starve the members until a client's put times out.
+            env={**os.environ, **FAST_HEALTH_CHECKS, "RAY_worker_niceness": "0"},
         )
         assert self._program.stdout is not None
         told = ""

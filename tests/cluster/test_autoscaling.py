@@ -107,7 +107,7 @@ def start_autoscaler(hosts: Hosts, version: str, monkeypatch: pytest.MonkeyPatch
     )
 
 
-@pytest.mark.long("starts five nodes through Ray's autoscaler, and waits for its timeouts")
+@pytest.mark.long(part="hosts")
 @pytest.mark.timeout(700)
 @pytest.mark.parametrize("version", ["v2", "v1"])
 def test_the_autoscaler_brings_nodes_for_members_and_removes_only_idle_ones(hosts, version, monkeypatch):
@@ -115,7 +115,6 @@ def test_the_autoscaler_brings_nodes_for_members_and_removes_only_idle_ones(host
     drive(hosts, "autoscaled")
 
 
-@pytest.mark.long("starts two nodes through Ray's autoscaler, and moves members there")
 @pytest.mark.timeout(700)
 def test_members_that_start_on_the_head_move_to_nodes_requested_by_label(hosts, monkeypatch):
     start_autoscaler(hosts, "v2", monkeypatch)

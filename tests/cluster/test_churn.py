@@ -40,8 +40,7 @@ def voter_names(status: Status) -> set[str]:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.long("five hosts; the control plane's simulation makes these changes in every run")
-@pytest.mark.parametrize("transport", ["ray", "direct"])
+@pytest.mark.parametrize("transport", ["ray", pytest.param("direct", marks=pytest.mark.long(part="hosts"))])
 def test_one_change_of_each_kind(hosts: Hosts, transport: str) -> None:
     wishes = ("--replace-after", "5", "--replicas", "1", "--leader-on", "host=4")
     churn = Churn(hosts, (2, 3, 4), "--transport", transport, *wishes)
@@ -183,7 +182,7 @@ def pause_the_head(churn: Churn) -> None:
     churn.until(lambda now: not now["ray_warning"], "no warning about the head")
 
 
-@pytest.mark.long("ten minutes of churn")
+@pytest.mark.long(part="churn")
 @pytest.mark.timeout(3 * LONG_SECONDS)
 @pytest.mark.parametrize("transport", ["ray", "direct"])
 def test_ten_minutes_of_changes(hosts: Hosts, transport: str) -> None:

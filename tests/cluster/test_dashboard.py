@@ -18,10 +18,10 @@ from etcray.supervisor.ray_metrics import GAUGES
 from tests.cluster.hosts import Hosts
 
 WAIT_SECONDS = 120.0
+GAUGES_WHILE_HEALTHY = GAUGES.keys() - {"etcray_condition"}
 
 
 @pytest.mark.cluster
-@pytest.mark.long("starts Ray's dashboard, and waits for its metrics reports")
 @pytest.mark.skipif(importlib.util.find_spec("opentelemetry") is None, reason="needs ray[default]")
 def test_the_dashboard_shows_roles_and_metrics():
     hosts = Hosts(1)
@@ -47,7 +47,7 @@ def wait_for_metrics(is_wanted) -> dict[str, Counter[str]]:
         found: dict[str, Counter[str]] = {}
         for name, actor, value in re.findall(r'^ray_(etc\w+)\{.*\bactor="([^"]*)".*\} (\S+)$', page, re.M):
             found.setdefault(name, Counter())[actor] += float(value)
-        if found.keys() >= GAUGES.keys() and is_wanted(found):
+        if found.keys() >= GAUGES_WHILE_HEALTHY and is_wanted(found):
             return found
         assert time.monotonic() < deadline, found
         time.sleep(2.0)

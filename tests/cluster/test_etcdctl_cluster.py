@@ -222,7 +222,7 @@ def test_endpoint_health_of_the_cluster_asks_every_client_url_of_the_members(tar
 # --- check ------------------------------------------------------------------------------------
 
 
-@pytest.mark.long("etcdctl fixes the load at one minute")
+@pytest.mark.long(part="laboratory")
 def test_check_perf_runs_to_its_end_and_cleans_up(cluster: Cluster) -> None:
     """50 clients, 150 puts a second, one minute. The verdict depends on the machine, so it is only printed.
     The test asserts that every put was made and none failed."""

@@ -12,7 +12,7 @@ from tests.examples.blocks import example
 from tests.history.searching import files_with, secret
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("four hosts, one of which is lost and returns")]
+pytestmark = [pytest.mark.cluster, pytest.mark.long(part="hosts")]
 
 ANALYST = """
 import json, sys

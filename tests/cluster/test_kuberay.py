@@ -206,7 +206,7 @@ def pods(documents, monkeypatch):
 
 
 @pytest.mark.cluster
-@pytest.mark.long("restarts four hosts one after the other, and then all of them")
+@pytest.mark.long(part="hosts")
 @pytest.mark.timeout(900)
 def test_every_pod_restarts_with_a_new_address_and_nothing_is_lost(pods):
     hosts = pods.hosts

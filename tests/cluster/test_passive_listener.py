@@ -8,7 +8,7 @@ import pytest
 from tests.cluster.hosts import Hosts
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("two hosts, and three starts of a cluster")]
+pytestmark = pytest.mark.cluster
 
 VALUE = "a-value-that-only-its-owner-knows"
 CAPTURE = """

@@ -1,4 +1,4 @@
-"""The real cluster of ring 1."""
+"""The real cluster of the README's test command."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from etcray import Cluster
 
-pytestmark = [pytest.mark.cluster, pytest.mark.ring1]
+pytestmark = [pytest.mark.cluster, pytest.mark.quick]
 
 
 def test_a_put_reaches_a_watcher_and_the_history(tmp_path: Path) -> None:

@@ -15,8 +15,6 @@ from typing import Final
 
 import pytest
 
-from tests.conftest import takes_everything
-
 pytestmark = pytest.mark.slow
 
 ROOT: Final = Path(__file__).parents[2]
@@ -85,7 +83,7 @@ def installed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
     if given := os.environ.get("ETCRAY_TEST_WHEEL"):
         wheel = Path(given)
     else:
-        options = {"ETCRAY_COMPILE_BENCH": "1"} if takes_everything(request.config) else {}
+        options = {"ETCRAY_COMPILE_BENCH": "1"} if request.config.getoption("--long") else {}
         wheel = build_wheel(tmp_path_factory.mktemp("wheel"), **options)
     assert libraries_in(wheel)
     directory = tmp_path_factory.mktemp("installed")
@@ -136,7 +134,7 @@ def test_it_serves_outside_of_the_checkout(installed: Path, tmp_path: Path) -> N
     assert "not compiled" not in said
 
 
-@pytest.mark.long("runs unit tests a second time")
+@pytest.mark.long(part="versions")
 @pytest.mark.timeout(1200)
 def test_compiled_modules_pass_the_tests_of_the_sources(installed: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join((str(installed), str(ROOT)))}

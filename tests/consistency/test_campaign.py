@@ -1,4 +1,4 @@
-"""A part of the long campaigns, on real clusters. The rest is run by hand: see tests/README.md."""
+"""One seed of each campaign on real clusters. tests/README.md has the commands for more."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ pytestmark = pytest.mark.cluster
     ("transport", "gateways"),
     [
         pytest.param("ray", 2, id="ray"),
-        pytest.param("direct", 2, id="direct", marks=pytest.mark.long("the other transport")),
-        pytest.param("ray", RELAY_ABOVE_GATEWAYS + 1, id="relays", marks=pytest.mark.long("many gateways")),
+        pytest.param("direct", 2, id="direct"),
+        pytest.param("ray", RELAY_ABOVE_GATEWAYS + 1, id="relays"),
     ],
 )
 def test_a_history_under_faults_is_strictly_serializable(

@@ -14,7 +14,7 @@ from tests.consistency import campaign
 pytestmark = [pytest.mark.cluster, pytest.mark.uncompiled]
 
 
-@pytest.mark.long("a campaign against planted mistakes")
+@pytest.mark.long(part="consistency")
 @pytest.mark.parametrize(
     ("mistake", "fault", "found"),
     [

@@ -8,8 +8,8 @@
 table and a /var of their own. Port 2379 and `--address auto` therefore reach only what the test has started.
 
 machine     the runner
-blocks      `example` and `examples`; finds their calls in all tests, so that ring 1 can report a block that
-            no test runs
+blocks      `example` and `examples`; finds their calls in all tests, so that a quick test can report a block
+            that no test runs
 
     python -m tests.examples       lists every code block with the tests that run it
 """

@@ -10,6 +10,12 @@ def machine(tmp_path):
         yield machine
 
 
+@pytest.fixture
+def one_member(machine):
+    """For examples in which the number of members does not matter. Each takes a second to start."""
+    machine.run("export ETCRAY_NODES=1")
+
+
 @pytest.fixture(scope="module")
 def serving(tmp_path_factory):
     """A machine with the cluster of a plain `etcray up` and its history, shared by the tests of a file."""

@@ -10,25 +10,27 @@ import tomllib
 
 import pytest
 
+from etcray_storage.versions import NEWEST
 from tests.examples.blocks import example
 from tests.examples.test_own_experiment import run_own_experiment
 from tests.manual.markdown import ROOT
+from tests.upgrade.releases import PREVIOUS
 
-pytestmark = [pytest.mark.long("installs etcray and Ray with pip"), pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(3600)]
 
 INSTALL_SECONDS = 900
-RELEASE = "7824fbb"
-WITHOUT_COMPILER = "CC=false"
-"""Saves a minute. tests/compiled and `test_experiments` install with one."""
+WITHOUT_COMPILER = "CC=false PIP_COMPILE=0"
+"""Saves minutes, and the bytecode of unused modules. `.ci/run` and `test_experiments` do compile."""
 
 
 @pytest.fixture(scope="module")
-def wheels(tmp_path_factory):
+def wheels(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("wheels")
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
     wanted = [*settings["build-system"]["requires"], "editables", *settings["project"]["dependencies"]]
-    for extra in settings["project"]["optional-dependencies"].values():
-        wanted += [name for name in extra if not name.startswith(("etcray", "ray["))]
+    if request.config.getoption("--long"):  # only those tests install extras
+        for extra in settings["project"]["optional-dependencies"].values():
+            wanted += [name for name in extra if not name.startswith("etcray")]
     subprocess.run([sys.executable, "-m", "pip", "wheel", "-q", "-w", directory, *wanted], check=True)
     return directory
 
@@ -37,7 +39,9 @@ def wheels(tmp_path_factory):
 def checkout(machine, wheels):
     """A machine without etcray, in a clone of this repository's last commit."""
     subprocess.run(["git", "clone", "-q", ROOT, machine.home / "etcray"], check=True)
-    machine.run(f"cd etcray\nPIP_FIND_LINKS={wheels}\nPATH={sys.base_prefix}/bin:${{PATH#*:}}")
+    machine.run(
+        f"unset PYTHONPATH\ncd etcray\nPIP_FIND_LINKS={wheels}\nPATH={sys.base_prefix}/bin:${{PATH#*:}}"
+    )
     yield machine
     machine.close()
     shutil.rmtree(machine.var)
@@ -52,11 +56,13 @@ def test_the_first_command_of_the_readme(checkout):
 
 
 def test_installation_and_rolling_upgrade(checkout):
-    checkout.run(f"{WITHOUT_COMPILER}\ngit checkout -q {RELEASE}")
+    checkout.run(f"{WITHOUT_COMPILER}\ngit checkout -q {PREVIOUS}")
     checkout.run(example("quick-start.md", "pip install"), seconds=INSTALL_SECONDS)
+    assert PREVIOUS in checkout.run("etcray --version")
     checkout.run("etcray up --detach && etcray put greeting hello && git checkout -q -")
     checkout.run(example("upgrades.md", "etcray restart"), seconds=INSTALL_SECONDS)
-    assert re.search(r"(?s)(restarted once.*){5}cluster version 9\n", checkout.run("etcray status"))
+    assert PREVIOUS not in checkout.run("etcray --version")
+    assert re.search(rf"(?s)(restarted once.*){{5}}cluster version {NEWEST}\n", checkout.run("etcray status"))
     assert checkout.run("etcray get greeting") == "greeting\nhello\n"
 
 
@@ -97,14 +103,16 @@ def test_the_service(checkout):
     systemd.wait_for("STOPPING=1")
 
 
+@pytest.mark.long(part="installing")
 def test_development_setup_and_recording_a_release(checkout):
     checkout.run(example("development.md", "install -e '.[dev]'"), seconds=INSTALL_SECONDS)
     assert "passed" in checkout.run(".venv/bin/pytest -q tests/raft/test_election.py")
     checkout.run(example("development.md", "git worktree"), seconds=INSTALL_SECONDS)
     new = re.findall(r"\?\? tests/upgrade/(\w+)_by_", checkout.run("git status --short"))
-    assert new == ["importable", "offered", "spoken", "stored"]
+    assert new == ["importable", "offered", "pickled", "spoken", "stored"]
 
 
+@pytest.mark.long(part="installing")
 def test_experiments(checkout):
     checkout.run("python3 -m venv .venv && . .venv/bin/activate")
     checkout.run(example("experiments.md", "pip install"), seconds=INSTALL_SECONDS)
@@ -115,6 +123,8 @@ def test_experiments(checkout):
     assert re.search(r"(?s)total_seconds.*memory_mib", printed)
 
 
+@pytest.mark.long(part="versions")
 def test_dependency_floors():
     """Outside a machine, because it needs other versions of all packages."""
-    subprocess.run(["bash", "-ec", example("development.md", ".ci/floors")], cwd=ROOT, check=True)
+    script = "unset PYTHONPATH ETCRAY_TEST_WHEEL\n" + example("development.md", ".ci/floors")
+    subprocess.run(["bash", "-ec", script], cwd=ROOT, check=True)

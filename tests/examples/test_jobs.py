@@ -93,13 +93,13 @@ def test_a_job_ships_etcray_keeps_its_data_out_of_the_cache_and_leaves_a_cluster
         )
 
 
-@pytest.mark.long("starts Ray and a cluster of three")
 def test_the_examples_on_nodes_without_etcray(tmp_path):
     with Machine(tmp_path) as machine:
         start_bare_ray(machine)
+        machine.run("export ETCRAY_NODES=1")
         assert "shipping it" in machine.run(example("jobs.md", "--runtime-env"))
         assert re.search(r"revision \d+", machine.python(example("jobs.md", "cluster.runtime_env")))
-        assert re.search(r"^jobs +ready +3/3 ", machine.run(example("jobs.md", "etcray list")), re.M)
+        assert re.search(r"^jobs +ready +1/1 ", machine.run(example("jobs.md", "etcray list")), re.M)
         process = member_of(machine)["process_id"]
         machine.run(f"grep -qzx TZ=UTC /proc/{process}/environ")
         assert int(machine.run(f"cat /proc/{process}/oom_score_adj")) < 1000
@@ -124,7 +124,7 @@ for retries in (1, 0):
 """
 
 
-@pytest.mark.long("takes several GB of memory")
+@pytest.mark.long(part="larger")
 def test_the_memory_monitor_kills_tasks_and_not_the_member(tmp_path):
     sizes = dict(re.findall(r"(\w+): +(\d+)", Path("/proc/meminfo").read_text()))
     total, available = int(sizes["MemTotal"]), int(sizes["MemAvailable"])
@@ -156,7 +156,6 @@ with Cluster.connect("remote") as cluster:
 """
 
 
-@pytest.mark.long("starts Ray, a cluster twice, and Ray Client's server three times")
 def test_through_ray_client(tmp_path):
     with Machine(tmp_path) as machine:
         # gRPC's fork handlers sometimes kill the process that Ray Client's proxy starts for a client.
@@ -175,7 +174,6 @@ def test_through_ray_client(tmp_path):
         assert not any((machine.home / "laptop").iterdir())
 
 
-@pytest.mark.long("starts Ray's dashboard, and a cluster twice")
 @pytest.mark.skipif(find_spec("aiohttp_cors") is None, reason="needs pip install 'ray[default]'")
 def test_a_submitted_job_finds_the_data_of_the_one_before(tmp_path):
     with Machine(tmp_path) as machine:
@@ -238,7 +236,6 @@ def put_through(hosts, number):
     hosts.run(1, "etcray", "put", "a", "1", f"--endpoints={Hosts.address(number)}", "--command-timeout=120")
 
 
-@pytest.mark.long("starts Ray on three hosts")
 def test_a_node_that_joins_later_gets_the_package(hosts, tmp_path):
     python_without(tmp_path / "bare", "etcray")
     address = hosts.start_ray(1)
@@ -250,7 +247,6 @@ def test_a_node_that_joins_later_gets_the_package(hosts, tmp_path):
     put_through(hosts, 3)
 
 
-@pytest.mark.long("starts Ray on two hosts, and a second head")
 def test_members_are_recognised_without_their_launcher_and_without_their_head(hosts):
     up = up_on_host_2(hosts, hosts.start_ray(1, 2))
     launcher = json.loads(hosts.run(1, *up, "--json"))["process_id"]

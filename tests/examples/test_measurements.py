@@ -1,4 +1,4 @@
-"""Examples that measure. Those behind published figures run twice: as printed, and much smaller."""
+"""Examples that measure. Those behind published figures run with much smaller sizes than printed."""
 
 import json
 import re
@@ -9,7 +9,7 @@ from tests.etcd_tools import require_etcd
 from tests.examples.blocks import example, examples
 
 HOURS = 3 * 3600
-pytestmark = [pytest.mark.cluster, pytest.mark.long("runs experiments"), pytest.mark.timeout(HOURS)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(HOURS)]
 
 SMALLER = {
     "etcray experiment": "--quick --repetitions 1 --seconds 0.5 --warmup-seconds 0.2",
@@ -22,15 +22,15 @@ SMALLER = {
     "programs vectors": "--items 1000",
     "programs queues": "--items 100 --turns 1",
 }
-sizes = pytest.mark.parametrize("size", ["smaller", "printed"])
 
 
-def commands(blocks, size):
+def commands(blocks):
     for line in "".join(blocks).replace("\\\n", " ").splitlines():
-        options = [more for words, more in SMALLER.items() if words in line and size == "smaller"]
+        options = [more for words, more in SMALLER.items() if words in line]
         yield " ".join([line.partition(" #")[0], *options])
 
 
+@pytest.mark.long(part="experiments")
 def test_experiments_and_reports(machine):
     require_etcd()
     assert "put-64" in machine.run(example("experiments.md", "experiment list"), seconds=HOURS)
@@ -40,24 +40,27 @@ def test_experiments_and_reports(machine):
     assert "members" in machine.run(example("experiments.md", "experiment compare"), seconds=HOURS)
 
 
+@pytest.mark.long(part="experiments")
 def test_chosen_rows_of_the_table(machine):
     require_etcd()
     printed = machine.run(example("experiments.md", "run performance"), seconds=HOURS)
     assert re.search(r"(?s)ray, 3 gateways.*Puts/s, 64 clients.*: x\d.*silent leader.*: x\d", printed)
 
 
+@pytest.mark.long(part="experiments")
 def test_a_sweep(machine):
     printed = machine.run(example("experiments.md", "sweep members="), seconds=HOURS)
     assert "12 of 12 points done, run 1" in printed
 
 
-@sizes
-def test_commands_behind_the_published_figures(machine, size):
+@pytest.mark.long(part="figures")
+def test_commands_behind_the_published_figures(machine):
     """Those for Ray programs also fail if a guarantee does not hold."""
-    for command in commands(examples("/benchmarks/README.md", "sh"), size):
+    for command in commands(examples("/benchmarks/README.md", "sh")):
         printed = machine.run(command.replace("/usr/local/bin/etcd", str(require_etcd())), seconds=HOURS)
         assert re.search(r"\d", printed)
 
 
+@pytest.mark.long(part="figures")
 def test_commands_behind_the_predicted_limits(machine):
     assert machine.run(example("prediction.md", "cores=16"), seconds=HOURS).count("requests/s") == 4

@@ -7,7 +7,7 @@ import pytest
 from tests.examples.blocks import example
 
 SECONDS = 1800
-pytestmark = [pytest.mark.cluster, pytest.mark.long("runs experiments"), pytest.mark.timeout(SECONDS)]
+pytestmark = [pytest.mark.cluster, pytest.mark.long(part="prediction"), pytest.mark.timeout(SECONDS)]
 
 
 def shorter(block):

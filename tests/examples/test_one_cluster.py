@@ -129,7 +129,7 @@ def test_authentication_users_and_roles(machine):
         machine.run('etcdctl auth disable --user "root:root\'s"')
 
 
-@pytest.mark.long("two loads of 12 s each")
+@pytest.mark.long(part="experiments")
 def test_load_generator(machine):
     machine.run("etcray config set quota-backend-bytes=2G")
     printed = machine.run(example("experiments.md", "etcray bench"))

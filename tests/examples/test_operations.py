@@ -22,7 +22,6 @@ def names(machine):
     return sorted(member["name"] for member in status(machine)["members"])
 
 
-@pytest.mark.long("changes the membership several times, as tests/cluster does")
 def test_transport_membership_and_loss_of_quorum(machine):
     machine.run(example("ray-cluster.md", "up --detach --transport"))
     assert status(machine)["transport"] == "direct"
@@ -43,7 +42,6 @@ def test_a_cluster_is_launched_from_python(machine):
     assert machine.python(example("/README.md", "nodes=3")).endswith("running\n")
 
 
-@pytest.mark.long("20 s of work; tests/maps/test_map.py runs the same job with fewer items")
 def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
     job = example("/README.md", "cluster.map")
     with Machine(tmp_path) as machine:
@@ -57,27 +55,19 @@ def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
         assert machine.python(job).endswith(f"{sum(n * n for n in range(2_000))}\n")
 
 
-@pytest.mark.long("starts a cluster twice, as tests/storage/backup does")
-def test_backup_and_point_in_time_restore(machine):
+def test_every_kind_of_restore(machine, one_member):
+    require_etcdctl()
     assert "cluster default: revisions 1 to 2" in machine.run(example("backup.md", "backup --check"))
+    assert "greeting\nhello\n" in machine.run(example("backup.md", "--name restored"))
     assert "greeting\nhello\n" in machine.run(example("backup.md", '--at "'))
     assert machine.run("etcray get greeting") == ""
-
-
-@pytest.mark.long("starts a cluster five times")
-def test_every_kind_of_restore(machine):
-    require_etcdctl()
-    machine.run(example("backup.md", "backup --check"))
-    assert "greeting\nhello\n" in machine.run(example("backup.md", "--name restored"))
-    machine.run(example("backup.md", '--at "'))
     machine.run("etcray put greeting again")
     assert "greeting\nagain\n" in machine.run(example("backup.md", "snapshot save"))
     printed = machine.run(example("backup.md", "--bump-revision"))
     assert '"revision":1000000004' in printed
 
 
-@pytest.mark.long("starts a cluster twice")
-def test_one_start_command(machine):
+def test_one_start_command(machine, one_member):
     assert "greeting\nhello\n" in machine.run(example("backup.md", "--auto-restore"))
 
 
@@ -91,7 +81,7 @@ def start_old_etcd(machine):
     machine.retry("etcdctl --endpoints old1:2379 put before snapshot")
 
 
-def test_migration(machine):
+def test_migration(machine, one_member):
     start_old_etcd(machine)
     machine.run(example("migration.md", "--from-snapshot"))
     machine.run("etcdctl --endpoints old2:2379 put after snapshot")
@@ -105,10 +95,7 @@ def test_migration(machine):
     assert list(last) == list(json.loads(example("migration.md", '"clients_can_move"')))
 
 
-@pytest.mark.long(
-    "starts a cluster for one example; tests/operations/migration/test_follow.py tests the follower"
-)
-def test_following(machine):
+def test_following(machine, one_member):
     start_old_etcd(machine)
     machine.run(example("migration.md", "--follow"))
     shown = machine.run("etcray status --name copy")
@@ -140,30 +127,25 @@ def test_following(machine):
     assert {"a", "before", "later"} & set(keys) == {"a", "before"}
 
 
-@pytest.mark.long("starts Ray twice, as tests/cluster does")
-def test_on_a_ray_cluster_that_is_lost_and_started_again(tmp_path):
+def test_on_a_ray_cluster_that_is_lost_started_again_and_changed_to_direct(tmp_path):
     require_etcdctl()
     start_ray = example("ray-cluster.md", "ray start --head")
     with Machine(tmp_path) as machine:
-        machine.run(start_ray)
+        machine.run(f"export ETCRAY_NODES=1\n{start_ray}")
         assert "is ready" in machine.run(example("ray-cluster.md", "etcray status --name jobs"))
         assert re.search(r"\[\d+, \d+, \d+\]", machine.python(example("ray-cluster.md", "@ray.remote")))
     with Machine(tmp_path) as machine:
-        machine.run(start_ray)
+        machine.run(f"{start_ray.strip()} --include-dashboard=false")
         machine.run(example("failures.md", "--data-dir"))
         values = machine.run(f"etcdctl --endpoints {ADDRESS}:2379 get '' --prefix --print-value-only")
         assert values.split() == ["done", "done", "done", "hello"]
 
-
-@pytest.mark.long("starts a Ray cluster for one example; tests/cluster/test_hosts.py tests the ports")
-def test_ports_of_the_direct_transport(machine):
-    machine.run(example("ray-cluster.md", "ray start --head"))
-    machine.run(example("ray-cluster.md", "--transport-ports 2380"))
-    assert status(machine, "--name jobs")["transport"] == "direct"
-    assert "2380-2389" in machine.run("etcray config show --name jobs")
+        machine.run("etcray down --name jobs")
+        machine.run(example("ray-cluster.md", "--transport-ports 2380"))
+        assert status(machine, "--name jobs")["transport"] == "direct"
+        assert "2380-2389" in machine.run("etcray config show --name jobs")
 
 
-@pytest.mark.long("starts a cluster three times")
 def test_a_lost_root_password_is_reset(machine):
     machine.run("etcray up --detach --nodes 1 --no-history && etcray put greeting hello")
     machine.run(example("security.md", "auth enable"), answers=["lost"] * 3)
@@ -173,7 +155,6 @@ def test_a_lost_root_password_is_reset(machine):
     assert "invalid auth token" in machine.run('! etcray get greeting --auth-jwt-token "$token"')
 
 
-@pytest.mark.long("starts a cluster five times")
 def test_security(machine):
     authority = Authority(machine.home)
     authority.issue("server", "DNS:db.example")
@@ -181,7 +162,7 @@ def test_security(machine):
     joined(machine.home / "me.pem", ann.cert)
     joined(machine.home / "me.key", ann.key)
     machine.add_hosts("db.example")
-    machine.run("etcray up --detach && etcray put /jobs/17/state running")
+    machine.run("etcray up --detach --nodes 1 --no-history && etcray put /jobs/17/state running")
     value = "/jobs/17/state\nrunning\n"
 
     machine.run(example("security.md", "auth enable"), answers=["secret"] * 3)

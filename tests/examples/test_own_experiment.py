@@ -9,7 +9,7 @@ from tests.cluster.hosts import PROGRAMS, Hosts
 from tests.examples.blocks import example
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("runs experiments"), pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.cluster, pytest.mark.long(part="laboratory"), pytest.mark.timeout(1800)]
 
 EXPERIMENT = example("experiments.md", "def increment")
 ACTORS = """

@@ -66,7 +66,6 @@ def test_systemd_accepts_the_units(tmp_path):
 
 
 @pytest.mark.cluster
-@pytest.mark.long("starts Ray on three hosts, twice")
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(os.geteuid() != 0, reason="links between machines need root")
 def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_disks(tmp_path):

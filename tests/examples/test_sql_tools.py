@@ -10,7 +10,7 @@ from tests.gateway.postgres.serving import program
 pytestmark = pytest.mark.cluster
 
 
-def test_psql_psycopg_and_duckdb_read_the_history_of_a_real_cluster(machine):
+def test_psql_psycopg_and_duckdb_read_the_history_of_a_real_cluster(machine, one_member):
     program("psql")
     assert re.search(r"2 \| greeting \| hello", machine.run(example("sql-tools.md", "--listen-sql")))
     assert machine.python(example("sql-tools.md", "import psycopg")) == "[('greeting', b'hello')]\n"
@@ -31,7 +31,7 @@ def test_psql_psycopg_and_duckdb_read_the_history_of_a_real_cluster(machine):
         assert "canary-1" not in printed
 
 
-@pytest.mark.long("starts a second Ray, for Ray Data")
+@pytest.mark.long(part="ray-libraries")
 def test_ray_data_reads_an_export(serving):
     serving.run("etcray put a 1; etcray put b 1; etcray history export ./export")
     serving.run("etcray put a 2; etcray del a; etcray history export ./export; etcray down")

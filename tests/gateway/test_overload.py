@@ -144,7 +144,7 @@ def test_writes_of_clients_that_have_left_are_not_sent():
 
 def test_full_batches_overlap_unless_the_cluster_is_slow():
     sim = opened()
-    request = rpc.PutRequest(key=b"k", value=random.randbytes(1_000_000)).SerializeToString()
+    request = rpc.PutRequest(key=b"k", value=random.Random(1).randbytes(1_000_000)).SerializeToString()
     for number in range(20):
         sim.proposals.submit(sim.now, CommandKind.PUT, request, number)
     sim.advance()

@@ -19,7 +19,6 @@ from tests.member.local_cluster import LocalCluster, make_spec
 
 
 @pytest.mark.slow
-@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_every_member_hands_out_every_change_in_order(tmp_path: Path, seed: int) -> None:
     with LocalCluster(tmp_path) as cluster:

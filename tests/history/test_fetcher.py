@@ -41,7 +41,6 @@ def rows_behind(store: HistoryStore) -> list[Row]:
 
 
 @pytest.mark.slow
-@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(2))
 def test_it_holds_every_change_over_leader_changes_and_restarts(tmp_path: Path, seed: int) -> None:
     with LocalCluster(tmp_path / "members") as cluster:
@@ -57,7 +56,6 @@ def test_it_holds_every_change_over_leader_changes_and_restarts(tmp_path: Path, 
             assert rows_in(store) == workload.changes
 
 
-@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.slow
 def test_compactions_while_it_is_away_or_slow_lose_nothing(tmp_path: Path, seed: int) -> None:

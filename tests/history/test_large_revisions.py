@@ -39,11 +39,11 @@ def rows(keys, mains, *, is_deleted):
     ("count", "key_bytes"),
     [
         (160, MIB),
-        pytest.param(1_000_000, 80, marks=pytest.mark.long("a million keys")),
+        pytest.param(1_000_000, 80, marks=pytest.mark.long(part="larger")),
         pytest.param(
             2_200,
             MIB,
-            marks=[pytest.mark.long("more than an Arrow array holds; needs 6 GB"), pytest.mark.timeout(900)],
+            marks=[pytest.mark.long(part="larger"), pytest.mark.timeout(900)],
         ),
     ],
 )

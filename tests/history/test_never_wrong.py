@@ -22,6 +22,7 @@ from etcray.protocol.erasing import EraseRequest
 from tests.gateway.serving import ServingGateway
 from tests.history.served import serving
 from tests.storage.backup.test_restoring import restore
+from tests.suites import seeds
 
 pytestmark = pytest.mark.slow
 
@@ -232,8 +233,7 @@ class World:
         self.assert_equal(self.fed, [one for one in self.changes if one[0] > self.fed_after])
 
 
-@pytest.mark.sample(1)
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(2, long=8))
 def test_each_answer_equals_the_models_or_says_that_it_is_unknown(tmp_path, seed):
     world = World(tmp_path, seed)
     with world.stack:

@@ -26,6 +26,7 @@ from etcray_storage.query.result_types import WARNING
 from etcray_storage.timeline import DAY_MS, SUSPECTS_MAX, Stretch, Timeline, timeline_of
 from tests.history.model import Model, ask, open_store, rows_of, table_of
 from tests.storage.backup.test_backups import back_up
+from tests.suites import seeds
 
 MINUTE, HOUR, YEAR = 60_000, 3_600_000, 365 * DAY_MS
 BEGIN = 1_700_000_000_000
@@ -189,8 +190,7 @@ def test_the_oldest_of_very_many_episodes_are_joined() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.sample(2)
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", seeds(5, long=30))
 def test_sql_restores_and_erasures_find_the_true_revision(seed: int, tmp_path: Path, wall: WallClock) -> None:
     world, chance = world_of(seed, episodes=2), random.Random(seed)
     wall.ms = world.now_ms

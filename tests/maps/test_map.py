@@ -315,7 +315,7 @@ def test_an_example_runs(own, tmp_path, monkeypatch, capsys, example, printed):
     assert re.search(printed, capsys.readouterr().out)
 
 
-@pytest.mark.long("starts Ray Serve")
+@pytest.mark.long(part="ray-libraries")
 @pytest.mark.skipif(find_spec("fastapi") is None, reason="needs pip install 'ray[serve]'")
 def test_serve_replicas_share_a_limit(tmp_path):
     command = [sys.executable, DOCS / "examples" / "serve_rate_limit.py"]

@@ -73,7 +73,8 @@ def test_a_refused_prefix_stops_a_job_before_it_discards_anything(jobs, location
 @pytest.mark.cluster
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(find_spec("onnxruntime") is None, reason="needs what the example's docstring installs")
-@only_on("s3")
+@pytest.mark.long(part="ray-libraries")
+@pytest.mark.parametrize("location", ["s3"], indirect=True)
 def test_the_embedding_example_is_killed_three_times_and_read_by_duckdb_and_ray_data(location, tmp_path):
     texts = [
         f"Parcel {n} left the depot late, and reached the customer on day {n % 31}." for n in range(TEXTS)

@@ -130,7 +130,7 @@ MUTANTS = (
         "what a torn write left stays in the journal",
         "S2",
         (Edit("Log.__init__", "            newest.trim()\n", "            pass\n"),),
-        (_TEST_CRASH + "::test_torn_last_write_that_was_not_acknowledged_is_dropped[other]",),
+        (_TEST_CRASH + "::test_torn_last_write_that_was_not_acknowledged_is_dropped[long-other]",),
     ),
     Mutant(
         "a journal's rows are not synced",

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import COLLECTED
 from tests.mutants.catalogue import MUTANTS, ROWS, SIMULATED, table
 from tests.mutants.mutant import Edit, MisfitError, Mutant, mutated
 from tests.mutants.runner import BROKEN, SURVIVED, run
 from tests.mutants.workshop import ROOT
 from tests.simulation.mutants import MUTANTS as PLANTED
+from tests.suites import COLLECTED
 
 _TEST = "tests/raft/test_properties.py::test_two_majorities_share_a_voter"
 _QUORUM = "quorum.majority"
@@ -65,7 +65,7 @@ def test_every_test_that_is_named_exists(request: pytest.FixtureRequest) -> None
         known |= collected_in(sorted(elsewhere))
     known |= {line.partition("[")[0] for line in known}
     known |= {line.partition("::")[0] for line in known}
-    assert not named - known
+    assert sorted(named - known) == []
 
 
 @pytest.mark.slow

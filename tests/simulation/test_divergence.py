@@ -32,7 +32,6 @@ def diverge(simulation: Simulation, host: Host) -> int:
     return int(machine.applied_index) + 1
 
 
-@pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", range(CLUSTERS))
 def test_a_member_that_silently_diverges_is_named_within_a_heartbeat(seed: int) -> None:
     profile = profile_named("calm")

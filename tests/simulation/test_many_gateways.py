@@ -60,7 +60,6 @@ class Calls:
 
 
 @pytest.mark.slow
-@pytest.mark.sample(1)
 @pytest.mark.parametrize("fault", ["partition", "crash", "reported crash"])
 def test_the_leader_serves_a_thousand_gateways_with_few_calls_also_after_an_election(fault: str) -> None:
     with substituted(ObservedRaft, ObservedMachine, {}) as replacements:

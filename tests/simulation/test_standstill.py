@@ -16,7 +16,6 @@ STANDSTILLS = Profile(
 )
 
 
-@pytest.mark.sample(4)
 @pytest.mark.parametrize("seed", range(12))
 def test_nobody_loses_the_leader_when_everything_stands_still(seed: int) -> None:
     counts = run_seed(seed, STANDSTILLS).counts

@@ -18,7 +18,7 @@ from tests.stress.rounds import Round
 @pytest.mark.cluster
 @pytest.mark.timeout(900)
 def test_a_minute_of_everything_at_once(tmp_path):
-    """With the default transport and request size. `.ci/long stress` takes another seed for each commit."""
+    """With the default transport and request size. `.ci/long stress` draws others."""
     plan = draw("2", is_brief=True)
     assert (plan.options["transport"], plan.request_bytes) == ("ray", REQUEST_BYTES_MAX)
     one = Round(plan)
@@ -29,7 +29,7 @@ def test_a_minute_of_everything_at_once(tmp_path):
 
 
 def pair(key, value=None):
-    return SimpleNamespace(key=key, value=value or value_for(key, 20, random.Random()))
+    return SimpleNamespace(key=key, value=value or value_for(key, 20, random.Random(1)))
 
 
 def test_another_keys_value_is_noticed():

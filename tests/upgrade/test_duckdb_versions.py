@@ -40,7 +40,7 @@ def go_on(directory: Path, turn: int) -> None:
     tables._file.close(checkpoint=False)
 
 
-@pytest.mark.long("needs another DuckDB")
+@pytest.mark.long(part="versions")
 @pytest.mark.skipif(not OTHER, reason="ETCRAY_OTHER_DUCKDB names no folder with another DuckDB")
 def test_files_survive_another_duckdb_and_the_first_again(tmp_path: Path) -> None:
     go_on(tmp_path, 0)

@@ -1,5 +1,5 @@
-"""A cluster of the previous release is upgraded by `etcray restart` while clients write. Older ones are
-stopped for the upgrade."""
+"""A cluster of the oldest release that allows it is upgraded by `etcray restart` while clients write. Older
+ones are stopped for the upgrade. `tests/examples/test_installing.py` upgrades the previous release."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from etcray import Client
 from etcray.runtime import run_file
 from etcray_bench import failures
 from etcray_storage import versions
+from tests.upgrade.releases import ROLLING, STOPPED
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
 ROOT = Path(__file__).parents[2]
-RELEASE = "e5b45ba8"
 PACKAGES = ("actors/etcray", "storage/etcray_storage")
 
 
@@ -62,7 +62,7 @@ class Installation:
         return json.loads(self.etcray("status", "--json"))
 
 
-def check_out(directory, release=RELEASE):
+def check_out(directory, release):
     archive = subprocess.run(["git", "archive", release, *PACKAGES], cwd=ROOT, capture_output=True)
     if archive.returncode:
         pytest.skip(f"this checkout lacks commit {release}")
@@ -118,12 +118,12 @@ def listed(status):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("holds", [False, pytest.param(True, marks=pytest.mark.long("a second upgrade"))])
+@pytest.mark.parametrize("holds", [False, True])
 def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_path, holds):
     failures.expect("died", matching="who=supervisor")
     failures.expect("cannot_open")
     machine = Installation(tmp_path)
-    machine.install(*check_out(tmp_path / "released"))
+    machine.install(*check_out(tmp_path / "released", ROLLING[0]))
     machine.etcray(
         "up", "--detach", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0", "--gateways=2"
     )
@@ -171,11 +171,8 @@ def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_
         machine.etcray("down")
 
 
-@pytest.mark.long("one cluster for each release")
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("release", "by_address"), [("8399d82", True), ("7824fbb", False), ("2d906fa4", True)]
-)
+@pytest.mark.parametrize(("release", "by_address"), [(one, one != "7824fbb") for one in STOPPED])
 def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release, by_address):
     machine = Installation(tmp_path)
     machine.install(*check_out(tmp_path / "released", release))

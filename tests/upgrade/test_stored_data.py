@@ -16,7 +16,7 @@ from tests.upgrade import objects, stored
 from tests.upgrade.stored import PASSWORDS
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 ARCHIVES = sorted(Path(__file__).parent.glob("stored_by_*.tar.xz"))
 WITH_BACKUPS = [archive for archive in ARCHIVES if "8399d82" not in archive.name]
@@ -25,11 +25,6 @@ WITH_EXPORTS = [archive for archive in WITH_BACKUPS if "7824fbb" not in archive.
 
 def name_of(archive: Path) -> str:
     return archive.name.partition(".")[0]
-
-
-def cases(archives: list[Path]) -> list[Any]:
-    unreleased = pytest.mark.long("today's formats, which every restart of a cluster reads")
-    return [pytest.param(one, marks=[unreleased] if "f40fae55" in one.name else []) for one in archives]
 
 
 def assert_users_hold(cluster: Cluster, expected: dict[str, Any]) -> None:
@@ -53,7 +48,7 @@ def assert_the_export_is_extended(kv: Client, directory: Path, exported: list[li
     assert len(rows) > len(exported) > 0
 
 
-@pytest.mark.parametrize("archive", cases(ARCHIVES), ids=name_of)
+@pytest.mark.parametrize("archive", ARCHIVES, ids=name_of)
 def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_path: Path) -> None:
     expected = stored.unpack(archive, tmp_path)
     login = ("root", PASSWORDS["root"]) if "auth" in expected else ()
@@ -82,7 +77,7 @@ def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_p
                 objects.check(cluster, kv, expected["objects"])
 
 
-@pytest.mark.parametrize("archive", cases(WITH_BACKUPS), ids=name_of)
+@pytest.mark.parametrize("archive", WITH_BACKUPS, ids=name_of)
 def test_a_backup_of_a_released_version_is_restored(archive: Path, tmp_path: Path) -> None:
     expected = stored.unpack(archive, tmp_path / "old")["backup"]
     backup = BackupMoment(str(tmp_path / "old" / "backups"))

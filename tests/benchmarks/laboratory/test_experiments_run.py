@@ -63,7 +63,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
 
 SAMPLE = ("reads", "watchers", "versus-etcd", "failover")
 """They share one cluster of each system."""
-ON_ITS_OWN_CLUSTER = pytest.mark.long("a further experiment; most start clusters of their own")
+ON_ITS_OWN_CLUSTER = pytest.mark.long(part="laboratory")
 
 
 @pytest.fixture(scope="module")

@@ -17,11 +17,12 @@ from etcray.client.objects.queue_items import Layout, id_in, item_in, new_item, 
 from etcray.client.objects.rounds import Participant
 from etcray.maps import MapError, records
 from tests.client.objects.interleaving import World
+from tests.suites import seeds
 
 TTL = 3_600
 """Leases end when the test says so."""
 
-pytestmark = [pytest.mark.parametrize("seed", range(25)), pytest.mark.sample(3)]
+pytestmark = pytest.mark.parametrize("seed", seeds(5, long=25))
 
 
 def test_a_counter_hands_out_each_number_once(kv, seed):

@@ -92,9 +92,7 @@ def postgresql(etcray):
             run("pg_ctl", "stop", "-m", "immediate")
 
 
-@pytest.fixture(
-    params=["etcray", pytest.param("postgresql", marks=pytest.mark.long("needs a PostgreSQL server"))]
-)
+@pytest.fixture(params=["etcray", pytest.param("postgresql", marks=pytest.mark.long(part="clients"))])
 def server(request):
     return request.getfixturevalue(request.param)
 
@@ -120,7 +118,7 @@ def test_expressions_have_the_recorded_answers(server):
     }
 
 
-@pytest.mark.long("needs a PostgreSQL server")
+@pytest.mark.long(part="clients")
 @pytest.mark.parametrize(("seed", "depth"), [(1, 0), (2, 0), (3, 1), (4, 2)])
 def test_generated_expressions_give_postgresqls_answer_or_an_error(etcray, postgresql, seed, depth):
     with connected(postgresql) as reference, connected(etcray) as connection:
@@ -132,7 +130,7 @@ def test_generated_expressions_give_postgresqls_answer_or_an_error(etcray, postg
     assert len(answered) > 0.7 * len(accepted)
 
 
-@pytest.mark.long("needs a PostgreSQL server")
+@pytest.mark.long(part="clients")
 def test_no_function_that_postgresql_has_keeps_duckdbs_meaning_unreviewed(postgresql):
     with connected(postgresql) as connection:
         names = connection.execute("SELECT proname FROM pg_proc UNION SELECT oprname FROM pg_operator")

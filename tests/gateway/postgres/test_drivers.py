@@ -11,7 +11,7 @@ import pytest
 from tests.gateway.postgres.serving import program
 from tests.history.endless import ENDLESS
 
-pytestmark = pytest.mark.long("fetches and compiles drivers")
+pytestmark = pytest.mark.long(part="clients")
 
 HERE = Path(__file__).parent
 JDBC = "org.postgresql:postgresql:42.7.15"

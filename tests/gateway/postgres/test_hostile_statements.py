@@ -11,12 +11,10 @@ from etcray.gateway.postgres.messages import message
 from etcray_storage.query.engine import Parser, QueryFailedError
 from etcray_storage.query.postgres.semantics.calls import SPECIAL
 from etcray_storage.query.postgres.semantics.statements import translate
-from tests import rings
 from tests.gateway.postgres.serving import serving
 from tests.gateway.postgres.test_messages import SYNC, Raw, bind, execute, parse
 from tests.storage.query.test_hostile import (  # noqa: F401
     CORPUS,
-    COSTLY,
     GROUPS,
     SECRET,
     milliseconds_for,
@@ -69,10 +67,10 @@ def outcome(port, sql, milliseconds):
 
 
 @pytest.mark.parametrize("group", GROUPS)
-def test_hostile_statements_are_refused_or_stopped_and_change_nothing(target, port, group, is_long):  # noqa: F811
+def test_hostile_statements_are_refused_or_stopped_and_change_nothing(target, port, group):  # noqa: F811
     before, wrong = target.files(), []
     statements = [hostile for hostile in CORPUS if hostile.group == group]
-    for hostile in statements[rings.every(16 if group in COSTLY and not is_long else 1)]:
+    for hostile in statements:
         codes, told = outcome(port, target.filled_in(hostile.sql), milliseconds_for(hostile))
         expected = {""} if hostile.sql in VALID_HERE | OF_THE_CATALOG else hostile.expected
         if not codes & expected or SECRET.encode() in told or b"root:" in told:

@@ -9,7 +9,6 @@ from psycopg import errors
 from etcray.client import Client
 from etcray.protocol.spec import ClientAuth, ClientTls
 from etcray_storage.errors import Code
-from tests import rings
 from tests.gateway.postgres.serving import Port, serving
 from tests.gateway.serving import ServingGateway
 from tests.gateway.tls.authority import Authority
@@ -99,7 +98,7 @@ def enable_authentication(client):
 
 
 @pytest.mark.slow
-def test_nothing_tells_of_keys_that_the_user_may_not_read(stores, is_long):  # noqa: F811
+def test_nothing_tells_of_keys_that_the_user_may_not_read(stores):  # noqa: F811
     """Two stores differ only in such keys, and give the same answers and errors."""
 
     def answers(store, secrets):
@@ -127,7 +126,7 @@ def test_nothing_tells_of_keys_that_the_user_may_not_read(stores, is_long):  # n
     statements = [
         "SELECT count(*) FROM history",
         "SELECT id, count(*) FROM leases, pg_attribute GROUP BY id ORDER BY id",
-        *readable.STATEMENTS[rings.every(1 if is_long else 12)],
+        *readable.STATEMENTS,
     ]
     first, second = map(answers, stores, (readable.HERS, readable.OTHERS))
     assert first == second

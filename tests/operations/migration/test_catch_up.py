@@ -353,7 +353,6 @@ def test_a_copy_knows_whether_it_has_readable_secrets(tmp_path, etcd, source, va
 
 
 @pytest.mark.cluster
-@pytest.mark.long("starts Ray twice")
 def test_a_real_copy_warns_drops_and_follows_after_an_automatic_restore(tmp_path, etcd, source):
     planted, exposed = Planted(source), "/kubernetes.io/secrets/shop/db"
     planted.write(2)

@@ -21,10 +21,11 @@ from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import distributions
 from tests.gateway.serving import ServingGateway
 from tests.operations.migration.support import Proxy, assert_identical, revisions
+from tests.suites import seeds
 
 WAIT_SECONDS = 120
 SHORT_TTL = 2
-SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))]
+SEEDS = seeds(2, long=12)
 RELEASES = [pytest.param(one.etcd, id=one.version) for one in distributions() if one.etcd]
 
 

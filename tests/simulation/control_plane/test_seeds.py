@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.rings import sample_choice
 from tests.simulation.control_plane.actors import ViolationError
 from tests.simulation.control_plane.planted import PLANTED
 from tests.simulation.control_plane.scenario import run_seed
@@ -12,7 +11,7 @@ from tests.simulation.control_plane.scenario import run_seed
 CAMPAIGN = 2000
 GROUP = 40
 """The seeds of one test."""
-LONG = pytest.mark.long("the whole campaign")
+LONG = pytest.mark.long(part="seeds")
 
 
 def run_seeds(seeds: range) -> None:
@@ -29,8 +28,7 @@ def test_the_invariants_hold_and_the_cluster_heals(first: int) -> None:
 
 
 def test_a_seed_repeats_its_run() -> None:
-    seed = sample_choice() % GROUP
-    assert run_seed(seed).world.events == run_seed(seed).world.events
+    assert run_seed(1).world.events == run_seed(1).world.events
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from etcray_storage.backup.directories import Directory, open_directory
 from tests.storage.backup.emulators import BUCKET, Emulator
 from tests.storage.backup.proxy import Proxy
 
-needs_emulator: Final = pytest.mark.long("needs an emulator of an object store")
+needs_emulator: Final = pytest.mark.long(part="backups")
 
 OBJECT_STORES: Final = [pytest.param(kind, marks=needs_emulator) for kind in ("s3", "gcs", "azure")]
 STORES: Final = ["directory", *OBJECT_STORES]

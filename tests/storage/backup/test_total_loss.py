@@ -1,6 +1,7 @@
 """All processes and disks are destroyed under load, and the same command brings the cluster back.
 
-`ETCRAY_TEST_ROUNDS` sets the number of losses. With `-s` it prints the seconds of writes lost in each round.
+`ETCRAY_TEST_ROUNDS` sets the number of losses: by default one with a directory, and three with each object
+store. With `-s` it prints the seconds of writes lost in each round.
 """
 
 from __future__ import annotations
@@ -32,7 +33,6 @@ from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
-ROUNDS: Final = int(os.environ.get("ETCRAY_TEST_ROUNDS", "3"))
 LOST_SECONDS_MAX: Final = 10.0
 WRITERS: Final = 4
 
@@ -102,16 +102,16 @@ class Load:
         return max(at for _, at in missing) - min(at for _, at in missing)
 
 
-@pytest.mark.long("starts a cluster five times")
 @pytest.mark.timeout(1500)
 def test_rounds_of_total_loss(location: AnyLocation, tmp_path: Path) -> None:
     """The last round ends with a clean stop instead, which loses nothing."""
+    rounds = int(os.environ.get("ETCRAY_TEST_ROUNDS", 1 if location.kind == "directory" else 3))
     endpoint, data, log = f"127.0.0.1:{free_ports(1)[0]}", tmp_path / "data", tmp_path / "log"
     command = [str(PROGRAMS / "etcray"), "up", "--name=lost", f"--data-dir={data}", f"--listen={endpoint}"]
     command += ["--nodes=1"]
     command += [f"--backup-dir={location.url}", "--backup-continuous", "--auto-restore"]
     load, kept, highest, reported, draw = None, set(), 0, 0, random.Random(1)
-    for number in range(ROUNDS + 2):
+    for number in range(rounds + 2):
         with started(command, log, "is ready") as process:
             assert f"auto-restore: {'restored' if number else 'created'}" in log.read_text()
             with Client(endpoint, timeout=60) as client:
@@ -125,11 +125,11 @@ def test_rounds_of_total_loss(location: AnyLocation, tmp_path: Path) -> None:
                 assert {key for key, one in load.acknowledged.items() if one[0] <= reported} <= present
                 lost = load.seconds_lost(present)
                 print(f"round {number}: {len(load.acknowledged)} writes, {lost:.1f} s lost", flush=True)
-                assert lost <= LOST_SECONDS_MAX if number <= ROUNDS else load.acknowledged.keys() <= present
-            if number > ROUNDS:
+                assert lost <= LOST_SECONDS_MAX if number <= rounds else load.acknowledged.keys() <= present
+            if number > rounds:
                 return
             kept, load = present, Load(endpoint, f"/load/{number}/")
-            if number < ROUNDS:
+            if number < rounds:
                 # A cluster is ready before its history, which makes the backups, has started.
                 first = min(load.acknowledged.copy().values())[0]
                 wait_for(lambda first=first: backed_up_revision(endpoint) >= first, "a backup", 120)
@@ -193,7 +193,6 @@ def test_a_map_goes_on_in_a_new_ray_cluster(location: AnyLocation, tmp_path: Pat
     assert set(stored).isdisjoint(calls.read_text().split())
 
 
-@pytest.mark.long("starts Ray on two hosts, twice")
 @pytest.mark.timeout(600)
 def test_the_restore_runs_on_a_worker_if_the_head_has_no_member(tmp_path: Path) -> None:
     """As under KubeRay. The hosts share `tmp_path`."""

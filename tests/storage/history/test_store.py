@@ -139,7 +139,6 @@ def warning_of(answer: QueryAnswer) -> str:
     return str(table_of(answer).schema.metadata[WARNING].decode())
 
 
-@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_base_keeps_what_was_and_is_right_from_its_revision_on(tmp_path: Path, seed: int) -> None:
     model = grown(seed, 80)

@@ -16,7 +16,7 @@ from tests.storage.kubernetes.test_sql import check_view
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.long("starts kube-apiserver"),
+    pytest.mark.long(part="clients"),
     pytest.mark.skipif(
         not (shutil.which("kube-apiserver") and shutil.which("kubectl")),
         reason="kube-apiserver and kubectl are not on PATH",

@@ -75,7 +75,6 @@ def test_a_log_that_is_not_synced_preallocates_nothing(tmp_path: Path) -> None:
     log.close()
 
 
-@pytest.mark.sample(3)
 @pytest.mark.parametrize("seed", range(12))
 def test_what_an_old_journal_held_never_comes_back(tmp_path: Path, seed: int) -> None:
     """The files are copied while the log is open, as a crash would leave them: then old rows are still behind

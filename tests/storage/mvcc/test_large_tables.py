@@ -92,7 +92,6 @@ def check(tables: Tables, shape: Shape, is_compacted: bool = False) -> None:
     assert found == [(r.main, hash(pair_of(r))) for rows in rows_of(shape) for r in rows if r.main in mains]
 
 
-@pytest.mark.sample(1)
 def test_tables_that_are_larger_than_the_memory_are_opened_hashed_and_rewritten(
     written: tuple[Path, Shape], tmp_path: Path
 ) -> None:
@@ -112,7 +111,6 @@ def test_tables_that_are_larger_than_the_memory_are_opened_hashed_and_rewritten(
     tables.close()
 
 
-@pytest.mark.sample(1)
 def test_a_snapshot_of_tables_that_are_larger_than_the_memory_is_installed(
     written: tuple[Path, Shape], tmp_path: Path
 ) -> None:
@@ -125,7 +123,6 @@ def test_a_snapshot_of_tables_that_are_larger_than_the_memory_is_installed(
     streamed.close()
 
 
-@pytest.mark.sample(1)
 def test_an_old_value_is_found_among_more_than_the_memory_holds(written: tuple[Path, Shape]) -> None:
     path, shape = written
     tables = Tables.open(path, MEMORY_MIB)

@@ -204,7 +204,6 @@ def test_memory_and_disk_that_differ_are_found(tmp_path: Path, damage: str) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_sound_tables_are_never_called_damaged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -274,7 +273,6 @@ def test_segments_that_go_while_a_pass_is_under_way_are_passed_over(tmp_path: Pa
 
 
 @pytest.mark.slow
-@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_sound_log_is_never_called_damaged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int

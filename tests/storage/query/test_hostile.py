@@ -14,7 +14,6 @@ from etcray_storage.history.store import HistoryStore
 from etcray_storage.query.messages import Query, QueryAnswer
 from etcray_storage.query.workers.pool import QueryPool
 from etcray_storage.query_limits import QueryLimits
-from tests import rings
 from tests.history.model import Model, open_store, rows_of
 from tests.storage.query.hostile import Hostile, corpus
 
@@ -22,8 +21,6 @@ pytestmark = pytest.mark.slow
 
 CORPUS = corpus()
 GROUPS = list(dict.fromkeys(hostile.group for hostile in CORPUS))
-COSTLY = ("length", "slow", "huge")
-"""Of these groups a usual run takes a third: they use up what they are given, and often their worker."""
 SECRET = "zanzibar-4711"
 MILLISECONDS = 500
 """For what may take any time, or more memory than there is."""
@@ -112,14 +109,12 @@ def test_the_corpus_is_large_and_has_nothing_twice() -> None:
 
 
 @pytest.mark.parametrize("group", GROUPS)
-def test_hostile_statements_are_refused_or_stopped_and_change_nothing(
-    target: Target, group: str, is_long: bool
-) -> None:
+def test_hostile_statements_are_refused_or_stopped_and_change_nothing(target: Target, group: str) -> None:
     secret_of_the_caller = [SECRET]
     before, resident = target.files(), resident_mib()
     wrong = []
     statements = [hostile for hostile in CORPUS if hostile.group == group]
-    for hostile in statements[rings.every(3 if group in COSTLY and not is_long else 1)]:
+    for hostile in statements:
         answer = target.ask(target.filled_in(hostile.sql), milliseconds_for(hostile))
         if problem := what_is_wrong(hostile, answer):
             wrong.append(

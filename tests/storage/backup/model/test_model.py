@@ -4,7 +4,6 @@ import re
 
 import pytest
 
-from tests.rings import sample_choice
 from tests.storage.backup.model.planted import PLANTED
 from tests.storage.backup.model.scenario import Violation, run_seed
 
@@ -24,12 +23,12 @@ def test_a_cluster_whose_generation_is_gone_still_learns_that_it_is_superseded()
 
 
 @pytest.mark.slow
-def test_a_sample_of_the_seeds() -> None:
-    for seed in range(sample_choice() % 50, SEEDS, 50):
+def test_every_fiftieth_seed() -> None:
+    for seed in range(0, SEEDS, 50):
         run_seed(seed)
 
 
-@pytest.mark.long("2,000 seeds take a quarter of an hour")
+@pytest.mark.long(part="backup-model")
 @pytest.mark.parametrize("first", range(0, SEEDS, 200))
 def test_all_seeds(first: int) -> None:
     for seed in range(first, first + 200):
@@ -37,7 +36,6 @@ def test_all_seeds(first: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.sample(2)
 @pytest.mark.parametrize("name", PLANTED)
 def test_a_planted_fault_is_found(name: str) -> None:
     def is_found(seed: int) -> bool:

@@ -1,0 +1,88 @@
+"""A pytest plugin that decides which tests run where. Only markers decide, and each suite runs whole.
+
+    marker              the test                                        it runs in
+    none, or `quick`    takes up to about a second                      the README's command, and so `.ci/run`
+    `slow`              takes longer, or needs the extra `dev`          `.ci/run`
+    `cluster`           starts Ray                                      `.ci/run`, on the compiled wheel
+    `long(part=NAME)`   is a campaign, or needs a large program         `.ci/long NAME`
+
+`long` outranks the other markers, and `quick` outranks `slow` and `cluster`. pytest deselects `long` tests
+unless it is given `--long`.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+PARTS: Final = {
+    "seeds": "sweeps of the seeds that follow those of .ci/run",
+    "backup-model": "a sweep of 2,000 seeds",
+    "larger": "tests of .ci/run with more examples, more operations or gigabytes of data",
+    "consistency": "campaigns against real clusters with planted bugs",
+    "hosts": "campaigns in which four to six hosts come and go; .ci/run has one of them",
+    "churn": "soak runs on five hosts",
+    "laboratory": "measurements: every experiment at one point",
+    "experiments": "measurements: the manual's examples",
+    "figures": "measurements: the commands behind the published figures",
+    "prediction": "measurements: calibration, and emulated networks",
+    "clients": "need kube-apiserver, PostgreSQL, or libraries from Maven, npm and Go",
+    "backups": "need emulators of S3, GCS and Azure",
+    "ray-libraries": "need Ray Serve, Ray Data or a pretrained model",
+    "versions": "need other builds of etcray, or other versions of its dependencies",
+    "installing": "need further installations with all development tools",
+}
+"""The parts of `.ci/long` that pytest runs, and why their tests are not in `.ci/run`."""
+
+COLLECTED: Final = pytest.StashKey[frozenset[str]]()
+"""The names of all collected tests, also of deselected ones."""
+
+_NOT_QUICK: Final = re.compile(r"^pytestmark = .*\bmark\.(slow|cluster|long)\b", re.MULTILINE)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--long", action="store_true", help="also run the tests of .ci/long")
+
+
+@pytest.fixture(
+    params=[False, pytest.param(True, marks=pytest.mark.long(part="larger"))], ids=["usual", "long"]
+)
+def is_long(request: pytest.FixtureRequest) -> bool:
+    """Gives a test a second case, for `.ci/long`, in which it takes more examples."""
+    return request.param
+
+
+def seeds(usual: int, *, long: int) -> list[object]:
+    """The seeds of a sweep, as parameters. `.ci/run` has the first `usual`, and `.ci/long` the others."""
+    sweep = pytest.mark.long(part="seeds")
+    return [*range(usual), *(pytest.param(seed, marks=sweep) for seed in range(usual, long))]
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """`-m quick` does not import a file without quick tests, because it may need the extra `dev`."""
+    if config.option.markexpr != "quick" or not collection_path.match("test_*.py"):
+        return None
+    text = collection_path.read_text()
+    return True if _NOT_QUICK.search(text) and "mark.quick" not in text else None
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    parts = {item.nodeid: _part_of(item) for item in items}
+    config.stash[COLLECTED] = frozenset(parts)
+    for item in items:
+        if not any(map(item.get_closest_marker, ("slow", "cluster", "long"))):
+            item.add_marker(pytest.mark.quick)
+    if not config.getoption("--long", False):
+        config.hook.pytest_deselected(items=[item for item in items if parts[item.nodeid]])
+        items[:] = [item for item in items if not parts[item.nodeid]]
+
+
+def _part_of(item: pytest.Item) -> str | None:
+    named = {marker.kwargs.get("part") for marker in item.iter_markers("long")}
+    if len(named) > 1 or not named <= PARTS.keys():
+        raise pytest.UsageError(f"{item.nodeid}: `long` needs exactly one part= of {', '.join(PARTS)}")
+    return next(iter(named), None)

@@ -1,0 +1,9 @@
+"""The released commits, oldest first, by the way in which their clusters are upgraded."""
+
+from typing import Final
+
+STOPPED: Final = ("8399d82", "7824fbb", "2d906fa4")
+"""`etcray restart` refuses these. They are upgraded with `down` and `up`."""
+
+ROLLING: Final = ("e5b45ba8", "33fda989")
+PREVIOUS: Final = ROLLING[-1]
