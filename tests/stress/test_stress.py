@@ -14,6 +14,8 @@ from tests.stress.data import Ledger, check_list, value_for
 from tests.stress.plan import draw
 from tests.stress.rounds import Round
 
+VALUES = random.Random(1)
+
 
 @pytest.mark.cluster
 @pytest.mark.timeout(900)
@@ -29,7 +31,7 @@ def test_a_minute_of_everything_at_once(tmp_path):
 
 
 def pair(key, value=None):
-    return SimpleNamespace(key=key, value=value or value_for(key, 20, random.Random(1)))
+    return SimpleNamespace(key=key, value=value or value_for(key, 20, VALUES))
 
 
 def test_another_keys_value_is_noticed():

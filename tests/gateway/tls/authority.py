@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple
 
@@ -62,7 +63,7 @@ class Authority:
         usual = f"subjectAltName={names}" if names else "basicConstraints=CA:FALSE"
         file.write_text(f"{usual}\n{extensions}\n")
         ca = ("-CA", self.cert, "-CAkey", self._key, "-CAcreateserial", "-extfile", file)
-        openssl("x509", "-req", "-in", request, *ca, "-out", cert, "-days", str(days))
+        openssl("x509", "-req", "-in", request, *ca, "-out", cert, *_validity(days))
         return Identity(str(cert), str(key))
 
     def revoke(self, *identities: Identity, form: str = "PEM", is_expired: bool = False) -> str:
@@ -83,6 +84,16 @@ def self_signed(folder: Path, name: str) -> Identity:
     subject = ("-subj", f"/CN={name}", "-addext", f"subjectAltName={HERE}")
     openssl("req", "-x509", *_new_key(key), "-out", cert, "-days", "2", *subject)
     return Identity(str(cert), str(key))
+
+
+def _validity(days: int) -> tuple[str, ...]:
+    """Newer versions of OpenSSL refuse an end before the start, and older ones cannot set the start."""
+    if days < 0 and b"-not_before" in subprocess.check_output(
+        ["openssl", "x509", "-help"], stderr=subprocess.STDOUT
+    ):
+        end = datetime.now(UTC) + timedelta(days)
+        return "-not_before", "20200101000000Z", "-not_after", f"{end:%Y%m%d%H%M%SZ}"
+    return "-days", str(days)
 
 
 def _new_key(path: Path, rsa_bits: int = 0) -> tuple[str | Path, ...]:

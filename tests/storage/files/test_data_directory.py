@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import json
 import os
 import stat
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -143,14 +145,17 @@ def test_file_in_place_of_the_directory_is_refused(tmp_path: Path) -> None:
             _open(path)
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
-def test_unwritable_directory_is_refused(tmp_path: Path) -> None:
-    tmp_path.chmod(0o500)
-    try:
-        with pytest.raises(DataDirectoryError, match="cannot be used"):
-            _open(tmp_path)
-    finally:
-        tmp_path.chmod(0o700)
+def test_unwritable_directory_is_refused() -> None:
+    """Root may write everywhere, so this thread uses files as another user. For others that has no effect."""
+    set_user, nobody = ctypes.CDLL(None).setfsuid, 65534
+    with tempfile.TemporaryDirectory() as directory:
+        os.chmod(directory, 0o555)
+        before = set_user(nobody)
+        try:
+            with pytest.raises(DataDirectoryError, match="cannot be used"):
+                _open(Path(directory))
+        finally:
+            set_user(before)
 
 
 def test_a_member_that_promised_things_does_not_start_empty(tmp_path: Path) -> None:
