@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+
 import pytest
 
 from tests.simulation.mutants import MUTANTS
@@ -23,5 +25,7 @@ def test_the_simulation_finds_the_mistake(name: str) -> None:
         except (AttributeError, NameError, TypeError):
             raise  # the mistake could not be planted
         except Exception:
-            return
-    pytest.fail(f"{SEEDS_MAX} seeds of {planted.profile} did not notice: {name}")
+            break
+    else:
+        pytest.fail(f"{SEEDS_MAX} seeds of {planted.profile} did not notice: {name}")
+    gc.collect()  # a call that the failed run left unfinished fails this test, and not a later one

@@ -72,7 +72,11 @@ def run(steps: Steps[T]) -> T:
     try:
         while True:
             wait = next(steps)
-            wait.waiter.wait(wait.seconds)
+            try:
+                wait.waiter.wait(wait.seconds)
+            except BaseException:
+                steps.close()  # or the garbage collector would run its clean-up later, on any thread
+                raise
     except StopIteration as end:
         result: T = end.value
         return result
