@@ -153,6 +153,9 @@ def test_a_node_that_never_answers_holds_up_a_search_only_so_long(ray):
     ray.silent["b"] = None
     with pytest.raises(SearchingError):
         ray.locate()
+    search = ray.members[0].search
+    assert search.may_choose("a", 0.0), "the member's successor would take the node that has its disk"
+    assert not search.may_choose("a", disks.ANSWER_SECONDS)
     assert ray.locate(now=disks.ANSWER_SECONDS) == "a"
 
 

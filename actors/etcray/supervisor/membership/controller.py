@@ -263,7 +263,7 @@ class MembershipController:
         """Whether a node may have the disk of a member that is missing, or that has not answered since its
         drain: a restarted pod often joins before Ray has noticed that the old one is dead."""
         if member.gone_since is not None and member.search is not None:
-            return not member.search.has_covered(node, self._lifecycle.clock())
+            return member.search.may_choose(node, self._lifecycle.clock())
         last_answer = member.state.last_answer
         return member.is_drained and last_answer < self._joined_at[node]
 

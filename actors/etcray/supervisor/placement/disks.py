@@ -142,6 +142,13 @@ class DiskSearch:
         probe = self._probes.get(node)
         return probe is not None and (probe.has_answered or now - probe.first_asked_at >= ANSWER_SECONDS)
 
+    def may_choose(self, node: str, now: float) -> bool:
+        """Whether that node has yet to answer, or has a copy that waits for the answers of other nodes."""
+        if not self.has_covered(node, now):
+            return True
+        is_complete = all(self.has_covered(other, now) for other in self._probes)
+        return self._probes[node].copy is not None and not is_complete
+
     def refuse(self, node: str, problem: str, until: float) -> None:
         """Skip the copy on this node, which failed to open."""
         self._refused[node] = until, problem
