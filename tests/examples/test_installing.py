@@ -39,9 +39,7 @@ def wheels(request, tmp_path_factory):
 def checkout(machine, wheels):
     """A machine without etcray, in a clone of this repository's last commit."""
     subprocess.run(["git", "clone", "-q", ROOT, machine.home / "etcray"], check=True)
-    machine.run(
-        f"unset PYTHONPATH\ncd etcray\nPIP_FIND_LINKS={wheels}\nPATH={sys.base_prefix}/bin:${{PATH#*:}}"
-    )
+    machine.run(f"PYTHONPATH=\ncd etcray\nPIP_FIND_LINKS={wheels}\nPATH={sys.base_prefix}/bin:${{PATH#*:}}")
     yield machine
     machine.close()
     shutil.rmtree(machine.var)

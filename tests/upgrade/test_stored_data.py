@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 from etcray import Client, Cluster
 from etcray.client import AccessDeniedError
 from etcray.launching.restoring import BackupMoment
+from etcray.runtime import state_file
 from etcray_storage import versions
 from tests.upgrade import objects, stored
 from tests.upgrade.stored import PASSWORDS
@@ -52,9 +54,12 @@ def assert_the_export_is_extended(kv: Client, directory: Path, exported: list[li
 def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_path: Path) -> None:
     expected = stored.unpack(archive, tmp_path)
     login = ("root", PASSWORDS["root"]) if "auth" in expected else ()
-    with pytest.warns(RuntimeWarning, match="ends the chance of a rollback"):
+    version = state_file.load(tmp_path / stored.NAME, stored.NAME).upkeep.cluster_version
+    with warnings.catch_warnings(record=True) as warned:
+        warnings.filterwarnings("always", ".*ends the chance of a rollback", RuntimeWarning)
         launched = Cluster.launch(name=stored.NAME, data_dir=str(tmp_path), listen="127.0.0.1:0")
     with launched as cluster:
+        assert bool(warned) == (version < versions.NEWEST)
         with cluster.client(30, *login) as kv:
             assert stored.keys_of(kv) == expected["now"]
             assert sorted(kv.leases()) == sorted(expected["leases"])
