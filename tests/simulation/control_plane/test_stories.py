@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from concurrent.futures import Future
 from dataclasses import replace
 
 import pytest
@@ -17,7 +18,7 @@ from etcray.supervisor.polling import IDLE_AFTER_SECONDS
 from etcray.supervisor.spec_store import SpecStore
 from tests.simulation.control_plane.actors import Directory, Disk, Gateway, History, Member
 from tests.simulation.control_plane.scenario import Scenario
-from tests.simulation.control_plane.world import REPLACE_AFTER, Host
+from tests.simulation.control_plane.world import REPLACE_AFTER, Host, World
 
 
 def started(hosts: int = 3, gateways: int = 2) -> Scenario:
@@ -69,6 +70,36 @@ def test_a_late_founder_that_opens_is_kept_and_may_never_start_empty_again(found
     founders.run(3 * REPLACE_AFTER)
     assert "member3" in hosts_of_members(founders)
     assert not any(member.joining for member in founders.loop.spec_store.spec.members)
+
+
+# --- a restarted pod --------------------------------------------------------------------------
+
+
+def test_a_restarted_pod_keeps_its_member_whichever_node_answers_the_search_last() -> None:
+    for slow in range(3):
+        scenario = started()
+        world, pod, before = scenario.world, a_worker(scenario).host, hosts_of_members(scenario)
+        delay_searches(world, world.hosts[slow], 10)
+        world.draining.add(pod.node)
+        scenario.run(3)
+        world.halt(pod)
+        pod.name = "renamed"
+        world.boot(pod)
+        scenario.heal()
+        assert hosts_of_members(scenario).keys() == before.keys(), slow
+
+
+def delay_searches(world: World, host: Host, seconds: float) -> None:
+    inspect = world.inspect_directory
+
+    def inspect_late(node: str, directory: str) -> Future:
+        answer, late = inspect(node, directory), Future()
+        if node != host.node:
+            return answer
+        world.after(seconds, lambda: late.set_result(answer.result(0)))
+        return late
+
+    world.inspect_directory = inspect_late
 
 
 # --- a supervisor whose spec is outdated ------------------------------------------------------
