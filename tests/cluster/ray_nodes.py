@@ -34,7 +34,7 @@ class RayNodes:
             [sys.executable, "-m", "tests.cluster.ray_nodes", *names],
             stdout=subprocess.PIPE,
             text=True,
-            # At Ray's default, nice 15, other tests starve the members until a client's put times out.
+            # At Ray's default, nice 15, other tests can starve the members of CPU time.
             env={**os.environ, **FAST_HEALTH_CHECKS, "RAY_worker_niceness": "0"},
         )
         assert self._program.stdout is not None
