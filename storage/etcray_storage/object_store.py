@@ -6,20 +6,25 @@ property that all three stores have: a listing shows every write that finished b
 Arrow lets a program limit the wait for a silent store on S3 only; the SDKs of Google and Azure wait for
 minutes. Every operation begins with a listing, so listings have a limit of their own. A write is never
 abandoned in that way, because it could take effect after a later one.
+
+The SDKs retry throttled and broken requests, so callers of `open_file_system` need only `retried_read`.
 """
 
 from __future__ import annotations
 
 import ctypes
 import errno
+import math
 import os
+import re
 import secrets
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 import pyarrow as pa
 
@@ -31,15 +36,21 @@ from etcray_storage.limits import MIB
 TEMPORARY: Final = ".etcray-upload-"
 """The prefix of the objects through which `replace` writes."""
 PIECE_BYTES: Final = 8 * MIB
-GCS_RETRY_SECONDS: Final = 8
-"""Google's SDK retries for 15 minutes by default."""
+RETRY_SECONDS: Final = 20
+"""A request is retried for at least this long after a transient error. Arrow cannot set this for Azure."""
 S3_STALL_SECONDS: Final = 5
 """An attempt ends when no byte has moved for this long, so a slow transfer may take any time."""
-S3_RETRIES: Final = 3
-"""Arrow's default is 30."""
+S3_BACKOFF_SECONDS: Final = 0.025
+"""Amazon's SDK retries at once, and then after 2, 4, 8... times this long."""
 PROBE_AFTER_SECONDS: Final = 5
 SILENCE_SECONDS: Final = 15
 """A listing fails if a probe gets no answer for this long."""
+_ERROR_TOO_LONG: Final = "Failed to flush response stream"
+_TIMED_OUT: Final = "curlCode: 28,"
+_UNREACHABLE: Final = re.compile(r"curlCode: [567],")
+"""The name of the proxy or the host is unknown, or the connection was refused."""
+
+T = TypeVar("T")
 
 
 class ObjectStoreError(DataDirectoryError):
@@ -58,17 +69,21 @@ class ObjectStore:
     """Names are relative to the URL. Methods raise ObjectStoreError; those that read raise FileNotFoundError
     for a missing object."""
 
-    def __init__(self, url: str, opened: tuple[Any, str] | None = None) -> None:
+    def __init__(self, url: str, opened: tuple[Any, Any, str] | None = None) -> None:
         self.url: Final = url
-        with self._requesting("open"):
-            self._files, path = opened or open_file_system(url)
+        if opened is None:
+            with self._requesting("open"):
+                files, path = open_file_system(url)
+                opened = files, _with_s3_retries(files, url, 0), path
+        self._files, self._files_without_retries, path = opened
         self._path: str = path.rstrip("/")
 
     def __str__(self) -> str:
         return urls.shown(self.url)
 
     def child(self, name: str) -> ObjectStore:
-        return ObjectStore(urls.joined(self.url, name), (self._files, self._at(name)))
+        opened = self._files, self._files_without_retries, self._at(name)
+        return ObjectStore(urls.joined(self.url, name), opened)
 
     def entries(self, directory: str = "") -> dict[str, Entry]:
         """The files and directories in a directory. One without objects is empty; a missing bucket is an
@@ -91,8 +106,7 @@ class ObjectStore:
         base, bucket = self._at(directory), self._path.partition("/")[0]
 
         def listing() -> list[Any]:
-            selector = fs.FileSelector(base, allow_not_found=True, recursive=recursive)
-            found: list[Any] = self._files.get_file_info(selector)
+            found = self._unless_unreachable(fs.FileSelector(base, allow_not_found=True, recursive=recursive))
             if not found and not directory:
                 with suppress(OSError):  # a policy may allow the prefix alone
                     if self._files.get_file_info(bucket).type == fs.FileType.NotFound:
@@ -106,6 +120,16 @@ class ObjectStore:
             for one in found
         }
 
+    def _unless_unreachable(self, selector: Any) -> list[Any]:
+        """Amazon's SDK also retries a refused connection, which would delay the error for a wrong address."""
+        if self._files_without_retries is not self._files:
+            try:
+                return list(self._files_without_retries.get_file_info(selector))
+            except OSError as error:
+                if _UNREACHABLE.search(str(error)):
+                    raise
+        return list(self._files.get_file_info(selector))
+
     def _unless_silent(self, listing: Callable[[], list[Any]]) -> list[Any]:
         """A long listing and a silent store look alike. A probe, the listing of an empty directory, tells
         them apart."""
@@ -114,9 +138,19 @@ class ObjectStore:
         if "retry_limit_seconds" in urls.options_of(self.url):  # the user has said how long to wait
             return listing()
         empty = fs.FileSelector(self._at(TEMPORARY), allow_not_found=True)
+
+        def ask() -> list[Any]:
+            """An error such as 503 is an answer too. A timeout is none, so it is retried."""
+            try:
+                return list(self._files_without_retries.get_file_info(empty))
+            except OSError as error:
+                if _TIMED_OUT not in str(error):
+                    raise
+            return list(self._files.get_file_info(empty))
+
         answer = _in_background(listing)
         while not wait([answer], PROBE_AFTER_SECONDS).done:
-            probe = _in_background(lambda: self._files.get_file_info(empty))
+            probe = _in_background(ask)
             if not wait([answer, probe], SILENCE_SECONDS, FIRST_COMPLETED).done:
                 raise TimeoutError(f"no answer for {PROBE_AFTER_SECONDS + SILENCE_SECONDS} s")
         return answer.result()
@@ -129,7 +163,7 @@ class ObjectStore:
             with source, translated(f"write {target}"), target.open("wb") as file:
                 while True:
                     with self._requesting("read", name):
-                        piece = source.read(PIECE_BYTES)
+                        piece = retried_read(lambda: source.read(PIECE_BYTES))
                     if not piece:
                         return
                     file.write(piece)
@@ -187,21 +221,42 @@ def open_file_system(url: str) -> tuple[Any, str]:
     """Arrow's file system and the path in it, with etcray's defaults where the URL has no option."""
     from pyarrow import fs  # loads the SDKs
 
-    if urls.scheme_of(url) in ("gs", "gcs"):
-        url = urls.with_default(url, "retry_limit_seconds", str(GCS_RETRY_SECONDS))
-    files, path = fs.FileSystem.from_uri(url)
-    if files.type_name != "s3":
-        return files, path
-    # A URL cannot set timeouts, and the constructor lacks some of a URL's options.
-    _, (arguments,) = files.__reduce__()
-    if "allow_delayed_open" in arguments:  # newer than the oldest pyarrow that is allowed
+    if urls.scheme_of(url) in ("gs", "gcs"):  # Google's default is 15 minutes
+        url = urls.with_default(url, "retry_limit_seconds", str(RETRY_SECONDS))
+    elif urls.scheme_of(url) == "s3":
         url = urls.with_default(url, "allow_delayed_open", "true")
-        files, _ = fs.FileSystem.from_uri(url)
-        _, (arguments,) = files.__reduce__()
-    if urls.options_of(url).keys() <= arguments.keys():
-        arguments |= {"connect_timeout": S3_STALL_SECONDS, "request_timeout": S3_STALL_SECONDS}
-        files = fs.S3FileSystem(**arguments, retry_strategy=fs.AwsDefaultS3RetryStrategy(S3_RETRIES))
-    return files, path
+    files, path = fs.FileSystem.from_uri(url)
+    retries = math.ceil(math.log2(RETRY_SECONDS / S3_BACKOFF_SECONDS + 2))
+    return _with_s3_retries(files, url, retries), path
+
+
+def _with_s3_retries(files: Any, url: str, retries: int) -> Any:
+    """A copy with timeouts and this many retries, which a URL cannot set. Returns `files` itself for another
+    store, or if the URL has an option that the constructor lacks."""
+    from pyarrow import fs
+
+    if files.type_name != "s3":
+        return files
+    _, (arguments,) = files.__reduce__()
+    if not urls.options_of(url).keys() <= arguments.keys():
+        return files
+    arguments |= {"connect_timeout": S3_STALL_SECONDS, "request_timeout": S3_STALL_SECONDS}
+    # The standard strategy draws its pauses at random from zero up, so it guarantees no duration.
+    return fs.S3FileSystem(**arguments, retry_strategy=fs.AwsDefaultS3RetryStrategy(retries))
+
+
+def retried_read(read: Callable[[], T]) -> T:
+    """Call `read`, which reads from an open object. Amazon's SDK receives an error's text into the buffer of
+    the read, and does not retry if it is too long for that. So short reads need these retries."""
+    deadline, pause = time.monotonic() + RETRY_SECONDS, S3_BACKOFF_SECONDS
+    while True:
+        try:
+            return read()
+        except OSError as error:
+            if _ERROR_TOO_LONG not in str(error) or time.monotonic() >= deadline:
+                raise
+        pause *= 2
+        time.sleep(pause)
 
 
 def write_object(files: Any, path: str, pieces: Iterable[bytes]) -> None:

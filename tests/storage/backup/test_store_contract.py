@@ -114,7 +114,7 @@ def test_options_of_the_url_hold(location: RemoteLocation, file: Path, option: s
 def test_a_slow_transfer_takes_its_time(location: RemoteLocation, tmp_path: Path, monkeypatch) -> None:
     """It has several pieces, and lasts longer than a stall may."""
     monkeypatch.setattr(object_store, "S3_STALL_SECONDS", 2)
-    monkeypatch.setattr(object_store, "GCS_RETRY_SECONDS", 1)
+    monkeypatch.setattr(object_store, "RETRY_SECONDS", 1)
     (tmp_path / "large").write_bytes(content := random.Random(1).randbytes(21 * MIB))
     location.proxy.pause_seconds = 0.02
     store = ObjectStore(location.url)
@@ -140,7 +140,7 @@ def test_rights_to_the_prefix_are_enough(location: RemoteLocation, file: Path, t
 
 @on_object_stores
 def test_a_store_that_cannot_be_read_is_not_empty(location: RemoteLocation, monkeypatch, tmp_path) -> None:
-    monkeypatch.setattr(object_store, "GCS_RETRY_SECONDS", 1)
+    monkeypatch.setattr(object_store, "RETRY_SECONDS", 1)
     location.put("x", b"x")
     location.proxy.refuses = everything
     no_bucket = location.emulator.url("no-such-bucket/x", location.emulator.port)
@@ -189,7 +189,7 @@ def test_a_long_listing_is_not_silence(location: RemoteLocation, monkeypatch: py
 @only_on("s3")
 def test_a_silent_s3_fails_a_write(location: RemoteLocation, file: Path, monkeypatch) -> None:
     monkeypatch.setattr(object_store, "S3_STALL_SECONDS", 1)
-    monkeypatch.setattr(object_store, "S3_RETRIES", 1)
+    monkeypatch.setattr(object_store, "RETRY_SECONDS", 0)  # leaves the one immediate retry
     location.proxy.ignores = everything
     with pytest.raises(ObjectStoreError, match="cannot write"):
         ObjectStore(location.url).upload(file, "x")

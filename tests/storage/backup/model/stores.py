@@ -42,6 +42,7 @@ class Bucket:
     def installed(self) -> Iterator[None]:
         with (
             mock.patch.object(object_store, "open_file_system", lambda url: (self, url.partition("://")[2])),
+            mock.patch.object(object_store, "_with_s3_retries", lambda files, *_: files),
             mock.patch.object(object_store.ObjectStore, "_unless_silent", lambda _, listing: listing()),
         ):
             yield
