@@ -1,12 +1,14 @@
 """`LocalServer`, as clients of every kind see it."""
 
 import json
+import multiprocessing
 import os
 import socket
 import sys
 import tempfile
 import threading
 import urllib.request
+from contextlib import ExitStack
 
 import grpc
 import pytest
@@ -69,6 +71,42 @@ def test_connections_are_broken_and_the_data_stays(etcray_server):
         etcray_server.break_connections()
         assert connection.recv(4096) == b""
     assert etcray_server.client().get("a").text == "1"
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_a_forked_child_keeps_no_socket_of_the_server_open():
+    request = b"HEAD /version HTTP/1.1\r\nHost: localhost\r\n%b\r\n"
+    forking = multiprocessing.get_context("fork")
+    started = forking.Event()
+
+    def live():
+        started.set()
+        threading.Event().wait(120)
+
+    def connect():
+        connection = stack.enter_context(socket.create_connection((local.host, local.port), 30))
+        connection.sendall(request % b"")
+        assert connection.recv(4096).startswith(b"HTTP/1.1 200")
+        return connection
+
+    with LocalServer(history=True) as local, ExitStack() as stack:
+        finished, broken = connect(), connect()
+        child = forking.Process(target=live)
+        child.start()
+        stack.callback(child.join)
+        stack.callback(child.kill)
+        assert started.wait(30)
+        finished.sendall(request % b"Connection: close\r\n")
+        assert finished.recv(4096).startswith(b"HTTP/1.1 200")
+        assert finished.recv(4096) == b""
+        local.break_connections()
+        assert broken.recv(4096) == b""
+        local.client().put("a", "1")
+        local.close()
+        with pytest.raises(ConnectionRefusedError):
+            connect()
+        socket.create_server((local.host, local.port)).close()
+        assert child.is_alive()
 
 
 @pytest.fixture

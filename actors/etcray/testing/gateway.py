@@ -1,10 +1,19 @@
-"""A gateway on a loop of its own thread, so that blocking clients in the same process can use it."""
+"""A gateway on a loop of its own thread, so that blocking clients in the same process can use it.
+
+A test may fork, and a socket stays open while any process has a descriptor of it. So a child gives up the
+gateway's descriptors. It misses a connection that is just being accepted, so `break_connections` also shuts
+sockets down.
+"""
 
 from __future__ import annotations
 
+import os
 import random
+import socket
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final, Self
+from weakref import WeakSet
 
 from etcray.gateway.server import GatewayServer
 from etcray.protocol.spec import ClientTls
@@ -13,6 +22,8 @@ from etcray.transport.link import AsyncLink
 from etcray_storage.types import ClusterId, MemberId
 
 STOP_GRACE_SECONDS: Final = 1.0
+
+_serving: Final[WeakSet[GatewayServer]] = WeakSet()
 
 
 class LocalGateway:
@@ -56,6 +67,7 @@ class LocalGateway:
             self._cluster_id, self._connect(), urls, random.Random(1), client_tls=self.tls, **self._options
         )
         self.port = await self.server.open(self.host, 0)
+        _serving.add(self.server)
         urls.append(f"{'http' if self.tls is None else 'https'}://{self.address}")
 
     def break_connections(self) -> None:
@@ -64,6 +76,8 @@ class LocalGateway:
         async def abort() -> None:
             for server in self.server.http_servers:
                 for connection in list(server.connections):
+                    if connection.descriptor >= 0:
+                        _shut_down(os.dup(connection.descriptor))
                     connection.abort()
 
         self.run(abort())
@@ -71,8 +85,28 @@ class LocalGateway:
     def close(self, disconnect: Callable[[], object] = lambda: None) -> None:
         """`disconnect` runs on the loop once the gateway has stopped, to close the links."""
         self.run(self.server.stop(STOP_GRACE_SECONDS))
+        _serving.discard(self.server)
         self.call(disconnect)
         self._loop.close()
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _shut_down(descriptor: int) -> None:
+    """End the socket for all processes, and close this descriptor."""
+    with socket.socket(fileno=descriptor) as sock, suppress(OSError):  # the peer may have reset it
+        sock.shutdown(socket.SHUT_RDWR)
+
+
+def _release_sockets_in_child() -> None:
+    """Each becomes /dev/null, because objects in the child still have its number."""
+    with open(os.devnull, "r+b", buffering=0) as nothing:
+        for http in [http for server in _serving for http in server.http_servers]:
+            for descriptor in [*http.listening_descriptors, *(one.descriptor for one in http.connections)]:
+                if descriptor >= 0:
+                    os.dup2(nothing.fileno(), descriptor, inheritable=False)
+    _serving.clear()
+
+
+os.register_at_fork(after_in_child=_release_sockets_in_child)

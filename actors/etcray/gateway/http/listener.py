@@ -208,6 +208,12 @@ class Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.close()
 
+    @property
+    def descriptor(self) -> int:
+        """That of the socket, or -1 once it is closed."""
+        sock = None if self._transport is None else self._transport.get_extra_info("socket")
+        return -1 if sock is None else int(sock.fileno())
+
     def abort(self) -> None:
         if self._transport is not None:
             self._transport.abort()
@@ -241,6 +247,10 @@ class HttpServer:
         self._listener: asyncio.Server | None = None
         self._all_closed = asyncio.Event()
         self._polling: asyncio.Task[None] | None = None
+
+    @property
+    def listening_descriptors(self) -> list[int]:
+        return [] if self._listener is None else [sock.fileno() for sock in self._listener.sockets]
 
     async def listen(self, host: str, port: int) -> int:
         """Bind this host only, and return the port; the system chooses one for port 0. Raises
