@@ -11,6 +11,7 @@ from itertools import pairwise
 
 import etcray
 import etcray.client
+import etcray.testing
 from tests.manual.markdown import anchor, code, line, table
 
 INTERNAL = {
@@ -21,7 +22,8 @@ FIRST = ("Cluster", "Client")
 
 
 def _exported():
-    found = {name: getattr(module, name) for module in (etcray, etcray.client) for name in module.__all__}
+    modules = (etcray, etcray.client, etcray.testing)
+    found = {name: getattr(module, name) for module in modules for name in module.__all__}
     return dict(sorted(found.items(), key=lambda item: (item[0] not in FIRST, item[0])))
 
 
@@ -74,7 +76,7 @@ def _section(name, kind):
         return [f"## {name}", _signature(_definition(kind), name), *_doc(_definition(kind))]
     members, notes = _members(kind)
     parts, attributes, methods = [f"## {name}", *_doc(_definition(kind))], [], []
-    if "__init__" in members and (name == "Client" or ".requests" in kind.__module__):
+    if "__init__" in members and (name in ("Client", "LocalServer") or ".requests" in kind.__module__):
         parts += [_signature(members["__init__"], name), *_doc(members["__init__"])]
     for member, node in members.items():
         if member.startswith("_") or member in INTERNAL:
@@ -115,7 +117,8 @@ def python_page():
     return [
         "# Python API",
         (
-            f"Import {code(*sorted(etcray.__all__))} from `etcray`, and the rest from `etcray.client`. "
+            f"Import {code(*sorted(etcray.__all__))} from `etcray`, `LocalServer` from `etcray.testing`, "
+            "and the rest from `etcray.client`. "
             "See [Python client](../python-client.md) and [Ray programs](../ray-programs.md) for examples."
         ),
         ", ".join(f"[{name}](#{anchor(name)})" for name in (*classes, "Exceptions")) + ".",
