@@ -5,6 +5,7 @@ from functools import partial
 from typing import Any, assert_type
 
 from etcray import Cluster
+from etcray.client import Range
 from etcray.maps import MapError
 
 
@@ -20,6 +21,26 @@ class Scorer:
         return [self.scale * len(word) for word in words]
 
 
+class Tagger:
+    def __init__(self, path: str = "model.onnx") -> None:
+        self.path = path
+
+    def __call__(self, word: str) -> bool:
+        return word.isupper()
+
+
+class Describer:
+    def __init__(self, path: str) -> None:
+        self.path = path
+
+    def __call__(self, words: list[str]) -> dict[str, list[int]]:
+        return described(words)
+
+
+def repeated(times: int, word: str) -> str:
+    return times * word
+
+
 def described(words: list[str]) -> dict[str, list[int]]:
     return {"length": [len(word) for word in words]}
 
@@ -33,6 +54,22 @@ def main(words: list[str]) -> None:
     assert_type(cluster.map(described, words, name="a", batch_size=8), list[Any])
     assert_type(cluster.imap(length, words, name="a"), Generator[tuple[str, int], None, None])
 
+    tagger = partial(Tagger, "other.onnx")
+    assert_type(cluster.map(Tagger, words, name="a"), list[bool])
+    assert_type(cluster.map(tagger, words, name="a"), list[bool])
+    assert_type(cluster.map(tagger, words, name="a", on_error="collect"), list[bool | MapError])
+    assert_type(cluster.imap(tagger, words, name="a"), Generator[tuple[str, bool], None, None])
+    assert_type(
+        cluster.map(Scorer, words, name="a", batch_size=8, on_error="collect"), list[float | MapError]
+    )
+    assert_type(cluster.map(partial(Describer, "model.onnx"), words, name="a", batch_size=8), list[Any])
+    assert_type(cluster.map(partial(repeated, 2), words, name="a"), list[str])
+    print(cluster.client().txn().then(Range("a")).commit().responses[0].kvs)
+
+    cluster.map(Tagger, [1], name="a")  # type: ignore
+    cluster.map(length, words)  # type: ignore
+    cluster.map(length, words, name="a", batch_size=8)  # type: ignore
+    cluster.map(length, words, name="a", on_error="ignore")  # type: ignore
     cluster.map(length, [1], name="a")  # type: ignore
     cluster.map(length, words, name="a", retrys=1)  # type: ignore
     cluster.imap(length, words, name="a", retrys=1)  # type: ignore

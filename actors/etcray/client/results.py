@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Any
 
 from etcray.support.older_pickles import loads_older_pickles
 from etcray_storage.proto import kv_pb2, rpc_pb2
@@ -75,8 +76,9 @@ class DeleteResult:
 class TxnResult:
     succeeded: bool
     """True if all conditions held and `then` ran; False if `otherwise` ran."""
-    responses: tuple[OperationResult, ...]
-    """One result per operation of the branch that was done, in order."""
+    responses: tuple[Any, ...]
+    """One result per operation of the branch that was done, in order: a PutResult, RangeResult, DeleteResult
+    or TxnResult. The operation decides which, so a type checker accepts each of them."""
     revision: int
 
 

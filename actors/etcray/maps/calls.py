@@ -27,10 +27,11 @@ if TYPE_CHECKING:
     from etcray.maps.pool import RayAccess
 
 Item = TypeVar("Item")
-Result = TypeVar("Result")
-Function: TypeAlias = Callable[[Item], Result] | Callable[[], Callable[[Item], Result]]
-"""A function, or a class whose instances are one."""
-BatchFunction: TypeAlias = Function[list[Item], Iterable[Result]]
+R = TypeVar("R")
+Class: TypeAlias = Callable[[], Callable[[Item], R]]
+"""Has overloads of its own, and first: a `partial`, or a class with defaults, also fits as a function."""
+BatchClass: TypeAlias = Class[list[Item], Iterable[R]]
+BatchFunction: TypeAlias = Callable[[list[Item]], Iterable[R]]
 
 
 class Table(Protocol):
@@ -38,7 +39,8 @@ class Table(Protocol):
     def columns(self) -> Any: ...
 
 
-TableFunction: TypeAlias = Function[list[Item], Mapping[str, Any] | Table]
+Columns: TypeAlias = Mapping[str, Any] | Table
+TableFunction: TypeAlias = Callable[[list[Item]], Columns] | Class[list[Item], Columns]
 """Tried first, since a dictionary and a DataFrame also iterate over strings. Its results have the type `Any`,
 because a function that returns `Any` fits too."""
 
@@ -65,6 +67,26 @@ class MapKeywords(TypedDict, Generic[Item], total=False):
     client: Client | None
 
 
+class Raise(MapKeywords[Item], total=False):
+    batch_size: None
+    on_error: Literal["raise"]
+
+
+class Collect(MapKeywords[Item], total=False):
+    batch_size: None
+    on_error: Literal["raise", "collect"]
+
+
+class BatchRaise(MapKeywords[Item], total=False):
+    batch_size: Required[int]
+    on_error: Literal["raise"]
+
+
+class BatchCollect(MapKeywords[Item], total=False):
+    batch_size: Required[int]
+    on_error: Literal["raise", "collect"]
+
+
 class Programs:
     def client(self, timeout: float = 5.0, user: str | None = None, password: str | None = None) -> Client:
         raise NotImplementedError
@@ -77,58 +99,48 @@ class Programs:
 
     @overload
     def map(
-        self,
-        function: Function[Item, Result],
-        items: Iterable[Item],
-        *,
-        batch_size: None = None,
-        on_error: Literal["raise"] = "raise",
-        **options: Unpack[MapKeywords[Item]],
-    ) -> list[Result]: ...
+        self, function: Class[Item, R], items: Iterable[Item], **options: Unpack[Raise[Item]]
+    ) -> list[R]: ...
 
     @overload
     def map(
-        self,
-        function: Function[Item, Result],
-        items: Iterable[Item],
-        *,
-        batch_size: None = None,
-        on_error: Literal["raise", "collect"],
-        **options: Unpack[MapKeywords[Item]],
-    ) -> list[Result | MapError]: ...
+        self, function: Callable[[Item], R], items: Iterable[Item], **options: Unpack[Raise[Item]]
+    ) -> list[R]: ...
 
     @overload
     def map(
-        self,
-        function: TableFunction[Item],
-        items: Iterable[Item],
-        *,
-        batch_size: int,
-        on_error: Literal["raise", "collect"] = "raise",
-        **options: Unpack[MapKeywords[Item]],
+        self, function: Class[Item, R], items: Iterable[Item], **options: Unpack[Collect[Item]]
+    ) -> list[R | MapError]: ...
+
+    @overload
+    def map(
+        self, function: Callable[[Item], R], items: Iterable[Item], **options: Unpack[Collect[Item]]
+    ) -> list[R | MapError]: ...
+
+    @overload
+    def map(
+        self, function: TableFunction[Item], items: Iterable[Item], **options: Unpack[BatchCollect[Item]]
     ) -> list[Any]: ...
 
     @overload
     def map(
-        self,
-        function: BatchFunction[Item, Result],
-        items: Iterable[Item],
-        *,
-        batch_size: int,
-        on_error: Literal["raise"] = "raise",
-        **options: Unpack[MapKeywords[Item]],
-    ) -> list[Result]: ...
+        self, function: BatchClass[Item, R], items: Iterable[Item], **options: Unpack[BatchRaise[Item]]
+    ) -> list[R]: ...
 
     @overload
     def map(
-        self,
-        function: BatchFunction[Item, Result],
-        items: Iterable[Item],
-        *,
-        batch_size: int,
-        on_error: Literal["raise", "collect"],
-        **options: Unpack[MapKeywords[Item]],
-    ) -> list[Result | MapError]: ...
+        self, function: BatchFunction[Item, R], items: Iterable[Item], **options: Unpack[BatchRaise[Item]]
+    ) -> list[R]: ...
+
+    @overload
+    def map(
+        self, function: BatchClass[Item, R], items: Iterable[Item], **options: Unpack[BatchCollect[Item]]
+    ) -> list[R | MapError]: ...
+
+    @overload
+    def map(
+        self, function: BatchFunction[Item, R], items: Iterable[Item], **options: Unpack[BatchCollect[Item]]
+    ) -> list[R | MapError]: ...
 
     def map(
         self,
@@ -199,58 +211,48 @@ class Programs:
 
     @overload
     def imap(
-        self,
-        function: Function[Item, Result],
-        items: Iterable[Item],
-        *,
-        batch_size: None = None,
-        on_error: Literal["raise"] = "raise",
-        **options: Unpack[MapKeywords[Item]],
-    ) -> Generator[tuple[Item, Result], None, None]: ...
+        self, function: Class[Item, R], items: Iterable[Item], **options: Unpack[Raise[Item]]
+    ) -> Generator[tuple[Item, R], None, None]: ...
 
     @overload
     def imap(
-        self,
-        function: Function[Item, Result],
-        items: Iterable[Item],
-        *,
-        batch_size: None = None,
-        on_error: Literal["raise", "collect"],
-        **options: Unpack[MapKeywords[Item]],
-    ) -> Generator[tuple[Item, Result | MapError], None, None]: ...
+        self, function: Callable[[Item], R], items: Iterable[Item], **options: Unpack[Raise[Item]]
+    ) -> Generator[tuple[Item, R], None, None]: ...
 
     @overload
     def imap(
-        self,
-        function: TableFunction[Item],
-        items: Iterable[Item],
-        *,
-        batch_size: int,
-        on_error: Literal["raise", "collect"] = "raise",
-        **options: Unpack[MapKeywords[Item]],
+        self, function: Class[Item, R], items: Iterable[Item], **options: Unpack[Collect[Item]]
+    ) -> Generator[tuple[Item, R | MapError], None, None]: ...
+
+    @overload
+    def imap(
+        self, function: Callable[[Item], R], items: Iterable[Item], **options: Unpack[Collect[Item]]
+    ) -> Generator[tuple[Item, R | MapError], None, None]: ...
+
+    @overload
+    def imap(
+        self, function: TableFunction[Item], items: Iterable[Item], **options: Unpack[BatchCollect[Item]]
     ) -> Generator[tuple[Item, Any], None, None]: ...
 
     @overload
     def imap(
-        self,
-        function: BatchFunction[Item, Result],
-        items: Iterable[Item],
-        *,
-        batch_size: int,
-        on_error: Literal["raise"] = "raise",
-        **options: Unpack[MapKeywords[Item]],
-    ) -> Generator[tuple[Item, Result], None, None]: ...
+        self, function: BatchClass[Item, R], items: Iterable[Item], **options: Unpack[BatchRaise[Item]]
+    ) -> Generator[tuple[Item, R], None, None]: ...
 
     @overload
     def imap(
-        self,
-        function: BatchFunction[Item, Result],
-        items: Iterable[Item],
-        *,
-        batch_size: int,
-        on_error: Literal["raise", "collect"],
-        **options: Unpack[MapKeywords[Item]],
-    ) -> Generator[tuple[Item, Result | MapError], None, None]: ...
+        self, function: BatchFunction[Item, R], items: Iterable[Item], **options: Unpack[BatchRaise[Item]]
+    ) -> Generator[tuple[Item, R], None, None]: ...
+
+    @overload
+    def imap(
+        self, function: BatchClass[Item, R], items: Iterable[Item], **options: Unpack[BatchCollect[Item]]
+    ) -> Generator[tuple[Item, R | MapError], None, None]: ...
+
+    @overload
+    def imap(
+        self, function: BatchFunction[Item, R], items: Iterable[Item], **options: Unpack[BatchCollect[Item]]
+    ) -> Generator[tuple[Item, R | MapError], None, None]: ...
 
     def imap(
         self,
@@ -298,9 +300,8 @@ class Programs:
 
         def run() -> Generator[tuple[int, Any, Any], None, None]:
             with self._store(client) as store:
-                yield from driver.run_map(
-                    self._ray_access(ray_options or {}), store, function, inputs, name, options
-                )
+                access = self._ray_access(ray_options or {})
+                yield from driver.run_map(access, store, function, inputs, name, options)
 
         return run()
 
@@ -351,9 +352,8 @@ class Programs:
 
         check_function(function, ray_options or {})
         if not isinstance(queue, Queue):
-            raise TypeError(
-                f"queue must come from a blocking client's queue(), not be a {type(queue).__name__}"
-            )
+            kind = type(queue).__name__
+            raise TypeError(f"queue must come from a blocking client's queue(), not be a {kind}")
         if max_tasks is not None:
             steps.positive("max_tasks", max_tasks)
         return draining.drain(self._ray_access(ray_options or {}), queue, function, max_tasks)
