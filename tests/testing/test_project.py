@@ -1,16 +1,19 @@
-"""A user's project outside the checkout, with etcray from a wheel: the manual's tests, and a typed script."""
+"""A user's project outside the checkout, with etcray from a wheel: the manual's code, and a typed script."""
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 import zipfile
+from collections import defaultdict
+from pathlib import Path
 
 import pytest
 
-from tests.examples.blocks import examples
-from tests.manual.markdown import ROOT
+from tests.examples.blocks import all_blocks, examples
+from tests.manual.markdown import DOCS, ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -43,6 +46,20 @@ def test_nothing_else_is_loaded(pytestconfig):
     assert set(ours()) == {"etcray", "etcray.moved", "etcray.testing", "etcray.testing.plugin"}
     assert not {"duckdb", "pyarrow", "msgspec", "uvloop", "google.protobuf"} & set(sys.modules)
 """
+UNANNOTATED = (
+    "# mypy: allow-untyped-defs, allow-incomplete-defs, allow-untyped-calls, allow-untyped-decorators\n"
+    '# mypy: disable-error-code="import-untyped, import-not-found"\n'
+)
+"""Examples need no annotations, but the bodies of their functions are checked. Some libraries are untyped or
+not installed; the tests that run the examples find wrong imports."""
+ERRORS_OF_OTHER_LIBRARIES = {
+    # mypy does not apply Ray's class decorators.
+    '"type[Account]" has no attribute "remote"',
+    'Non-overlapping equality check (left operand type: "list[Any]", right operand type: "int")',
+    '"type[Translator]" has no attribute "bind"',
+    # duckdb.sql returns None only for a statement without a result.
+    'Item "None" of "DuckDBPyRelation | None" has no attribute "fetchall"',
+}
 
 
 @pytest.fixture(scope="module")
@@ -65,11 +82,11 @@ def project(tmp_path_factory):
     return folder
 
 
-def run(project, *command):
+def run(project, *command, statuses=(0,)):
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
     environment["PYTHONPATH"] = str(project.parent / "installed")
     done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode in statuses, done.stdout + done.stderr
     return done.stdout
 
 
@@ -85,6 +102,32 @@ def test_a_run_without_the_fixture_loads_no_server(project):
 
 def test_a_type_checker_mypy_finds_exactly_the_marked_errors(project):
     assert "6 source files" in run(project, sys.executable, "-m", "mypy", "--strict", "job.py", "tests")
+
+
+def pages_as_modules() -> dict[str, str]:
+    """The Python blocks of each page as one program, each at its line in the page."""
+    modules: dict[str, str] = defaultdict(str)
+    for block in all_blocks():
+        # That of development.md is a line of etcray's own source.
+        if block.language == "python" and block.page != "actors/docs/development.md":
+            name = re.sub(r"\W", "_", block.page) + ".py"
+            modules[name] += "\n" * (block.line - modules[name].count("\n")) + block.code
+    return modules
+
+
+def test_mypy_accepts_the_examples_of_the_manual(project: Path) -> None:
+    """With the flags of the test above, so that mypy reuses its cache."""
+    programs = {path.name: path.read_text() for path in (DOCS / "examples").glob("*.py")}
+    modules = {**pages_as_modules(), **programs}
+    assert {"README_md.py", "actors_docs_map_md.py", "embeddings.py"} <= modules.keys()
+    (project / "manual").mkdir()
+    for name, code in modules.items():
+        (project / "manual" / name).write_text(code + UNANNOTATED)
+    printed = run(project, sys.executable, "-m", "mypy", "--strict", "manual", statuses=(0, 1))
+    assert f"{len(modules)} source files" in printed
+    errors = [line for line in printed.splitlines() if ": error: " in line]
+    ours = [line for line in errors if not any(known in line for known in ERRORS_OF_OTHER_LIBRARIES)]
+    assert not ours, "\n".join(ours)
 
 
 @pytest.mark.skipif(not shutil.which("pyright"), reason="needs pyright")
