@@ -16,8 +16,6 @@ EXPECTED: Final = (
     "3.4 cannot only count",
     "3.4's watch has no --progress-notify",
     "this release cannot bump revisions",
-    # One test uses it if a developer has it; it is too large for CI to install.
-    "could not import 'torch'",
 )
 """How the reasons of the skips begin that CI does not avoid."""
 

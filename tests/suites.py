@@ -31,7 +31,7 @@ PARTS: Final = {
     "prediction": "measurements: calibration, and emulated networks",
     "clients": "need kube-apiserver, PostgreSQL, or libraries from Maven, npm and Go",
     "backups": "need emulators of S3, GCS and Azure",
-    "ray-libraries": "need Ray Serve, Ray Data or a pretrained model",
+    "ray-libraries": "need Ray Serve, Ray Data, Ray Train, torch or a pretrained model",
     "versions": "need other builds of etcray, or other versions of its dependencies",
     "installing": "need further installations with all development tools",
 }
