@@ -1,4 +1,4 @@
-"""Jobs with `storage`: the committed files hold each result once, whatever is interrupted. No Ray."""
+"""Jobs with `storage`: the folder is the record of the results. No Ray. `test_model` interrupts them."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ import base64
 import datetime
 import json
 import os
+import shutil
 import zlib
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from pathlib import Path
 
 import duckdb
@@ -19,8 +20,20 @@ from hypothesis import strategies as st
 from etcray.client import CodecError
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
-from etcray.maps import MapError, columns, driver, files, folders, outputs, records, space
+from etcray.maps import (
+    MapChangedError,
+    MapError,
+    driver,
+    files,
+    folders,
+    inputs,
+    outputs,
+    records,
+    space,
+    writer,
+)
 from tests.client.objects.inline import InlinePool, InlinePrograms
+from tests.maps import recorded
 from tests.maps.describing import described
 
 
@@ -35,12 +48,12 @@ def jobs(local, monkeypatch):
 
 
 def in_sql(jobs, name="j", what="*"):
-    query = f"SELECT {what} FROM read_parquet(?, union_by_name = true) ORDER BY ALL"
+    query = f"SELECT {what} FROM read_parquet(?) ORDER BY ALL"
     return duckdb.execute(query, [paths]).fetchall() if (paths := jobs.map_files(name)) else []
 
 
 def on_disk(storage):
-    return sorted(str(path) for path in storage.rglob("*") if path.is_file())
+    return sorted(str(path) for path in storage.rglob("*") if path.is_file() and path.parent.name != "_runs")
 
 
 @pytest.mark.parametrize("form", [str, Path.as_uri])
@@ -61,18 +74,19 @@ def test_results_go_to_one_file_that_ends_with_its_job(jobs, local, tmp_path, fo
     (path,) = jobs.map_files("j")
     assert on_disk(tmp_path) == [path]
     jobs.map(abs, [1], name="j", storage=form(tmp_path), on_change="restart")
-    assert not Path(path).parent.exists()
+    assert in_sql(jobs) == [(0, 1)]
+    assert jobs.map_files("j") == on_disk(tmp_path)
     (foreign := Path(*jobs.map_files("j")).with_name("notes.parquet")).touch()
     jobs.map(abs, [1], name="j")
     local.put("/etcray/maps/j/folders/z", str(tmp_path))
-    with pytest.raises(MapError, match="is not the folder of a job"):
-        jobs.delete_map("j")
-    assert on_disk(tmp_path) == [str(foreign)]
+    (similar := tmp_path / f"{'0' * 32}.parquet").touch()
+    jobs.delete_map("j")
+    assert on_disk(tmp_path) == [str(similar), str(foreign)]
 
 
 def test_files_are_merged_until_they_are_large(jobs, tmp_path, monkeypatch):
-    monkeypatch.setattr(files, "FILE_BYTES", 20_000)
-    monkeypatch.setattr(files, "SMALL_FILES_MAX", 3)
+    monkeypatch.setattr(writer, "FILE_BYTES", 20_000)
+    monkeypatch.setattr(writer, "SMALL_FILES_MAX", 3)
     monkeypatch.setattr(files, "WINDOW_BYTES", 7_000)
     most = 0
     for _ in jobs.imap(bytes, [1_000] * 100, name="j", storage=tmp_path):
@@ -84,61 +98,7 @@ def test_files_are_merged_until_they_are_large(jobs, tmp_path, monkeypatch):
     assert jobs.map_files("j") == paths == on_disk(tmp_path)
 
 
-class Killed(BaseException):
-    """From its first raise on, the run changes neither the store nor a file, as after SIGKILL."""
-
-
-@pytest.mark.slow
-def test_each_result_is_in_the_files_once_wherever_runs_are_killed(jobs, tmp_path, monkeypatch):
-    left = [0]
-
-    def mortal(function):
-        def call(*arguments, **options):
-            left[0] -= 1
-            if left[0] < 0:
-                raise Killed
-            return function(*arguments, **options)
-
-        return call
-
-    for module, name in (
-        (folders, "write"),
-        (folders, "remove"),
-        (records, "change_files"),
-        (records, "define"),
-    ):
-        monkeypatch.setattr(module, name, mortal(getattr(module, name)))
-    monkeypatch.setattr(files, "SMALL_FILES_MAX", 3)
-    runs = st.tuples(st.integers(0, 25), st.lists(st.integers(0, 19), unique=True), st.booleans())
-
-    @settings(max_examples=15, deadline=None)
-    @given(st.lists(runs, max_size=4))
-    def check(killed):
-        left[0], seen = 10**6, {}
-        jobs.delete_map("j")
-        for number, (left[0], items, has_storage) in enumerate([*killed, (10**6, range(20), True)]):
-            options = {"name": "j", "key": int, "version": 1, "storage": tmp_path if has_storage else None}
-            with suppress(Killed):
-                for item, result in jobs.imap(lambda n, at=number: [at] if n % 3 else at, items, **options):
-                    assert seen.setdefault(str(item), result) == result
-            with suppress(MapError):  # it may not exist yet
-                stored = list(jobs.map_results("j"))
-                assert len(stored) == len(dict(stored))
-                assert all(dict(stored)[key] == result for key, result in seen.items())
-                seen.update(stored)
-        assert sorted(in_sql_by_file(jobs)) == sorted(seen.items())
-        assert len(seen) == 20
-        assert jobs.map_files("j") == on_disk(tmp_path)
-        assert len(on_disk(tmp_path)) == 2
-
-    check()
-
-
-def in_sql_by_file(jobs):
-    return [row for path in jobs.map_files("j") for row in duckdb.read_parquet(path).fetchall()]
-
-
-def test_a_late_copy_of_a_commit_does_not_bring_back_a_merged_file(jobs, local, tmp_path, monkeypatch):
+def test_a_late_copy_of_a_report_does_not_count_a_merged_file_again(jobs, local, tmp_path, monkeypatch):
     requests, commit = [], steps.commit
 
     def repeating(context, parts):
@@ -153,6 +113,7 @@ def test_a_late_copy_of_a_commit_does_not_bring_back_a_merged_file(jobs, local, 
     jobs.map(abs, range(8), name="j", storage=tmp_path)
     assert len(requests) > 2
     assert in_sql(jobs) == [(n, n) for n in range(8)]
+    assert run(local, records.summarize(local._objects, "j")).done == 8
 
 
 def test_a_replaced_run_commits_nothing_and_leaves_no_file(jobs, tmp_path):
@@ -174,6 +135,76 @@ def test_a_run_that_ends_early_commits_what_it_has_computed(jobs, tmp_path, monk
     assert [index for index, _ in in_sql(jobs)] == list(range(9))
 
 
+def test_a_run_of_a_deleted_or_restarted_job_adds_nothing_to_the_folder(jobs, tmp_path):
+    for restarts in (False, True):
+        zombie = jobs.imap(lambda n: "zombie", range(30), name="j", version=1, storage=tmp_path)
+        next(zombie)
+        jobs.map(abs, [-1], name="j", on_change="restart") if restarts else jobs.delete_map("j")
+        with pytest.raises(MapError, match=r"was deleted or redefined|cannot write"):
+            list(zombie)
+        assert len(list(tmp_path.glob("j/*.parquet"))) == restarts
+    assert in_sql(jobs) == [(0, 1)]
+
+
+@pytest.mark.parametrize("key", [None, int])
+def test_the_folder_knows_its_code_and_its_items_without_the_store(jobs, local, tmp_path, key):
+    def again(function=str, items=range(8), **options):
+        local.delete("/etcray/maps/", prefix=True)
+        return jobs.map(function, items, name="a/ü b", key=key, storage=tmp_path, **options)
+
+    expected = again()
+    with pytest.raises(MapChangedError, match=r"the function .*\(str\) has changed"):
+        again(hex)
+    assert again(hex, on_change="keep") == again(hex) == expected
+    if key is None:
+        for items, text in [(range(9), "8 then, 9 now"), (range(7), "8 then"), ([0, 1, 5], "item 2 differs")]:
+            with pytest.raises(MapChangedError, match=text):
+                again(hex, items)
+    assert again(hex, range(9), on_change="keep") == again(hex, range(9)) == [*expected, "0x8"]
+
+
+def test_a_job_follows_its_folder_and_is_copied_to_an_empty_one(jobs, tmp_path):
+    def compute(place, **options):
+        return jobs.map(lambda _: os.urandom(4), range(8), name="j", storage=tmp_path / place, **options)
+
+    expected = compute("first")
+    (tmp_path / "first").rename(tmp_path / "moved")
+    with pytest.raises(MapError, match=r"8 results .* are missing in .*first.*pass their new storage="):
+        compute("first")
+    with pytest.raises(MapError, match="is the folder of a job: pass its parent"):
+        compute("moved/j")
+    shutil.rmtree(tmp_path / "moved/j/j")
+    assert compute("moved") == expected
+    before = on_disk(tmp_path / "moved")
+    with pytest.warns(RuntimeWarning, match=r"8 results .* were copied to .*new/j. You can delete .*moved/j"):
+        assert compute("new") == expected
+    assert jobs.map_files("j") == on_disk(tmp_path / "new")
+    assert compute("new", version=2, on_change="restart") != expected
+    jobs.delete_map("j")
+    assert on_disk(tmp_path) == before
+
+
+def test_a_folder_does_not_displace_another_job_in_the_store(jobs, local, tmp_path):
+    jobs.map(abs, [-1], name="j", storage=tmp_path)
+    local.delete("/etcray/maps/", prefix=True)
+    jobs.map(str, [2], name="j")
+    with pytest.raises(MapError, match=r"the store has another one with 1 results.*delete_map"):
+        jobs.map(abs, [-1], name="j", storage=tmp_path)
+    assert list(jobs.map_results("j")) == [(0, "2")]
+    jobs.delete_map("j")
+    assert jobs.map(str, [-1], name="j", storage=tmp_path, on_change="keep") == [1]
+
+
+def test_a_relative_storage_is_not_in_the_package_cache_of_a_ray_job(jobs, tmp_path, monkeypatch):
+    (cache := tmp_path / "runtime_resources/working_dir_files/_ray_pkg_1").mkdir(parents=True)
+    monkeypatch.chdir(cache)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    jobs.map(abs, [1], name="j", storage="./results")
+    assert jobs.map_files("j") == on_disk(tmp_path / "home/results") == on_disk(tmp_path)
+    with pytest.raises(MapError, match="is in Ray's package cache"):
+        jobs.map(abs, [1], name="j", storage=cache)
+
+
 @pytest.mark.parametrize("has_files", [False, True])
 def test_a_reader_goes_on_while_a_run_replaces_what_it_reads(jobs, tmp_path, monkeypatch, has_files):
     monkeypatch.setattr(files, "WINDOW_BYTES", 1)
@@ -186,22 +217,44 @@ def test_a_reader_goes_on_while_a_run_replaces_what_it_reads(jobs, tmp_path, mon
     assert [first, *reader] == [(n, n) for n in range(120)]
 
 
-def test_a_restarted_stream_keeps_the_results_before_its_change(jobs, tmp_path, monkeypatch):
+@pytest.mark.parametrize("has_files", [False, True])
+@pytest.mark.parametrize("is_slow", [False, True])
+def test_a_restarted_stream_keeps_the_results_before_its_change(
+    jobs, tmp_path, monkeypatch, has_files, is_slow
+):
     monkeypatch.setattr(driver, "BATCH_ITEMS_MAX", 50)
-    options, edited = {"name": "j", "version": 1, "storage": tmp_path}, [*range(230), *range(20)]
-    assert len(list(jobs.imap(abs, iter(range(250)), **options))) == 250
-    found = sorted(
-        result for _, result in jobs.imap(lambda n: -n, iter(edited), on_change="restart", **options)
-    )
-    expected = [*range(200), *(-n for n in edited[200:])]
-    assert (found, in_sql(jobs)) == (sorted(expected), list(enumerate(expected)))
+    monkeypatch.setattr(outputs, "HELD_ITEMS_MAX", 50)
+    monkeypatch.setattr(inputs, "READ_SECONDS_MAX", 0 if is_slow else 1e6)
+    options = {"name": "j", "version": 1, "storage": tmp_path if has_files else None}
+    edited, expected = [*range(103), *range(5)], [*range(103), *range(0, -5, -1)]
+    assert len(list(jobs.imap(abs, iter(range(110)), **options))) == 110
+    with pytest.raises(MapChangedError, match="item 103 differs"):
+        list(jobs.imap(abs, iter(edited), **options))
+    found = [result for _, result in jobs.imap(lambda n: -n, iter(edited), on_change="restart", **options)]
+    assert (sorted(found), list(jobs.map_results("j"))) == (sorted(expected), list(enumerate(expected)))
+    assert jobs.map(str, edited, **options) == expected
+    with pytest.raises(MapChangedError, match="item 101 differs"):
+        jobs.map(str, [*range(101), *range(7)], **options)
+
+
+def test_the_items_of_a_slow_source_are_computed_as_they_come(jobs, monkeypatch):
+    def source():
+        for number in range(5):
+            assert computed == list(range(number))
+            yield number
+
+    computed = []
+    monkeypatch.setattr(inputs, "READ_SECONDS_MAX", 0)
+    assert len(list(jobs.imap(computed.append, source(), name="j", version=1))) == 5
 
 
 @pytest.mark.slow
-def test_the_items_of_a_lost_or_damaged_file_are_computed_again(jobs, tmp_path):
+def test_the_items_of_a_lost_or_damaged_file_are_computed_again(jobs, tmp_path, monkeypatch):
     def compute(**options):
-        return jobs.map(lambda n: n if n % 2 else str(n), range(6), name="j", storage=tmp_path, **options)
+        return jobs.map(str, range(6), name="j", storage=tmp_path, **options)
 
+    monkeypatch.setattr(writer, "FILE_BYTES", 1)
+    monkeypatch.setattr(driver, "BATCH_ITEMS_MAX", 2)
     expected = compute()
 
     @settings(max_examples=15, deadline=None)
@@ -210,29 +263,32 @@ def test_the_items_of_a_lost_or_damaged_file_are_computed_again(jobs, tmp_path):
         path = Path(jobs.map_files("j")[0])
         data = bytearray(path.read_bytes())
         data[(at := int(where * len(data)))] ^= 1 << bit
-        path.unlink() if damage == "delete" else path.write_bytes(data[:at] if damage == "cut" else data)
-        with pytest.raises(MapError, match=f"{path.name} is (missing|damaged)"):
+        data = {"delete": b"", "cut": data[:at], "flip": data}[damage]
+        path.unlink() if damage == "delete" else path.write_bytes(data)
+        with pytest.raises(MapError, match=f"{path.name} is damaged|results .* are missing or damaged"):
             list(jobs.map_results("j"))
-        with pytest.warns(RuntimeWarning, match=f"lost 1 files.*computed again.*{path.name}"):
+        with pytest.warns(RuntimeWarning, match=rf"has lost \d results|{path.name} is damaged"):
             assert compute() == expected
-        assert sorted(in_sql_by_file(jobs)) == list(enumerate(expected))
-        assert jobs.map_files("j") == on_disk(tmp_path)
+        assert duckdb.read_parquet(f"{tmp_path}/j/*.parquet").order("1").fetchall() == [*enumerate(expected)]
+        assert not data or path.with_name("_set_aside").joinpath(f"{path.name}.bin").read_bytes() == data
 
     check()
-    (folder,) = tmp_path.iterdir()
-    folder.rename(tmp_path / "elsewhere")
-    with pytest.raises(MapError, match=r'are missing. Put the folder back, or pass on_change="keep"'):
+    shutil.rmtree(tmp_path / "j")
+    with pytest.raises(MapError, match=r'are missing.*on_change="keep" to compute them again'):
         compute()
-    assert len(jobs.map_files("j")) == 2
-    with pytest.warns(RuntimeWarning, match="lost 2 files"):
+    with pytest.warns(RuntimeWarning, match="lost 6 results"):
         assert compute(on_change="keep") == expected
 
 
-def test_results_of_many_layouts_take_a_bounded_number_of_files(jobs, tmp_path, monkeypatch):
-    monkeypatch.setattr(columns, "LAYOUTS_MAX", 3)
-    counts = jobs.map(lambda n: {f"word {n}": n}, range(20), name="j", storage=tmp_path)
-    assert counts == [{f"word {n}": n} for n in range(20)]
-    assert len(jobs.map_files("j")) == 4
+def test_a_damaged_file_replaces_no_other(jobs, tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(folders, "remove", lambda *_: None)
+        patch.setattr(writer.Writer, "finish", lambda self: self._replace(list(self.files.values())))
+        expected = jobs.map(lambda _: os.urandom(4), range(8), name="j", version=1, storage=tmp_path)
+    (merged,) = map(Path, jobs.map_files("j"))
+    merged.write_bytes(b"X" + merged.read_bytes()[1:])
+    with pytest.warns(RuntimeWarning, match="is damaged: it moves to _set_aside"):
+        assert jobs.map(abs, range(8), name="j", version=1) == expected
 
 
 def test_a_pickle_in_a_file_is_loaded_only_on_request(jobs, tmp_path):
@@ -288,7 +344,7 @@ def restore(local, fixture, storage):
     for key, value in stored["keys"].items():
         local.put(key, base64.b64decode(value).replace(b"STORAGE", bytes(storage)))
     for name, data in stored["files"].items():
-        (storage / name).parent.mkdir(exist_ok=True)
+        (storage / name).parent.mkdir(parents=True, exist_ok=True)
         (storage / name).write_bytes(zlib.decompress(base64.b64decode(data)))
 
 
@@ -303,14 +359,23 @@ def test_a_job_of_format_2_with_a_file_for_each_large_result_resumes(jobs, local
         with pytest.raises(MapError, match=r"(?s)is damaged.*run the job with storage="):
             jobs.map(str, [16_400], **options)
         expected[1] = "16400"
-    with pytest.warns(RuntimeWarning, match="lost 1 files") if is_lost else nullcontext():
-        assert jobs.map(str, [3, 16_400, 1, 2], storage=tmp_path, **options) == expected
+        with pytest.raises(MapError, match="1 results of the job 'large' are missing"):
+            jobs.map(str, [16_400], storage=tmp_path, **options)
+    with pytest.warns(RuntimeWarning, match="lost 1 results") if is_lost else nullcontext():
+        assert jobs.map(str, [3, 16_400, 1, 2], storage=tmp_path, on_change="keep", **options) == expected
     assert len(in_sql(jobs, "large")) == 4
-    assert jobs.map_files("large") == on_disk(tmp_path)
+    assert jobs.map_files("large") == on_disk(tmp_path)[is_lost:]
 
 
-def test_jobs_of_format_3_resume(jobs, local, tmp_path):
-    restore(local, "maps_format_3.json", tmp_path)
+@pytest.mark.parametrize("event", ["none", "moved", "restored"])
+def test_jobs_of_format_3_resume(jobs, local, tmp_path, event):
+    (first := tmp_path / "first").mkdir()
+    restore(local, "maps_format_3.json", first)
+    assert list(jobs.map_results("pickled", codec="pickle")) == [("a", {"a"}), ("b", {"b"})]
+    assert set(jobs.map_files("pickled")) < set(on_disk(first))
+    options = {"storage": first.rename(tmp_path / "moved")} if event == "moved" else {}
+    for path in map(Path, on_disk(first) if event == "restored" else ()):  # as if merged since the backup
+        path.rename(path.with_stem("f" * 32))
     record = {
         "n": 1,
         "text": "ü",
@@ -319,5 +384,44 @@ def test_jobs_of_format_3_resume(jobs, local, tmp_path):
         "vector": numpy.arange(2, dtype="f4"),
     }
     record |= {"half": numpy.float16(2), "day": datetime.date(2020, 1, 2), "none": numpy.zeros((0, 4), "u1")}
-    assert described(jobs.map(str, [0], name="records", version=1)) == described([record])
-    assert jobs.map(str, "cab", name="pickled", key=str, version=1, codec="pickle") == ["c", {"a"}, {"b"}]
+    assert described(jobs.map(str, [0], name="records", version=1, **options)) == described([record])
+    found = jobs.map(str, "cab", name="pickled", key=str, version=1, codec="pickle", **options)
+    assert found == ["c", {"a"}, {"b"}]
+    assert on_disk(first) == ([] if options else jobs.map_files("pickled") + jobs.map_files("records"))
+
+
+def test_results_of_several_types_move_from_the_store_into_one_column(jobs, tmp_path):
+    results = [{"n": 1, "mixed": 1}, {"n": 2.5, "mixed": "a"}, {"mixed": [1, 2.5]}, {"n": 4, "mixed": True}]
+    jobs.map(results.__getitem__, range(3), name="j", version=1)
+    found = jobs.map(results.__getitem__, range(4), name="j", version=1, storage=tmp_path, on_change="keep")
+    assert repr(found) == repr(results)
+    assert in_sql(jobs) == [(0, 1, "1"), (1, 2.5, '"a"'), (2, None, "[1,2.5]"), (3, 4, "true")]
+
+
+def test_a_job_of_format_3_with_several_layouts_becomes_one_table(jobs, local, tmp_path):
+    restore(local, "maps_format_3_layouts.json", tmp_path)
+    assert len(jobs.map_files("mixed")) > 2
+    assert described(jobs.map(str, range(4), name="mixed", version=1)) == described(recorded.OF_SEVERAL_TYPES)
+    assert in_sql(jobs, "mixed", "count(*), sum(score), list(label ORDER BY id)") == [
+        (4, 0.5, [None, '"cat"', "7", None])
+    ]
+    assert jobs.map_files("mixed") == on_disk(tmp_path)
+
+
+@pytest.mark.parametrize("has_store", [False, True])
+def test_jobs_of_format_4_resume(jobs, local, tmp_path, has_store):
+    restore(local, "maps_format_4.json", tmp_path)
+    if not has_store:
+        local.delete("/etcray/maps/", prefix=True)
+    options = {"version": 1, "storage": None if has_store else tmp_path}
+    assert described(jobs.map(str, range(6), name="records", **options)) == described(recorded.OF_EVERY_TYPE)
+    assert jobs.map(str, "cab", name="pickled", key=str, codec="pickle", **options) == ["c", {"a"}, {"b"}]
+
+
+def test_a_file_of_a_newer_format_stops_the_job(jobs, tmp_path, monkeypatch):
+    jobs.map(abs, [1], name="j", storage=tmp_path)
+    before = on_disk(tmp_path)
+    monkeypatch.setattr(files, "FILES_FORMAT", 3)
+    with pytest.raises(MapError, match="has format 4, which needs a newer etcray"):
+        jobs.map(str, [1], name="j", on_change="restart")
+    assert on_disk(tmp_path) == before

@@ -90,7 +90,7 @@ def test_without_keys_items_count_by_position_and_content(jobs, is_stream):
     with pytest.raises(MapChangedError, match=r"item 230 differs: -1.*key="):
         run(edited, on_change="keep")
     assert run(edited, on_change="restart") == run(edited) == [2 * item for item in edited]
-    assert double.take() == edited[200 if is_stream else 0 :]
+    assert double.take() == edited[230 if is_stream else 0 :]
 
 
 def test_an_error_names_the_code_that_changed_and_a_version_replaces_the_hash(jobs):

@@ -93,9 +93,32 @@ def test_the_files_have_each_result_once_although_workers_die(own, tmp_path):
 
     vectors = own.map(embed, range(200), name="files", batch_size=10, storage=tmp_path / "results")
     assert [(one.dtype, one[383]) for one in vectors] == [("float32", n) for n in range(200)]
-    assert own.map_files("files") == list(map(str, tmp_path.glob("results/*/*")))
+    assert own.map_files("files") == list(map(str, tmp_path.glob("results/*/*.parquet")))
     rows = duckdb.read_parquet(own.map_files("files")).select("item_index, result[1]").fetchall()
     assert sorted(rows) == [(n, n) for n in range(200)]
+
+
+KILLS_ITSELF = """
+import os, sys
+from etcray import Cluster
+
+options = {"name": "killed", "key": int, "version": 1, "storage": sys.argv[2], "progress": False}
+run = Cluster.connect(sys.argv[1]).imap(lambda _: "first run", range(10**9), **options)
+print(next(run)[0], flush=True)
+os.kill(os.getpid(), 9)
+"""
+
+
+def test_a_killed_driver_goes_on_from_its_moved_folder_alone(own, tmp_path):
+    command = [sys.executable, "-c", KILLS_ITSELF, own.name, tmp_path / "first"]
+    returned = int(subprocess.run(command, stdout=subprocess.PIPE, text=True).stdout)
+    with own.client() as kv:
+        kv.delete("/etcray/maps/killed/", prefix=True)
+    storage = (tmp_path / "first").rename(tmp_path / "moved")
+    found = own.map(str, [returned, -1], name="killed", key=int, version=1, storage=storage)
+    assert found == ["first run", "-1"]
+    table = duckdb.read_parquet(f"{storage}/killed/*.parquet")
+    assert table.aggregate("count(*) - count(DISTINCT item_key)").fetchall() == [(0,)]
 
 
 def test_an_item_that_crashes_its_worker_uses_up_its_retries(own):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import os
 import re
+import shutil
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -12,6 +13,8 @@ from pathlib import Path
 
 import duckdb
 import numpy
+import pandas
+import psutil
 import pytest
 from pyarrow import dataset
 
@@ -39,6 +42,10 @@ print("read", (len(rows), len({row["text"] for row in rows}), vectors.shape))
 """
 
 
+def names_in(location):
+    return {name for name in location.names() if "/_runs/" not in name}
+
+
 @on_object_stores
 def test_a_job_is_written_resumed_and_deleted(jobs, location):
     if location.kind == "s3":  # a policy for one prefix
@@ -46,14 +53,13 @@ def test_a_job_is_written_resumed_and_deleted(jobs, location):
     options = {"name": "j", "version": 1, "storage": location.url}
     with pytest.raises(MapError, match="ZeroDivisionError"):
         jobs.map(lambda n: n + 0 // (8 - n), range(12), **options)
-    folder = min(location.names()).partition("/")[0]
-    location.put(f"{folder}/{'0' * 32}.parquet", b"of a killed run")
+    location.put(f"j/{'0' * 13}-00000000-0000001-00000000.parquet", b"")  # of a killed run
     location.put("notes.txt", b"")
     assert jobs.map(lambda n: -n, range(12), **options) == [*range(8), -8, -9, -10, -11]
     (url,) = jobs.map_files("j")
-    assert location.names() == {url.partition(f"/{location.prefix}/")[2], "notes.txt"}
+    assert names_in(location) == {url.partition(f"/{location.prefix}/")[2], "notes.txt"}
     location.remove(url.partition(f"/{location.prefix}/")[2])
-    with pytest.warns(RuntimeWarning, match="lost 1 files"):
+    with pytest.warns(RuntimeWarning, match="lost 12 results"):
         assert jobs.map(abs, range(12), on_change="keep", **options) == list(range(12))
     jobs.delete_map("j")
     assert location.names() == {"notes.txt"}
@@ -65,9 +71,13 @@ def test_a_job_is_written_resumed_and_deleted(jobs, location):
 def test_a_refused_prefix_stops_a_job_before_it_discards_anything(jobs, location):
     jobs.map(abs, [-1], name="j")
     location.proxy.refuses = lambda request: True
-    with pytest.raises(MapError, match="cannot use storage="):
+    with pytest.raises(MapError, match="cannot list s3://"):
         jobs.map(str, [1], name="j", storage=location.url, on_change="restart")
     assert list(jobs.map_results("j")) == [(0, 1)]
+
+
+def processes_in(directory):
+    return [one for one in psutil.process_iter(["cwd"]) if one.info["cwd"] == str(directory)]
 
 
 @pytest.mark.cluster
@@ -75,7 +85,7 @@ def test_a_refused_prefix_stops_a_job_before_it_discards_anything(jobs, location
 @pytest.mark.skipif(find_spec("onnxruntime") is None, reason="needs what the example's docstring installs")
 @pytest.mark.long(part="ray-libraries")
 @pytest.mark.parametrize("location", ["s3"], indirect=True)
-def test_the_embedding_example_is_killed_three_times_and_read_by_duckdb_and_ray_data(location, tmp_path):
+def test_the_embedding_example_is_killed_three_times_and_goes_on_with_empty_clusters(location, tmp_path):
     texts = [
         f"Parcel {n} left the depot late, and reached the customer on day {n % 31}." for n in range(TEXTS)
     ]
@@ -97,19 +107,22 @@ def test_the_embedding_example_is_killed_three_times_and_read_by_duckdb_and_ray_
                 assert job.poll() is None
             finally:
                 job.kill()
+        wait_for(lambda: not processes_in(tmp_path), "the end of its cluster")
+        shutil.rmtree(tmp_path / "etcray-data")
     printed = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=True).stdout
     assert 0 < int(re.search(rf"{TEXTS} texts, of which this run computed (\d+)", printed)[1]) < TEXTS
     urls = re.findall(r"s3://\S+", printed)
-    assert {url.partition(f"/{location.prefix}/")[2] for url in urls} == location.names()
+    assert {url.partition(f"/{location.prefix}/")[2] for url in urls} == names_in(location)
     assert len(urls) == 1
 
     # DuckDB's own client for S3 is an extension that it would have to download.
-    vectors = dataset.dataset(
-        [url.removeprefix("s3://") for url in urls], filesystem=location.emulator.files()
-    )
+    folder = urls[0].rpartition("/")[0]
+    vectors = dataset.dataset(folder.removeprefix("s3://"), filesystem=location.emulator.files())
     rows = duckdb.from_arrow(vectors).select("text, vector").fetchall()
     assert sorted(text for text, _ in rows) == sorted(texts)
     assert numpy.allclose(numpy.linalg.norm([vector for _, vector in rows], axis=1), 1, atol=1e-4)
-    reader = [sys.executable, "-c", READ_BY_RAY_DATA, location.url, *urls]
+    frame = pandas.read_parquet(folder.removeprefix("s3://"), filesystem=location.emulator.files())
+    assert sorted(frame["text"]) == sorted(texts)
+    reader = [sys.executable, "-c", READ_BY_RAY_DATA, location.url, folder]
     printed = subprocess.run(reader, stdout=subprocess.PIPE, text=True, check=True).stdout
     assert ast.literal_eval(re.search(r"(?m)^read (.*)", printed)[1]) == (TEXTS, TEXTS, (TEXTS, 384))

@@ -34,11 +34,13 @@ from etcray.maps import (
     driver,
     encoding,
     files,
+    schemas,
 )
 from etcray.maps.inputs import Inputs
+from etcray.maps.records import Definition
 from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.maps import values
-from tests.maps.describing import described
+from tests.maps.describing import Box, described
 from tests.maps.values import SOURCES, VALUES
 
 pytestmark = pytest.mark.slow
@@ -148,29 +150,46 @@ def test_json_refuses_none_of_its_own_values(value):
 
 def through_files(results, codec, per_task=2):
     """The results that are not refused, by position, after the steps of tasks, commits and a merge."""
-    parts, layouts = [], []
+    parts, schema = [], schemas.NULL
     for start in range(0, len(results), per_task):
-        builder = columns.Builder(codec, {}, layouts)
+        builder = columns.Builder(codec, {}, schema)
         for index, result in enumerate(results[start : start + per_task], start):
             try:
-                builder.add(b"%010d" % index, result)
+                builder.add(b"%010d" % index, None, result)
             except CodecError as error:
                 if codec == "pickle" or 'use codec="pickle"' not in str(error):
                     raise
-        for rows in builder.take(has_keys=False):
-            columns.place(layouts, rows.layout)
-            parts.append(as_parquet(columns.unpacked(*columns.packed(rows))))
+        if rows := builder.take(has_keys=False):
+            parts.append(as_parquet(rows))
+            schema = rows.schema
+    if not parts:
+        return {}
+    rows = as_parquet(columns.Builder(codec, {}, schema).joined(parts))
     found = [
-        (int(item_id), result)
-        for rows in map(as_parquet, columns.joined(parts))
-        for item_id, result in columns.results_of(rows, lambda key, data: codecs.decode(data, codec, key))
+        (int(one), result) for one, result in columns.results_of(rows, encoding.Decoder(None, "j", codec))
     ]
     assert len(found) == len(dict(found))
     return dict(found)
 
 
 def as_parquet(rows):
-    return files._decoded(pyarrow.BufferReader(files._encoded(rows)))
+    return files.decoded(files.encoded(rows, Definition(function="f", codec="json", format=4), None))
+
+
+def is_same_data(value, read):
+    """Whether `read` is `value` after nothing but the conversions that the manual lists for files."""
+    if isinstance(value, Box | values.Point):
+        value = vars(value) if isinstance(value, Box) else value._asdict()
+    if isinstance(value, dict):
+        named = {
+            key if isinstance(key, str) else json.dumps(key, default=int): one for key, one in value.items()
+        }
+        return named.keys() <= read.keys() and all(is_same_data(named.get(key), read[key]) for key in read)
+    if isinstance(value, list | tuple) or getattr(value, "ndim", 0):
+        return len(value) == len(read) and all(map(is_same_data, value, read))
+    if value is None or read is None:
+        return read is None and (value is None or pandas.isna(value))
+    return value == read or (value != value and read != read)
 
 
 def is_same(value, read):
@@ -181,27 +200,19 @@ def is_same(value, read):
 @given(st.lists(VALUES | values.TYPED | values.records_of(VALUES | values.TYPED), min_size=1, max_size=5))
 def test_a_result_in_a_file_reads_back_or_is_refused_with_the_codec_that_works(results):
     for index, read in through_files(results, "json").items():
-        value = results[index]
-        is_record = type(value) is dict and type(read) is dict and list(value) == list(read)
-        pairs = zip(value.values(), read.values(), strict=True) if is_record else [(value, read)]
-        assert all(is_same(*pair) or is_documented_conversion(*pair) for pair in pairs)
+        assert is_same(results[index], read) or is_same_data(results[index], read)
     pickled = through_files(results, "pickle")
     assert all(is_same(value, pickled[index]) for index, value in enumerate(results))
 
 
 @settings(max_examples=150, deadline=None)
 @given(values.COLUMNS, st.booleans(), st.integers(1, 4))
-def test_values_of_one_type_are_not_converted_and_share_a_file(column, is_record, per_task):
+def test_values_of_one_type_are_not_converted(column, is_record, per_task):
     results = [{"a": one, "b.c": 1} for one in column] if is_record else column
     found = through_files(results, "json", per_task)
     assert [described(found[index]) for index in range(len(results))] == [
         described(copy.deepcopy(one)) for one in results
     ]
-    builder = columns.Builder("json", {})
-    for index, result in enumerate(results):
-        builder.add(b"%d" % index, result)
-    empty_shapes = {one.shape for one in column if isinstance(one, numpy.ndarray) and not one.size}
-    assert len(builder.take(has_keys=False)) == max(1, len(empty_shapes))
 
 
 def test_a_result_is_stored_as_it_was_when_its_call_returned(jobs, tmp_path):
@@ -260,6 +271,7 @@ def test_a_result_that_no_codec_reads_back_is_refused_without_naming_one(value, 
     assert "use codec" not in str(refusal.value)
 
 
+@pytest.mark.long(part="ray-libraries")
 def test_a_row_of_a_tensor_is_stored_without_its_batch():
     torch = pytest.importorskip("torch")
     batch = torch.arange(256 * 384.0).reshape(256, 384)

@@ -104,7 +104,7 @@ def _from_arrow(column: Any) -> list[Any]:
     elif _is_number(kind) or (is_list and _is_number(kind.value_type) and not present.flatten().null_count):
         values = iter(present.to_numpy(zero_copy_only=False))
     else:
-        values = map(_time, present.to_pylist())
+        values = map(dict if pa.types.is_map(kind) else _time, present.to_pylist())
     return [next(values) if is_valid else None for is_valid in array.is_valid().to_pylist()]
 
 

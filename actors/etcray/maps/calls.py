@@ -181,9 +181,9 @@ class Programs:
         `on_error="collect"`, that error takes the place of its result.
 
         Results stay until `delete_map`: in the store, encoded with `codec`, or with `storage`, a directory or
-        URL, in Parquet files (see `map_files`). At most `max_tasks` tasks are submitted at once;
-        `ray_options` are theirs, such as `{"num_gpus": 1}`. `client` commits as another user, or in another
-        store.
+        URL, in Parquet files, from which the job resumes also with a new store. At most `max_tasks` tasks are
+        submitted at once; `ray_options` are theirs, such as `{"num_gpus": 1}`. `client` commits as another
+        user, or in another store.
         """
         from etcray.maps.options import Options
 

@@ -21,7 +21,7 @@ from etcray.client import Client, EtcrayError, ExhaustedError, Put
 from etcray.client.core import steps
 from etcray.client.core.requests import Operation
 from etcray.client.generated.object_base import run
-from etcray.maps import causes, folders, jobs, outputs, records, task
+from etcray.maps import causes, folders, jobs, records, task
 from etcray.maps.arguments import Packer
 from etcray.maps.errors import MapError
 from etcray.maps.inputs import Inputs, Piece
@@ -47,14 +47,13 @@ PROGRESS_SECONDS: Final = 0.1
 def run_map(
     access: RayAccess, client: Client, function: Any, inputs: Inputs, name: str, options: Options
 ) -> Generator[Finished, None, None]:
-    if options.storage is not None:  # before a restart discards anything
-        folders.check(options.storage)
+    folder = "" if options.storage is None else folders.folder_in(options.storage, name)
     first = inputs.read()
     definition = jobs.define(function, inputs, options)
     try:
         with jobs.as_only_driver(client, name):
-            opened = jobs.OpenJob(client, name, definition, function, inputs, first, options)
-            output = outputs.open_output(client, opened, options)
+            opened = jobs.OpenJob(client, name, definition, function, inputs, first, options, folder)
+            output = (FileOutput if opened.writer else StoreOutput)(client, opened, options)
             settings = task.Settings(
                 client,
                 opened.job,
@@ -214,7 +213,9 @@ class _Run:
         piece, start = self._piece, self._offset
         self._offset = min(start + PIECE_ITEMS_MAX, len(piece.items))
         entries = [
-            Entry(piece.start + at, piece.id_at(at), piece.items[at], piece.argument_at(at))
+            Entry(
+                piece.start + at, piece.id_at(at), piece.items[at], piece.argument_at(at), piece.digest_at(at)
+            )
             for at in range(start, self._offset)
         ]
         self._waiting += entries if self._opened.is_new else (yield from self._output.look_up(entries))
@@ -235,7 +236,8 @@ class _Run:
             started = time.thread_time()
             tag = [batch, 0.0]
             items = [(one.id, one.argument or self._packer.pack(one.item)) for one in batch]
-            self._pool.submit(task.Work(items, self._task_bytes, self._output.layouts), tag)
+            digests = {} if self._output.schema is None else {one.id: one.digest for one in batch}
+            self._pool.submit(task.Work(items, self._task_bytes, self._output.schema, digests), tag)
             tag[1] = time.thread_time() - started
 
     def _resize(self, outcome: Outcome, submit_seconds_per_item: float) -> None:

@@ -1,301 +1,245 @@
-"""The Parquet files of a job with `storage`.
+"""The Parquet files of a job with `storage`, and where each result is in them. Part of format 4 of jobs.
 
-A file is committed by its key in the store, with all of its rows, and is never changed. Only the driver
-writes files, and it commits the rows of an item once. So the committed files hold each result exactly once.
+A file is never changed, and describes itself. Between its last row group and its footer, where Parquet's
+readers do not look, it has its `Head`, then for each row the item's id, the result's own type and the item's
+hash, and then the length and the checksum of both. The checksum of the whole file is in its name.
 
-To lose little in a crash, the driver commits small files often. It then replaces them by a large one, in one
-transaction. A file without a key is never read, and the next run removes it.
+If several files have a result for an item, the one with the last name counts. That is the newest file of the
+latest run, so a run that has been replaced cannot change what its successor has returned.
 """
 
 from __future__ import annotations
 
 import io
-import warnings
-from array import array
+import struct
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property, partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
 import pyarrow as pa
-from pyarrow import parquet
+from pyarrow import compute, parquet
 from zlib_ng import zlib_ng
 
-from etcray.client import Client, Delete, Put
-from etcray.client.core import steps
-from etcray.client.core.requests import Operation
-from etcray.client.generated.object_base import run
-from etcray.maps import columns, folders, records
-from etcray.maps.columns import Layout, Rows
+from etcray.maps import columns, folders
+from etcray.maps.columns import Rows
+from etcray.maps.encoding import Decoder
 from etcray.maps.errors import MapError
 from etcray.maps.folders import LostFileError
-from etcray.maps.records import File, Job
+from etcray.maps.records import FILES_FORMAT, Definition
+from etcray.maps.schemas import Type
 from etcray_storage.limits import MIB
 
-FILE_BYTES: Final = 32 * MIB
-"""A file with less data is small. Small files of one layout are merged when they have so much together."""
-SMALL_FILES_MAX: Final = 60
-"""Small files are also merged once there are this many. The keys of one merge must fit a transaction."""
-CACHE_BYTES_MAX: Final = 2 * FILE_BYTES
-"""The rows of small files that stay in memory until they are merged."""
 ROW_GROUP_BYTES: Final = 4 * MIB
 WINDOW_BYTES: Final = 128 * MIB
 """The rows in memory while results are read in order."""
+LISTINGS_MAX: Final = 100
 
-_LAYOUT_KEY: Final = b"etcray.layout"
+_END: Final = struct.Struct("<I4s")
+"""Parquet's: the footer's length, and a mark."""
+_TRAILER: Final = struct.Struct("<III")
+"""The lengths of the head and of the rows' part, and their checksum."""
 
-Decode = Callable[[bytes, bytes], Any]
+
+class Head(msgspec.Struct, frozen=True):
+    definition: Definition
+    count: int | None
+    """The number of items, if it was known and they have no keys."""
+    schema: Type
+    data_bytes: int
+    """The size of the rows in memory."""
+    classes: dict[str, bytes]
 
 
-def _encoded(rows: Rows) -> Any:
+class File(NamedTuple):
+    name: str
+    head: Head
+    ids: Any
+    digests: Any
+    load: Callable[[], Rows]
+    """Raises LostFileError."""
+
+
+def encoded(rows: Rows, definition: Definition, count: int | None) -> Any:
     """Encode rows outside Arrow's buffers, whose allocator would keep the memory of every intermediate
     size."""
-    table = rows.table.replace_schema_metadata({_LAYOUT_KEY: msgspec.json.encode(rows.layout)})
+    last = rows.table.num_columns - 2
+    table, own = rows.table.select(range(last)), rows.table.select([0, last, last + 1]).combine_chunks()
     sink, group_rows = io.BytesIO(), max(1, len(table) * ROW_GROUP_BYTES // max(table.nbytes, 1))
     scalars = [field.name for field in table.schema if not field.type.num_fields]
     parquet.write_table(table, sink, group_rows, use_dictionary=False, write_statistics=scalars)
+    sink.seek(-_END.size, io.SEEK_END)
+    start = sink.seek(-_END.unpack(sink.read())[0] - _END.size, io.SEEK_END)
+    footer = sink.read()
+    head = msgspec.json.encode(Head(definition, count, rows.schema, rows.table.nbytes, dict(rows.classes)))
+    block = head + columns.serialized(own, "zstd")
+    sink.seek(start)
+    sink.writelines([block, _TRAILER.pack(len(head), len(block) - len(head), zlib_ng.crc32(block)), footer])
     return pa.py_buffer(sink.getbuffer())
 
 
-def _decoded(source: Any, *, only_ids: bool = False) -> Rows:
-    file = parquet.ParquetFile(source)
-    layout = msgspec.json.decode((file.schema_arrow.metadata or {}).get(_LAYOUT_KEY, b""), type=Layout)
-    table = file.read(file.schema_arrow.names[:1] if only_ids else None, use_threads=False)
-    return Rows(layout, table.replace_schema_metadata())
+def _block(source: Any, damaged: LostFileError) -> tuple[Head, Any]:
+    def before(end: int, size: int) -> bytes:
+        if size > end:
+            raise damaged
+        return bytes(source.read_at(size, end - size))
+
+    end = source.size() - _END.size - _END.unpack(before(source.size(), _END.size))[0]
+    head_size, rows_size, crc32 = _TRAILER.unpack(before(end, _TRAILER.size))
+    block = before(end - _TRAILER.size, head_size + rows_size)
+    if not head_size or zlib_ng.crc32(block) != crc32:
+        raise damaged
+    if (found := msgspec.json.decode(block[:head_size])["definition"]["format"]) > FILES_FORMAT:
+        raise MapError(f"the file {damaged.name} has format {found}, which needs a newer etcray")
+    own = pa.ipc.open_stream(block[head_size:], options=pa.ipc.IpcReadOptions(use_threads=False)).read_all()
+    return msgspec.json.decode(block[:head_size], type=Head), own
 
 
-def _outline_crc32(layout: Layout, ids: Iterable[bytes]) -> int:
-    return zlib_ng.crc32(b"\0".join([msgspec.json.encode(layout), *ids]))
+def decoded(data: Any) -> Rows:
+    head, own = _block(pa.BufferReader(data), LostFileError("a file does not read back"))
+    table = parquet.ParquetFile(pa.BufferReader(data)).read(use_threads=False)
+    table = pa.table([*table.columns, *own.columns[1:]], [*table.column_names, *own.column_names[1:]])
+    return Rows(head.schema, table, head.classes)
 
 
-def load(name: str, file: File) -> Rows:
-    """Raises LostFileError."""
-    return _decoded(pa.BufferReader(folders.read(file.folder, name, file.crc32)))
+def _load(folder: str, name: str) -> Rows:
+    return decoded(folders.read(folder, name, int(name.removesuffix(".parquet")[-8:], 16)))
 
 
-class _Outline(NamedTuple):
-    layout: Layout
-    ids: list[bytes]
+def described(folder: str, name: str, source: Any) -> File:
+    """Reads only the file's end. Raises LostFileError."""
+    head, own = _block(source, folders.damaged(folder, name))
+    return File(name, head, own[0].combine_chunks(), own[2].combine_chunks(), partial(_load, folder, name))
 
 
-def _outline(name: str, file: File) -> _Outline:
-    """Reads only the first column, unless that fails. Raises LostFileError."""
-    try:
-        with folders.reading(file.folder, name) as source:
-            layout, table = _decoded(source, only_ids=True)
-        ids = columns.ids_of(table.column(0))
-        if _outline_crc32(layout, ids) == file.outline_crc32:
-            return _Outline(layout, ids)
-    except LostFileError:
-        raise
-    except (MapError, pa.ArrowException, TypeError, IndexError):
-        pass  # the checksum of the whole file tells damage from a failed request
-    layout, table = load(name, file)
-    return _Outline(layout, columns.ids_of(table.column(0)))
+class Listing(NamedTuple):
+    files: list[File]
+    """The last name comes first."""
+    lost: list[LostFileError]
+    unfinished: list[str]
+    """What interrupted writes have left."""
+
+
+def read_folder(folder: str, known: Mapping[str, File]) -> Listing:
+    """A listing may miss both sides of a merge, so it is repeated until it stays the same."""
+    read, sizes = dict(known), folders.listing(folder)
+    for _ in range(LISTINGS_MAX):
+        names = sorted((name for name in sizes if "/" not in name), reverse=True)
+        found = Listing([], [], [name for name in names if name.startswith(".") or not sizes[name]])
+        for name in (name for name in names if name not in found.unfinished):
+            try:
+                if name not in read:
+                    read[name] = folders.parsed(folder, name, partial(described, folder, name))
+                found.files.append(read[name])
+            except LostFileError as error:
+                found.lost.append(error)
+        if sizes == (sizes := folders.listing(folder)):
+            return found
+    raise MapError(f"the files in {folders.location(folder, '')} changed in {LISTINGS_MAX} listings")
 
 
 class Catalog:
-    """Finds results in some committed files. It holds their ids, and the file that it has read last."""
+    """Finds results in some files, of which an earlier one outranks a later one. It holds their ids, and the
+    file that it has read last."""
 
-    def __init__(self) -> None:
-        self.files: dict[str, File] = {}
-        self.outlines: dict[str, _Outline] = {}
-        self._names: list[str] = []
-        self._ids: list[bytes] = []
-        self._places = array("q")
-        """For each of the sorted ids: the position in `_names`, and in the low 32 bits the row."""
-        self._last: tuple[str, Rows] | None = None
+    def __init__(self, files: Iterable[File]) -> None:
+        self.files: Final = list(files)
+        self._starts = [0]
+        for file in self.files:
+            self._starts.append(self._starts[-1] + len(file.ids))
+        ids = pa.concat_arrays([file.ids for file in self.files] or [pa.array([], pa.int64())])
+        order = compute.sort_indices(ids)  # stable
+        ids = ids.take(order)
+        is_first = pa.concat_arrays([pa.array([True])[: len(ids)], compute.not_equal(ids[1:], ids[:-1])])
+        self.ids, self._order = ids.filter(is_first), order.filter(is_first)
+        self.repeated = ids.filter(compute.invert(is_first))
+        """The ids that several files have."""
+        self._last: tuple[File, Rows] | None = None
 
-    def update(self, files: Mapping[str, File]) -> list[LostFileError]:
-        """Use these files from now on, except the lost ones."""
-        known, self.outlines, lost = self.outlines, {}, []
-        for name, file in files.items():
-            try:
-                self.outlines[name] = known.get(name) or _outline(name, file)
-            except LostFileError as error:
-                lost.append(error)
-        self._names = list(self.outlines)
-        self.files = {name: files[name] for name in self._names}
-        ids: list[bytes] = []
-        places = array("q")
-        for number, outline in enumerate(self.outlines.values()):
-            ids += outline.ids
-            places.extend(range(number << 32, (number << 32) + len(outline.ids)))
-        order = sorted(range(len(ids)), key=ids.__getitem__)
-        self._ids, self._places = [ids[at] for at in order], array("q", map(places.__getitem__, order))
-        return lost
+    def __len__(self) -> int:
+        return len(self.ids)
 
-    def find(self, item_id: bytes) -> tuple[str, int] | None:
-        """The name of the file and the row."""
-        at = bisect_left(self._ids, item_id)
-        return self._place(at) if at < len(self._ids) and self._ids[at] == item_id else None
-
-    def _place(self, at: int) -> tuple[str, int]:
-        number, row = divmod(self._places[at], 1 << 32)
-        return self._names[number], row
-
-    def rows(self, name: str, positions: Sequence[int]) -> Rows:
-        """Raises LostFileError."""
-        if self._last is None or self._last[0] != name:
-            self._last = None  # free it first
-            self._last = name, load(name, self.files[name])
-        layout, table = self._last[1]
-        return Rows(layout, table.take(pa.array(positions, pa.int64())))
-
-    def in_order(self, after: bytes | None, decode: Decode) -> Iterator[tuple[bytes, Any]]:
-        """Yield the ids after `after`, with their results. Raises LostFileError."""
-        at = 0 if after is None else bisect_right(self._ids, after)
-        while at < len(self._ids):
-            names, wanted, size = [], defaultdict[str, list[int]](list), 0
-            while at < len(self._ids) and size < WINDOW_BYTES:
-                name, row = self._place(at)
-                names.append(name)
-                wanted[name].append(row)
-                at, size = at + 1, size + self.files[name].data_bytes // self.files[name].rows
-            results = {name: columns.results_of(self.rows(name, wanted[name]), decode) for name in wanted}
-            yield from (next(results[name]) for name in names)
-
-
-class _Small(NamedTuple):
-    file: File
-    layout: Layout
-    table: Any = None
-
-
-class Writer:
-    """Changes the committed files for one run. Use it from one thread at a time, and not after a commit has
-    failed, since that may still take effect."""
-
-    def __init__(self, client: Client, job: Job, folder: str) -> None:
-        self._client = client
-        self._job = job
-        self._folder = folder
-        self._revision = job.revision
-        """The revision of the last commit."""
-        self._small: dict[str, _Small] = {}
-        self._stored_classes: set[str] = set()
-
-    def _key(self, name: str) -> bytes:
-        return self._job.prefix + b"files/" + name.encode()
-
-    def _commit(self, *operations: Operation) -> None:
-        change = records.change_files(self._client._objects, self._job, self._revision, operations)
-        self._revision = run(self._client, change)
-
-    def _write(self, rows: Rows, old: Mapping[str, File], *others: Operation) -> tuple[str, File, Rows]:
-        """Commit a file in place of the `old` ones. New rows are returned as its bytes read back."""
-        data = _encoded(rows)
-        rows = rows if old else _decoded(pa.BufferReader(data))
-        outline = _outline_crc32(rows.layout, columns.ids_of(rows.table.column(0)))
-        file = File(self._folder, len(rows.table), rows.table.nbytes, zlib_ng.crc32(data), outline)
-        name = folders.write(self._folder, data)
-        deletes = [Delete(self._key(one)) for one in old]
-        try:
-            self._commit(Put(self._key(name), msgspec.json.encode(file)), *deletes, *others)
-        except MapError:  # the job is no longer this run's, and may have no next run that cleans up
-            if run(self._client, steps.get(self._client._objects, self._key(name))) is None:
-                folders.remove(self._folder, [name])
-            raise
-        _remove(old)
-        return name, file, rows
-
-    def _note(self, name: str, file: File, rows: Rows) -> Rows:
-        if file.data_bytes < FILE_BYTES:
-            cached = sum(one.file.data_bytes for one in self._small.values() if one.table is not None)
-            fits = cached + file.data_bytes <= CACHE_BYTES_MAX
-            self._small[name] = _Small(file, rows.layout, rows.table if fits else None)
-        return rows
-
-    def add(self, parts: Sequence[Rows], classes: Mapping[str, bytes], *others: Operation) -> list[Rows]:
-        """Commit new results, and the `others` with their first file. Returns the rows as they read back."""
-        new = {name: data for name, data in classes.items() if name not in self._stored_classes}
-        run(self._client, records.commit_classes(self._client._objects, self._job, new))
-        self._stored_classes.update(new)
-        return [
-            self._note(*self._write(rows, {}, *(() if at else others)))
-            for at, rows in enumerate(columns.joined(parts))
-        ]
-
-    def merge(self, earlier: Catalog | None = None) -> None:
-        """Merge this run's small files where there are enough. At the end of a run, pass the files of
-        `earlier` runs, and all small files are merged. Raises LostFileError."""
-        if earlier is not None:
-            for name, file in earlier.files.items():
-                if file.data_bytes < FILE_BYTES:
-                    self._small[name] = _Small(file, earlier.outlines[name].layout)
-        while names := self._next_group(is_last=earlier is not None):
-            old = {name: self._small[name].file for name in names}
-            (rows,) = columns.joined([self._take(name) for name in names])
-            self._note(*self._write(rows, old))
-
-    def _take(self, name: str) -> Rows:
-        file, layout, table = self._small.pop(name)
-        return load(name, file) if table is None else Rows(layout, table)
-
-    def _next_group(self, *, is_last: bool) -> list[str]:
-        layouts: list[Layout] = []
-        groups: defaultdict[int, dict[str, int]] = defaultdict(dict)
-        for name, small in self._small.items():
-            group = groups[columns.place(layouts, small.layout)]
-            group[name] = small.file.data_bytes
-            if len(group) == SMALL_FILES_MAX or sum(group.values()) >= FILE_BYTES:
-                return list(group)
-        return next((list(group) for group in groups.values() if is_last and len(group) > 1), [])
-
-    def forget(self, lost: Sequence[LostFileError]) -> None:
-        """Delete the keys of lost files, so that their items have no result."""
-        warn_of(self._job.name, lost)
-        self._delete_keys(error.name for error in lost)
-
-    def _delete_keys(self, names: Iterable[str]) -> None:
-        for some in steps.batches(names, len):
-            self._commit(*(Delete(self._key(name)) for name in some))
-
-    def discard_from(self, start: int, catalog: Catalog) -> None:
-        """Delete the catalog's results from this index on."""
-        first, kept, whole = records.index_id(start), {}, {}
-        for name, file in catalog.files.items():
-            earlier = [row for row, item_id in enumerate(catalog.outlines[name].ids) if item_id < first]
-            if not earlier:
-                whole[name] = file
-            elif len(earlier) == file.rows:
-                kept[name] = file
-            else:
-                try:
-                    rows = catalog.rows(name, earlier)
-                except LostFileError as error:
-                    self.forget([error])
-                    continue
-                new_name, new_file, _ = self._write(rows, {name: file})
-                kept[new_name] = new_file
-        self._delete_keys(whole)
-        _remove(whole)
-        self.forget(catalog.update(kept))
-
-    def clean_up(self) -> None:
-        """Remove the files that are not committed.
-
-        The folders are listed first. If the job is still this run's after that, no listed file can be
-        committed any more."""
-        context = self._client._objects
-        listed = {
-            one: folders.names_in(one) for one in run(self._client, records.folders(context, self._job))
-        }
-        files = run(self._client, records.read_files(context, self._job))
-        for folder, names in listed.items():
-            folders.remove(folder, (name for name in names if name not in files))
-
-
-def _remove(files: Mapping[str, File]) -> None:
-    for name, file in files.items():
-        folders.remove(file.folder, [name])
-
-
-def warn_of(job: str, lost: Sequence[LostFileError]) -> None:
-    if lost:
-        warnings.warn(
-            f"the job {job!r} has lost {len(lost):,} files, whose items will be computed again: {lost[0]}",
-            RuntimeWarning,
-            stacklevel=2,
+    @cached_property
+    def _index(self) -> tuple[Sequence[Any], Sequence[int], Callable[[bytes], Any]]:
+        """The ids and their places in a form that Python searches quickly, and what converts an id to it."""
+        if not len(self.ids):
+            return [], [], bytes
+        places = memoryview(self._order.buffers()[1]).cast("B").cast("Q")[self._order.offset :]
+        if not pa.types.is_integer(self.ids.type):
+            return columns.ids_of(self.ids), places, bytes
+        return (
+            memoryview(self.ids.buffers()[1]).cast("B").cast("q")[self.ids.offset :][: len(self)],
+            places,
+            int,
         )
+
+    def find(self, item_id: bytes) -> tuple[int, int] | None:
+        """The file's position in `files`, and the row."""
+        ids, _, convert = self._index
+        at = bisect_left(ids, wanted := convert(item_id))
+        return self._place(at) if at < len(ids) and ids[at] == wanted else None
+
+    def _place(self, at: int) -> tuple[int, int]:
+        place = self._index[1][at]
+        number = bisect_right(self._starts, place) - 1
+        return number, place - self._starts[number]
+
+    def digests(self, start: int, end: int) -> Iterator[tuple[int, bytes]]:
+        """The indexes in this range that have a result, each with the hash of its item."""
+        first, last = (bisect_left(self._index[0], index) for index in (start, end))
+        for at in range(first, last, columns.ROWS_PER_DECODE):
+            some = slice(at, min(at + columns.ROWS_PER_DECODE, last))
+            yield from zip(
+                self._index[0][some], self._digests.take(self._order[some]).to_pylist(), strict=True
+            )
+
+    @cached_property
+    def _digests(self) -> Any:
+        return pa.concat_arrays([file.digests for file in self.files])
+
+    def rows(self, number: int, positions: Sequence[int]) -> Rows:
+        """Raises LostFileError."""
+        if self._last is None or self._last[0] is not self.files[number]:
+            self._last = None  # free it first
+            self._last = self.files[number], self.files[number].load()
+        return self._last[1].take(positions)
+
+    def counting_rows(self, number: int) -> list[int]:
+        """The rows of a file that no other one outranks."""
+        ids = self.files[number].ids
+        if not len(self.repeated) or not compute.any(compute.is_in(ids, self.repeated)).as_py():
+            return list(range(len(ids)))
+        return [row for row, one in enumerate(columns.ids_of(ids)) if self.find(one) == (number, row)]
+
+    def in_order(self, after: bytes | None, decoder: Decoder) -> Iterator[tuple[bytes, Any]]:
+        """Yield the ids after `after`, with their results. Raises LostFileError."""
+        ids, _, convert = self._index
+        at = 0 if after is None else bisect_right(ids, convert(after))
+        while at < len(ids):
+            numbers, wanted, size = [], defaultdict[int, list[int]](list), 0
+            while at < len(ids) and size < WINDOW_BYTES:
+                number, row = self._place(at)
+                numbers.append(number)
+                wanted[number].append(row)
+                at, size = at + 1, size + self.files[number].head.data_bytes // len(self.files[number].ids)
+            results = {one: columns.results_of(self.rows(one, wanted[one]), decoder) for one in wanted}
+            yield from (next(results[number]) for number in numbers)
+
+    def without_repetitions(self) -> list[File]:
+        """Files that hold each result once. Those left out are what a merge has replaced, or what a replaced
+        run has written and never returned."""
+        chosen: list[File] = []
+        taken: set[Any] = set()
+        for file in self.files:
+            shared = file.ids.filter(compute.is_in(file.ids, self.repeated)).to_pylist()
+            if taken.isdisjoint(shared):
+                chosen.append(file)
+                taken.update(shared)
+        return chosen[::-1]
+
+
+def catalog_of(files: Sequence[File]) -> Catalog:
+    """The newest file says which job a folder holds."""
+    return Catalog(file for file in files if file.head.definition.id == files[0].head.definition.id)

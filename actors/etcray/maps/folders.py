@@ -1,122 +1,124 @@
 """A job's folder in `storage`, and the bytes of its files. All functions raise MapError.
 
-In an object store, every request stays below the prefix of `storage`, and no directory is created.
+    RUN-NUMBER-CRC32.parquet   results. RUN is the time at which a run began, and a random part
+    _runs/RUN                  empty: the run with the last name may write
+    _set_aside/FILE.bin        a file that is damaged, or that belongs to other code
+
+Readers of Parquet skip the last two. Nothing with another name is ever removed. In an object store, every
+request stays below the prefix of `storage`, and no directory is created.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
-import secrets
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-import msgspec
 from zlib_ng import zlib_ng
 
+from etcray.errors import OptionsError
 from etcray.maps.errors import MapError
+from etcray.support import job_paths
 from etcray_storage import urls
+
+T = TypeVar("T")
 
 FOLDERS_MAX: Final = 16
 """Folders whose file systems a process keeps open."""
-REFERENCE_MARK: Final = b"@"
-"""In format 2, the first byte of a result that is in a file of its own, and of no JSON text or pickle."""
+RUNS: Final = "_runs"
+SET_ASIDE: Final = "_set_aside"
+UNFINISHED: Final = ".unfinished"
 
-_FOLDER_NAME: Final = re.compile(r"etcray-map-[0-9a-f]{16}")
-_FILE_NAME: Final = re.compile(r"[0-9a-f]{32}\.(parquet|result)")
-_OBJECT_STORES: Final = ("s3", "gcs", "abfs")
+_RUN: Final = r"\d{13,}-[0-9a-f]{8}"
+_FILE: Final = rf"{_RUN}-\d{{7,}}-[0-9a-f]{{8}}\.parquet"
+_OWN_NAME: Final = re.compile(rf"{_FILE}|\.{_FILE}{UNFINISHED}|{RUNS}/{_RUN}|{SET_ASIDE}/{_FILE}\.bin")
+_OLDER_PATH: Final = re.compile(r".*/etcray-map-[0-9a-f]{16}/[0-9a-f]{32}\.(parquet|result)", re.DOTALL)
+"""The files of formats 2 and 3."""
 
 
 class LostFileError(MapError):
-    """A committed file is missing or damaged."""
+    """A file of results is missing or damaged."""
 
-    def __init__(self, message: str, folder: str = "", name: str = "") -> None:
+    def __init__(self, message: str, name: str = "") -> None:
         super().__init__(message)
-        self.folder, self.name = folder, name
+        self.name = name
 
 
-class _Reference(msgspec.Struct, frozen=True):
-    folder: str
-    file: str
-    crc32: int
+def folder_in(storage: str | os.PathLike[str], name: str) -> str:
+    """The path or URL of a job's own folder. It has the job's name, as far as that is safe in a URL."""
+    if not re.fullmatch(r"[A-Za-z0-9][\w.-]{0,99}(?<!\.)", name, re.ASCII):
+        readable = re.sub(r"[^A-Za-z0-9]+", "-", name)[:80].strip("-") or "job"
+        name = f"{readable}-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
+    if urls.scheme_of(place := os.fspath(storage)) not in ("", "file"):
+        if "://" not in place:
+            raise MapError(f"cannot use storage={urls.shown(place)!r}: pass a URL as a str, not as a Path")
+        with _using(place, "use storage="):
+            return urls.joined(place, name)
+    try:
+        return os.path.join(os.path.abspath(job_paths.persistent_path(place)), name)
+    except OptionsError as error:
+        raise MapError(f"cannot use storage={place!r}: {error}") from None
 
 
-def folder_in(storage: str | os.PathLike[str], job_id: str) -> str:
-    """The path or URL of a job's own folder."""
-    place = os.fspath(storage)
-    if "://" not in place and urls.scheme_of(place):
-        raise MapError(f"cannot use storage={urls.shown(place)!r}: pass a URL as a str, not as a Path")
-    base = place if "://" in place else os.path.abspath(os.path.expanduser(place))
-    name = f"etcray-map-{job_id}"
-    return urls.joined(base, name) if "://" in place else os.path.join(base, name)
+def storage_of(folder: str) -> str:
+    base, separator, options = folder.partition("?") if "://" in folder else (folder, "", "")
+    return (base.rpartition("/")[0] or "/") + separator + options
 
 
 @lru_cache(FOLDERS_MAX)
 def _opened(folder: str) -> tuple[Any, str]:
-    """The folder's file system and path. The name is checked, because it may come from the store."""
     from pyarrow import fs
 
     from etcray_storage.object_store import open_file_system
 
-    system, path = open_file_system(folder) if "://" in folder else (fs.LocalFileSystem(), folder)
-    if not _FOLDER_NAME.fullmatch(path.rpartition("/")[2]):
-        raise ValueError(f"{folder} is not the folder of a job")
-    return system, path
+    return open_file_system(folder) if "://" in folder else (fs.LocalFileSystem(), folder)
 
 
-def _file(folder: str, name: str) -> tuple[Any, str]:
-    if not _FILE_NAME.fullmatch(name):
-        raise ValueError(f"{name} is not a file of results")
-    system, path = _opened(folder)
-    return system, f"{path}/{name}"
+def _is_own(path: str, name: str) -> bool:
+    return bool(_OWN_NAME.fullmatch(name) or _OLDER_PATH.fullmatch(f"{path}/{name}"))
 
 
 @contextmanager
-def _using(folder: str, failure: str, advice: str = "") -> Iterator[None]:
-    """Raises MapError, without the secrets of the folder's URL."""
+def _using(folder: str, verb: str, name: str = "") -> Iterator[tuple[Any, str]]:
+    """Yields the file system, and the path of the folder or of its file. Errors lack the URL's secrets."""
     try:
-        yield
+        system, path = _opened(folder)
+        if name and not _is_own(path, name):  # it may come from the store
+            raise ValueError(f"{name} is not a file of results")
+        yield system, f"{path}/{name}" if name else path
     except (OSError, ValueError) as error:
-        raise MapError(f"{failure}: {urls.scrubbed(str(error), folder)}{advice}") from None
+        raise MapError(f"cannot {verb}{urls.shown(folder)}: {urls.scrubbed(str(error), folder)}") from None
 
 
 def location(folder: str, name: str) -> str:
     """A file's path, or its URL without options and credentials."""
-    with _using(folder, f"cannot use {urls.shown(folder)}"):
-        if urls.scheme_of(folder) in ("", "file"):
-            return _file(folder, name)[1]
+    if urls.scheme_of(folder) in ("", "file"):
+        return str(job_paths.local(folder) / name)
     base = urls.shown(folder).partition("?")[0]
     return re.sub(r"(?<=://)(\*\*\*|anonymous)@|:\*\*\*(?=@)", "", base) + "/" + name
 
 
-def check(storage: str | os.PathLike[str]) -> None:
-    """Make sure that files can be written there, before a job changes or computes anything."""
-    from etcray_storage.object_store import write_object
+def _entries(system: Any, path: str, below: str = "") -> dict[str, Any]:
+    from pyarrow import fs
 
-    folder = folder_in(storage, "0" * 16)
-    with _using(folder, f"cannot use storage={urls.shown(os.fspath(storage))!r}"):
-        system, path = _opened(folder)
-        if system.type_name not in _OBJECT_STORES:
-            system.create_dir(os.path.dirname(path))
-        probe = f"{os.path.dirname(path)}/.etcray-map-probe-{secrets.token_hex(8)}"
-        write_object(system, probe, [b"etcray"])
-    with suppress(OSError):  # a job that may not delete fails later, with the name of its file
-        system.delete_file(probe)
+    # Only a recursive listing shows all directories on GCS.
+    selector = fs.FileSelector(f"{path}/{below}" if below else path, allow_not_found=True, recursive=True)
+    return {one.path[len(path) + 1 :]: one for one in system.get_file_info(selector)}
 
 
-def create(folder: str) -> None:
-    with _using(folder, f"cannot create {urls.shown(folder)}"):
-        system, path = _opened(folder)
-        if system.type_name not in _OBJECT_STORES:
-            system.create_dir(path)
-            _sync(system, os.path.dirname(path))
+def listing(folder: str, below: str = "") -> dict[str, int]:
+    """The sizes of the files that jobs have written, by their paths in the folder."""
+    with _using(folder, "list ") as (system, path):
+        entries = _entries(system, path, below)
+    return {name: one.size for name, one in entries.items() if one.is_file and _is_own(path, name)}
 
 
-def _sync(system: Any, *paths: str) -> None:
-    """Sync local files. An object store needs no sync: a closed file is durable."""
-    for path in paths if system.type_name == "local" else ():
+def _sync(*paths: str) -> None:
+    for path in paths:
         descriptor = os.open(path, os.O_RDONLY)
         try:
             os.fsync(descriptor)
@@ -124,93 +126,75 @@ def _sync(system: Any, *paths: str) -> None:
             os.close(descriptor)
 
 
-def write(folder: str, data: Any) -> str:
-    """Write a durable file, and return its name. That is new, so no attempt can damage another's file."""
+def write(folder: str, name: str, data: Any) -> None:
+    """Write a new, durable file. In an object store, an interruption may leave it empty or truncated."""
     from etcray_storage.object_store import write_object
 
-    name = secrets.token_hex(16) + ".parquet"
-    with _using(folder, f"cannot write to {urls.shown(folder)}"):
-        system, path = _file(folder, name)
-        write_object(system, path, [data])
-        _sync(system, path, os.path.dirname(path))
-    return name
+    with _using(folder, "write to ", name) as (system, path):
+        if system.type_name != "local":
+            write_object(system, path, [data])
+            return
+        directory = os.path.dirname(path)
+        if "/" in name:
+            system.create_dir(directory)
+            _sync(os.path.dirname(directory), os.path.dirname(os.path.dirname(directory)))
+        temporary = path if "/" in name else f"{directory}/.{name}{UNFINISHED}"
+        write_object(system, temporary, [data])
+        _sync(temporary)
+        os.rename(temporary, path)
+        _sync(directory)
 
 
 def damaged(folder: str, name: str) -> LostFileError:
-    return LostFileError(f"{location(folder, name)} is damaged", folder, name)
+    return LostFileError(f"{location(folder, name)} is damaged", name)
 
 
-@contextmanager
-def reading(folder: str, name: str, *, is_whole: bool = False) -> Iterator[Any]:
-    """The file, open for random access. Raises LostFileError if it does not exist."""
+def parsed(folder: str, name: str, parse: Callable[[Any], T], *, is_whole: bool = False) -> T:
+    """Call `parse` with the file, open for random access. Raises LostFileError if it does not exist."""
     import pyarrow as pa
 
-    with _using(folder, f"cannot read {location(folder, name)}"):
-        system, path = _file(folder, name)
+    from etcray_storage.object_store import retried_read
+
+    def attempt() -> T:
+        # Arrow's random access to GCS sends requests while it holds the GIL.
+        if is_whole or system.type_name == "gcs":
+            with system.open_input_stream(path, compression=None) as stream:
+                return parse(pa.BufferReader(stream.read()))
+        with system.open_input_file(path) as file:
+            return parse(file)
+
+    with _using(folder, f"read {name} in ", name) as (system, path):
         try:
-            # Arrow's random access to GCS sends requests while it holds the GIL.
-            if is_whole or system.type_name == "gcs":
-                with system.open_input_stream(path, compression=None) as stream:
-                    yield pa.BufferReader(stream.read())
-            else:
-                with system.open_input_file(path) as file:
-                    yield file
+            return retried_read(attempt)
         except FileNotFoundError:
-            raise LostFileError(f"{location(folder, name)} is missing", folder, name) from None
+            raise LostFileError(f"{location(folder, name)} is missing", name) from None
 
 
-def read(folder: str, name: str, crc32: int) -> Any:
+def read(folder: str, name: str, crc32: int | None) -> Any:
     """The file as an Arrow buffer. Raises LostFileError."""
-    with reading(folder, name, is_whole=True) as file:
-        data = file.read_buffer()
-    if zlib_ng.crc32(data) != crc32:
+    data = parsed(folder, name, lambda file: file.read_buffer(), is_whole=True)
+    if crc32 is not None and zlib_ng.crc32(data) != crc32:
         raise damaged(folder, name)
     return data
 
 
-def read_reference(stored: bytes) -> bytes:
-    with _using("", "cannot read a result"):
-        reference = msgspec.json.decode(stored.removeprefix(REFERENCE_MARK), type=_Reference)
-    try:
-        return bytes(read(reference.folder, reference.file, reference.crc32))
-    except LostFileError as error:
-        error.add_note("Put the file back, or run the job with storage= to compute all lost results again.")
-        raise
-
-
-def _entries(folder: str) -> tuple[list[str], int]:
-    """The names of the files of results, and the number of all entries."""
-    from pyarrow import fs
-
-    system, path = _opened(folder)
-    # Only a recursive listing shows all directories on GCS.
-    entries = system.get_file_info(fs.FileSelector(path, allow_not_found=True, recursive=True))
-    files = (one.path[len(path) + 1 :] for one in entries if one.is_file)
-    return list(filter(_FILE_NAME.fullmatch, files)), len(entries)
-
-
-def names_in(folder: str) -> list[str]:
-    """The files that jobs have written, committed or not."""
-    with _using(folder, f"cannot list {urls.shown(folder)}"):
-        return _entries(folder)[0]
-
-
 def remove(folder: str, names: Iterable[str]) -> None:
-    with _using(folder, f"cannot remove files in {urls.shown(folder)}"):
-        for name in names:
-            system, path = _file(folder, name)
-            with suppress(FileNotFoundError):
-                system.delete_file(path)
+    for name in names:
+        with _using(folder, f"remove {name} in ", name) as (system, path), suppress(FileNotFoundError):
+            system.delete_file(path)
 
 
-def remove_all(folder: str, key: str) -> None:
-    """Remove the result files, and the folder if it holds nothing else. `key` is the one that names it."""
-    advice = f". Try again, or delete the key {key} to leave them"
-    with _using(folder, f"cannot remove the files in {urls.shown(folder)}", advice):
-        (system, path), (names, entries) = _opened(folder), _entries(folder)
-        for name in names:
-            with suppress(FileNotFoundError):
-                system.delete_file(f"{path}/{name}")
-    if len(names) == entries:
-        with suppress(OSError):  # it holds no data, and may be gone already
+def set_aside(folder: str, name: str) -> None:
+    """Move a file out of the readers' way, unless it is missing."""
+    with suppress(LostFileError):
+        write(folder, f"{SET_ASIDE}/{name}.bin", read(folder, name, None))
+        remove(folder, [name])
+
+
+def remove_all(folder: str) -> None:
+    """Remove what jobs have written, and the folder if it holds nothing else. A running job stops first."""
+    remove(folder, listing(folder, RUNS))
+    remove(folder, listing(folder))
+    with _using(folder, "remove ") as (system, path), suppress(OSError):  # it may be gone already
+        if _entries(system, path).keys() <= {RUNS, SET_ASIDE}:
             system.delete_dir(path)

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import json
 import operator
+import time
 from collections.abc import Callable, Collection, Iterable, Sized
 from dataclasses import dataclass, field
-from itertools import islice
 from typing import Any, Final
 
 from etcray.maps import fingerprints, records
 from etcray.maps.arguments import Argument, Packer
+from etcray.maps.fingerprints import ITEM_DIGEST_BYTES
 from etcray.maps.options import Key
 from etcray.maps.records import CHUNK_ITEMS
 
 KEY_BYTES_MAX: Final = 1_024
+READ_SECONDS_MAX: Final = 0.1
+"""A piece of a stream ends after so long, so that a slow source does not hold back the items it has given."""
 
 
 @dataclass(slots=True)
@@ -33,6 +36,9 @@ class Piece:
 
     def id_at(self, offset: int) -> bytes:
         return self.keys[offset] if self.keys else records.index_id(self.start + offset)
+
+    def digest_at(self, offset: int) -> bytes | None:
+        return self.digests[offset * ITEM_DIGEST_BYTES : (offset + 1) * ITEM_DIGEST_BYTES] or None
 
     def argument_at(self, offset: int) -> Argument | None:
         return self.arguments[offset] if self.arguments else None
@@ -64,8 +70,9 @@ class Inputs:
     def read(self, count: int = CHUNK_ITEMS) -> Piece:
         """Read about `count` items."""
         count += -count % CHUNK_ITEMS
-        piece, digests = Piece(self._position, [], is_last=False), bytearray()
-        for item in islice(self._items, count if self._is_stream else None):
+        piece, digests = Piece(self._position, [], is_last=True), bytearray()
+        deadline = time.monotonic() + READ_SECONDS_MAX
+        for item in self._items:
             piece.items.append(item)
             if self._key is None:
                 digests += self._hasher.digest(item)
@@ -73,8 +80,10 @@ class Inputs:
                 piece.keys.append(self._checked(self._key(item)))
             if self._may_change:
                 piece.arguments.append(self._packer.pack(item))
-        piece.digests, piece.is_last = bytes(digests), not self._is_stream or len(piece.items) < count
-        self._position = piece.end
+            if self._is_stream and (len(piece.items) == count or time.monotonic() >= deadline):
+                piece.is_last = False
+                break
+        piece.digests, self._position = bytes(digests), piece.end
         if piece.is_last:
             self.total = piece.end
         if self._key is not None:

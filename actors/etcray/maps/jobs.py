@@ -7,6 +7,7 @@ import secrets
 import socket
 import sys
 import threading
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -20,13 +21,16 @@ from etcray.client import Client, Delete, EtcrayError, ModRevision, Put
 from etcray.client.core import calls, steps
 from etcray.client.core.steps import Steps, Wait, when
 from etcray.client.generated.object_base import run
-from etcray.maps import fingerprints, format1, records, sources, space
+from etcray.maps import fingerprints, folders, format1, moving, records, sources, space
 from etcray.maps.errors import MapChangedError, MapError
+from etcray.maps.files import Catalog
 from etcray.maps.fingerprints import ITEM_DIGEST_BYTES
 from etcray.maps.inputs import Inputs, Piece
 from etcray.maps.options import Options
-from etcray.maps.records import Definition, Driver, Job
+from etcray.maps.records import CHUNK_BYTES, FILES_FORMAT, OLDER_FILES_FORMAT, Definition, Driver, Job
+from etcray.maps.writer import Writer
 from etcray.support.processes import process_lives, process_started
+from etcray_storage import urls
 
 T = TypeVar("T")
 
@@ -102,7 +106,8 @@ def define(function: Any, inputs: Inputs, options: Options) -> Definition:
 
 
 class OpenJob:
-    """Raises MapChangedError, before it has changed anything, if the stored job is another one."""
+    """Raises MapChangedError, before it has changed any result, if the stored job is another one. If the
+    job's folder has files, they say what the job is, whatever the store says."""
 
     def __init__(
         self,
@@ -113,30 +118,91 @@ class OpenJob:
         inputs: Inputs,
         first: Piece,
         options: Options,
+        folder: str,
     ) -> None:
         self._client = client
         self._on_change = options.on_change
-        prefix = records.prefix_of(name)
-        pair = self._run(steps.get(client._objects, prefix + b"job"))
+        context, prefix = client._objects, records.prefix_of(name)
+        pair = self._run(steps.get(context, prefix + b"job"))
         self.job = Job(name, pair.mod_revision if pair else 0)
-        self._count = records.decoded(self._run(steps.get(client._objects, prefix + b"count")), int)
-        self.is_new = pair is None
-        """Whether the store has no results of earlier runs."""
-        if pair is not None:
-            try:
-                wanted = self._adopt(records.decoded(pair, Definition), wanted, function, inputs, first)
-            except MapChangedError:
-                if options.on_change != "restart":
-                    raise
-                self.is_new = True
-        if self.is_new:
-            self._count = None
-        self.definition = wanted
-        self.job = self._run(records.define(client._objects, self.job, wanted, discards=self.is_new))
-        space.remove_folders(client, name, spared_id=wanted.id)
-        if pair is not None and self.is_new:
+        self._count = records.decoded(self._run(steps.get(context, prefix + b"count")), int)
+        self._chunk = b""
+        """The hashes of the items that precede the next piece in its chunk."""
+        self._differs_at = 0
+        stored = known = records.decoded(pair, Definition)
+        if stored and stored.format > FILES_FORMAT:
+            raise MapError(f"the job {name!r} has format {stored.format}, which needs a newer etcray")
+        if stored and stored.folder and not folder:
+            folder = folders.folder_in(folders.storage_of(stored.folder), name)
+        self.writer = Writer(folder, name) if folder else None
+        summary = self._run(records.summarize(context, name)) if folder else None
+        done = summary.done if summary else 0
+        self._catalog: Catalog | None = None
+        """The earlier results, if their items' hashes are in files."""
+        if self.writer and self.writer.catalog.files:
+            self._catalog, head = self.writer.catalog, self.writer.catalog.files[0].head
+            known, self._count = head.definition, head.count
+            if stored and stored.id != known.id and stored.format < FILES_FORMAT and done:
+                raise MapError(
+                    f"{urls.shown(folder)} has a job {name!r}, and the store has another one with {done:,} "
+                    f"results. To keep only the first, call delete_map({name!r}). Or pass another storage="
+                )
+        elif stored and stored.format == FILES_FORMAT:
+            self._catalog = moving.catalog_in(stored.folder, stored)
+        self.is_new = pair is None and known is None
+        """Whether there are no results of earlier runs."""
+        try:
+            wanted = wanted if self.is_new else self._adopt(known, wanted, function, inputs, first)
+        except MapChangedError:
+            if options.on_change != "restart":
+                raise
+            self.is_new = True
+        self.definition, self._count = wanted, None if self.is_new else self._count
+        goes_on = bool(stored and known and stored.id == known.id and not self.is_new)
+        if self.writer:
+            self._open_folder(self.writer, stored if goes_on else None, done if goes_on else 0)
+        self.job = self._run(records.define(context, self.job, self.definition, discards=not goes_on))
+        older = [] if self.writer else [b"folders/" + wanted.id.encode()]
+        space.remove_folders(client, name, [records.CURRENT_FOLDER, *older])
+        if pair and (self.is_new or (self.writer and stored and stored.format < OLDER_FILES_FORMAT)):
             space.reclaim(client, name, compact=None)
         self.admit(first)
+
+    def _open_folder(self, writer: Writer, stored: Definition | None, done: int) -> None:
+        """Bring the job's results into its folder. By the store, where it is `stored`, it has `done`."""
+        context, name, here = self._client._objects, self.job.name, urls.shown(writer.folder)
+        writer.describe(self.definition, self._count)
+        if not writer.files and folders.listing(outer := folders.storage_of(writer.folder), folders.RUNS):
+            raise MapError(f"storage={urls.shown(outer)!r} is the folder of a job: pass its parent")
+        if self.is_new and writer.files:
+            writer.discard_all()
+        writer.settle()
+        if stored and stored.format < FILES_FORMAT:  # first stop the tasks of earlier runs
+            older = replace(self.definition, format=max(stored.format, 2), folder=stored.folder)
+            self.job = self._run(records.define(context, self.job, older, discards=False))
+            moving.from_older_format(self._client, self.job, older, writer, older.codec)
+            writer.settle()
+        elif stored and stored.folder != writer.folder:
+            source = Catalog([]) if writer.files else self._catalog
+            with suppress(MapError):  # an interrupted copy goes on, if its source is in reach
+                if writer.files and not _code_change(stored, self.definition):
+                    source = moving.catalog_in(stored.folder, stored)
+            if source and (copied := moving.from_other_folder(source, writer)):
+                _warn(
+                    f"{copied:,} results of the job {name!r} were copied to {here}. You can delete "
+                    f"{urls.shown(stored.folder)}"
+                )
+                writer.settle()
+        if stored and (lost := done - len(writer.catalog)) > 0:
+            if self._on_change == "error" and (not writer.files or stored.format < OLDER_FILES_FORMAT):
+                raise MapError(  # the files may only be out of reach
+                    f"the files with {lost:,} results of the job {name!r} are missing in "
+                    f"{urls.shown(stored.folder or here)}. If they have moved, pass their new storage=. Or "
+                    'pass on_change="keep" to compute them again'
+                )
+            _warn(f"the job {name!r} has lost {lost:,} results, which will be computed again")
+            self._run(records.write(context, self.job, Delete(self.job.prefix + b"folders/", prefix=True)))
+        self.definition = replace(self.definition, format=FILES_FORMAT, folder=writer.folder)
 
     def _run(self, protocol: Steps[T]) -> T:
         return run(self._client, protocol)
@@ -152,8 +218,6 @@ class OpenJob:
         job = f"the job {self.job.name!r}"
         if stored is None:
             raise self._changed(f"{self.job.prefix.decode()}job is not a job definition")
-        if stored.format > records.FILES_FORMAT:
-            raise MapError(f"{job} has format {stored.format}, which needs a newer etcray")
         if stored.has_keys != wanted.has_keys:
             raise self._changed(f"{job} was started {'with' if stored.has_keys else 'without'} key=")
         if stored.codec != wanted.codec and (wanted.codec != "pickle" or self._on_change != "keep"):
@@ -169,7 +233,7 @@ class OpenJob:
             if format1.fingerprint(function) == stored.function_hash:
                 stored = replace(wanted, format=1)
         elif not wanted.has_keys:
-            self._compare(first)
+            self._compare(first, self._catalog)
         if self._on_change != "keep" and (change := _code_change(stored, wanted)):
             advice = 'Pass on_change="keep" to compute only the missing results'
             if wanted.version is None:
@@ -185,11 +249,6 @@ class OpenJob:
         classes = {**stored.item_classes, **wanted.item_classes}
         return replace(wanted, format=stored.format, id=stored.id, folder=stored.folder, item_classes=classes)
 
-    def use_files(self, folder: str) -> None:
-        """Convert the job to format 3. This deletes its results in the store."""
-        self.definition = replace(self.definition, format=records.FILES_FORMAT, folder=folder)
-        self.job = self._run(records.define(self._client._objects, self.job, self.definition, discards=False))
-
     def _other_items(self, how: str, advice: str = "") -> MapChangedError:
         advice = advice or "To add, remove or reorder items, start a job with key="
         return self._changed(f"the job {self.job.name!r} was started with other items ({how})", advice)
@@ -197,38 +256,65 @@ class OpenJob:
     def _check_count(self, end: int, *, is_last: bool) -> None:
         count = self._count
         if self._on_change != "keep" and count is not None and (end > count or (is_last and end < count)):
+            self._differs_at = min(count, end)
             how = f"{count:,} then, {'' if is_last else 'at least '}{end:,} now"
             raise self._other_items(how, 'Pass on_change="keep" to keep the results of the common items')
 
-    def _compare(self, piece: Piece) -> int:
-        """Returns how many bytes of the piece's hashes are stored."""
-        stored = self._run(records.read_digests(self._client._objects, self.job, piece.start, piece.end))
-        size = min(len(stored), len(piece.digests))
-        if stored[:size] != piece.digests[:size]:
-            offset = next(at for at in range(size) if stored[at] != piece.digests[at]) // ITEM_DIGEST_BYTES
-            raise self._other_items(f"item {piece.start + offset} differs: {piece.items[offset]!r:.80}")
+    def _compare(self, piece: Piece, catalog: Catalog | None) -> int:
+        """Returns how many bytes of hashes the store has, from the start of the piece's chunk."""
+        stored, size = b"", ITEM_DIGEST_BYTES
+        if catalog is not None:
+            pairs = catalog.digests(piece.start, piece.end)
+        else:
+            start = piece.start - len(self._chunk) // size
+            stored = self._run(records.read_digests(self._client._objects, self.job, start, piece.end))
+            own = stored[len(self._chunk) :][: len(piece.digests)]
+            offsets = range(0, 0 if piece.digests.startswith(own) else len(own), size)
+            pairs = ((piece.start + at // size, own[at : at + size]) for at in offsets)
+        for index, digest in pairs:
+            if digest != piece.digest_at(index - piece.start):
+                self._differs_at = index
+                raise self._other_items(f"item {index} differs: {piece.items[index - piece.start]!r:.80}")
         self._check_count(piece.end, is_last=piece.is_last)
         return len(stored)
 
-    def admit(self, piece: Piece, discard_from: Callable[[int], None] = lambda _: None) -> None:
+    def admit(self, piece: Piece, discard_from: Callable[[int], None] | None = None) -> None:
         """Check and record the next items, before any of them runs. `discard_from(index)` deletes results
         that are not in the store."""
         context, key = self._client._objects, self.job.prefix + b"count"
         if not self.definition.has_keys:
+            digests, start = self._chunk + piece.digests, piece.start - len(self._chunk) // ITEM_DIGEST_BYTES
             try:
-                stored = 0 if self.is_new else self._compare(piece)
+                stored = (
+                    0 if self.is_new else self._compare(piece, self.writer.catalog if self.writer else None)
+                )
             except MapChangedError:
                 if self._on_change != "restart":
                     raise
-                discard_from(piece.start)
-                self._run(records.discard_from(context, self.job, piece.start))
-                self.is_new, stored = True, 0
-            self._run(records.write_digests(context, self.job, piece.start, piece.digests, stored))
-        if piece.is_last and piece.end != self._count:
-            self._run(records.write(context, self.job, Put(key, b"%d" % piece.end)))
-        elif self._count is not None and (self.is_new or piece.end > self._count) and not piece.is_last:
-            self._run(records.write(context, self.job, Delete(key)))
-            self._count = None
+                stored = (self._differs_at - start) * ITEM_DIGEST_BYTES
+                kept = b"" if self.writer else digests[stored - stored % CHUNK_BYTES : stored]
+                self._count = None
+                self._run(records.write(context, self.job, Delete(key)))
+                if self.writer:
+                    self.writer.describe(self.definition, None)
+                    (discard_from or self.writer.discard_from)(self._differs_at)
+                self._run(records.discard_from(context, self.job, self._differs_at, kept))
+            if not self.writer:
+                self._run(records.write_digests(context, self.job, start, digests, stored))
+            self._chunk = digests[len(digests) - len(digests) % CHUNK_BYTES :]
+        if piece.is_last or (self._count is not None and piece.end > self._count):
+            self._count = piece.end if piece.is_last else None
+            self._run(
+                records.write(
+                    context, self.job, Put(key, b"%d" % piece.end) if piece.is_last else Delete(key)
+                )
+            )
+        if self.writer:
+            self.writer.describe(self.definition, self._count)
+
+
+def _warn(text: str) -> None:
+    warnings.warn(text, RuntimeWarning, stacklevel=2)
 
 
 def _code_change(stored: Definition, wanted: Definition) -> str:

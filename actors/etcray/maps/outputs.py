@@ -7,7 +7,6 @@ commits them (`FileOutput`).
 from __future__ import annotations
 
 import time
-import zlib
 from collections import defaultdict
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -15,20 +14,22 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from etcray.client import Client, EtcrayError, Put, Range
+import msgspec
+import pyarrow as pa
+
+from etcray.client import Client, Delete, EtcrayError, Put
 from etcray.client.core import steps
+from etcray.client.core.requests import Operation
 from etcray.client.generated.object_base import run
-from etcray.client.values import prefix_end
-from etcray.maps import columns, files, folders, records, space
+from etcray.maps import columns, records, schemas, space
 from etcray.maps.arguments import Argument
 from etcray.maps.encoding import Decoder
 from etcray.maps.errors import MapError
 from etcray.maps.folders import LostFileError
 from etcray.maps.jobs import OpenJob
 from etcray.maps.options import Options
-from etcray.maps.records import FILES_FORMAT, Timing
+from etcray.maps.records import FileRecord, Timing
 from etcray.maps.task import COMMIT_SECONDS, Outcome
-from etcray_storage import urls
 from etcray_storage.limits import MIB
 
 TASK_BYTES_MAX: Final = 8 * MIB
@@ -49,6 +50,7 @@ class Entry:
     item: Any = field(compare=False)
     argument: Argument | None = field(compare=False)
     """The serialized item; None if the item cannot change, and is serialized when it is sent."""
+    digest: bytes | None = field(compare=False)
     failures: int = field(default=0, compare=False)
 
 
@@ -56,69 +58,8 @@ Missing = Generator[Finished, None, list[Entry]]
 """Yields results, and returns the entries that have to be computed."""
 
 
-def open_output(client: Client, opened: OpenJob, options: Options) -> StoreOutput | FileOutput:
-    """Open the job's output. With `storage`, the job is permanently converted to format 3."""
-    job, definition = opened.job, opened.definition
-    folder = (
-        definition.folder if options.storage is None else folders.folder_in(options.storage, definition.id)
-    )
-    if not folder:
-        return StoreOutput(client, opened, options)
-    if folder != definition.folder:
-        key = job.prefix + b"folders/%s-%08x" % (definition.id.encode(), zlib.crc32(folder.encode()))
-        run(client, records.write(client._objects, job, Put(key, folder)))
-        folders.create(folder)
-        has_moved = definition.format != FILES_FORMAT and _copy_to_files(client, opened, folder, options)
-        opened.use_files(folder)
-        if has_moved:
-            space.reclaim(client, job.name, compact=None)
-    return FileOutput(client, opened, options)
-
-
-def _copy_to_files(client: Client, opened: OpenJob, folder: str, options: Options) -> bool:
-    """Copy the results in the store to files, which count once the job has format 3. False if none."""
-    job, classes, lost = opened.job, dict[str, bytes](), list[LostFileError]()
-    writer, builder = files.Writer(client, job, folder), columns.Builder(options.codec, classes)
-    decoder, size, has_any = Decoder(client, job.name, options.codec), 0, False
-    for item_id, data in _in_store(client, job):
-        try:
-            size += builder.add(item_id, decoder.decode(item_id, data))
-        except LostFileError as error:
-            lost.append(error)
-        has_any = True
-        if size >= TASK_BYTES_MAX:
-            writer.add(builder.take(has_keys=opened.definition.has_keys), classes)
-            writer.merge()
-            size = 0
-    _check_folders(job.name, lost, options)
-    writer.add(builder.take(has_keys=opened.definition.has_keys), classes)
-    files.warn_of(job.name, lost)
-    return has_any
-
-
-def _in_store(client: Client, job: records.Job) -> Iterator[tuple[bytes, bytes]]:
-    start = folder = job.prefix + b"results/"
-    while True:
-        wanted = Range(start, prefix_end(folder), limit=steps.BATCH_ITEMS_MAX)
-        (page,) = run(client, records.read(client._objects, job, wanted))
-        yield from ((pair.key[len(folder) :], pair.value) for pair in page)
-        if not page.more:
-            return
-        start = page.kvs[-1].key + b"\0"
-
-
-def _check_folders(name: str, lost: Iterable[LostFileError], options: Options) -> None:
-    """A folder without any file may only be out of reach, so its results are not given up unasked."""
-    for folder in {error.folder for error in lost} if options.on_change == "error" else ():
-        if not folders.names_in(folder):
-            raise MapError(
-                f"all files of the job {name!r} in {urls.shown(folder)} are missing. Put the folder back, or "
-                'pass on_change="keep" to compute their results again'
-            )
-
-
 class StoreOutput:
-    layouts: Final = None
+    schema: Final = None
     holds_entries: Final = False
 
     def __init__(self, client: Client, opened: OpenJob, options: Options) -> None:
@@ -193,24 +134,19 @@ class FileOutput:
     """A thread writes and merges the files, so that the driver keeps the workers busy meanwhile."""
 
     def __init__(self, client: Client, opened: OpenJob, options: Options) -> None:
-        self._job = opened.job
-        self._decode = Decoder(client, opened.job.name, options.codec).decode
-        self._writer = files.Writer(client, opened.job, opened.definition.folder)
-        self._catalog = files.Catalog()
-        """The files of earlier runs."""
-        lost = self._catalog.update(run(client, records.read_files(client._objects, opened.job)))
-        _check_folders(opened.job.name, lost, options)
-        folders.create(opened.definition.folder)
-        self._writer.forget(lost)
-        self._writer.clean_up()
-        self.layouts: list[columns.Layout] = []
-        for outline in self._catalog.outlines.values():
-            columns.place(self.layouts, outline.layout)
-        self._classes: dict[str, bytes] = {}
+        assert opened.writer is not None
+        self._client, self._job, self._writer = client, opened.job, opened.writer
+        self._decoder = Decoder(client, opened.job.name, options.codec)
+        self._fallback = options.codec if options.codec == "pickle" else None
+        self.schema = self._writer.schema
+        self._reported = run(client, records.read_files(client._objects, opened.job))
+        self._revision = opened.job.revision
+        """The revision of the last report."""
+        self._report()
         self._found, self._computed, self._writing = _Held(), _Held(), _Held()
         self._read_seconds = 0.0
         self._thread = ThreadPoolExecutor(1, "etcray-map-files")
-        self._written: Future[list[columns.Rows]] | None = None
+        self._written: Future[columns.Rows] | None = None
         self._merged: Future[None] | None = None
         """Ends after `_written`, and fails if that does."""
 
@@ -225,23 +161,25 @@ class FileOutput:
         """Hold the entries that have a result, so that a file is read once for many of them, in any order."""
         missing = []
         for entry in entries:
-            if self._catalog.find(entry.id) is None:
+            if self._writer.catalog.find(entry.id) is None:
                 missing.append(entry)
             else:
                 self._found.add(entry)
         return missing + ((yield from self._read()) if self._found.is_full else [])
 
     def accept(self, batch: Sequence[Entry], outcome: Outcome) -> None:
+        if (rows := outcome.rows) is None:
+            return
+        try:
+            self.schema = schemas.widened(self.schema, rows.schema, self._fallback)
+        except schemas.MisfitError:  # another task was first; the next one refuses only the items at fault
+            return
         entries, held = {entry.id: entry for entry in batch}, self._computed
-        for layout, data in outcome.tables:
-            rows = columns.unpacked(layout, data)
-            columns.place(self.layouts, layout)
-            held.parts.append(rows)
-            held.size += len(data)
-            for item_id in columns.ids_of(rows.table.column(0)):
-                held.add(entries[item_id])
+        held.parts.append(rows._replace(table=pa.ipc.open_stream(rows.table).read_all()))
+        held.size += len(rows.table)
         held.timing.add(outcome.timing)
-        self._classes.update(outcome.classes)
+        for item_id in columns.ids_of(held.parts[-1].table[0]):
+            held.add(entries[item_id])
 
     def end_batch(self, batch: Sequence[Entry]) -> Missing:
         yield from ()
@@ -250,30 +188,50 @@ class FileOutput:
     def advance(self, *, is_last: bool) -> Missing:
         """Start the next commit if it is due, and yield what is committed."""
         must_wait = is_last or self._computed.is_full
-        done, parts = _Held(), []
+        done, rows = _Held(), None
         if self._written is not None and (must_wait or self._written.done()):
-            done, parts = self._writing, self._written.result()
+            done, rows = self._writing, self._written.result()
             self._writing, self._written = _Held(), None
         is_due = self._computed.entries and (is_last or self._computed.is_due(COMMIT_SECONDS))
         if is_due and self._written is None and (must_wait or self._merged is None or self._merged.done()):
             self._wait()
             held, self._computed = self._computed, _Held()
             self._writing = _Held(held.entries)
-            self._written = self._thread.submit(self._commit, held, dict(self._classes))
+            self._written = self._thread.submit(self._commit, held)
             self._merged = self._thread.submit(self._merge, self._written)
-        for rows in parts:
+        if rows is not None:
             yield from self._results(rows, done)
         if self._found.entries and (is_last or self._found.is_due(max(COMMIT_SECONDS, self._read_seconds))):
             return (yield from self._read())
         return []
 
-    def _commit(self, held: _Held, classes: dict[str, bytes]) -> list[columns.Rows]:
-        timing = records.timing_put(self._job, next(iter(held.entries)), held.timing)
-        return self._writer.add(held.parts, classes, timing)
+    def _commit(self, held: _Held) -> columns.Rows:
+        rows = self._writer.add(held.parts)
+        self._report(records.timing_put(self._job, next(iter(held.entries)), held.timing))
+        return rows
 
     def _merge(self, written: Future[Any]) -> None:
         written.result()
         self._writer.merge()
+        self._report()
+
+    def _report(self, *others: Operation) -> None:
+        """Make the keys `files/` show the folder. Deletions go first, so that no result counts twice."""
+        prefix, before = self._job.prefix + b"files/", self._reported
+        now = {
+            name: FileRecord(self._writer.folder, len(file.ids)) for name, file in self._writer.files.items()
+        }
+        changes: list[Operation] = [Delete(prefix + name.encode()) for name in before.keys() - now.keys()]
+        changes += (
+            Put(prefix + name.encode(), msgspec.json.encode(one))
+            for name, one in now.items()
+            if one != before.get(name)
+        )
+        for some in steps.batches([*changes, *others], lambda _: len(self._writer.folder)):
+            self._revision = run(
+                self._client, records.change_files(self._client._objects, self._job, self._revision, some)
+            )
+        self._reported = now
 
     def _wait(self) -> None:
         """Wait until the calling thread may use the writer. Raises what the writer has raised."""
@@ -281,44 +239,39 @@ class FileOutput:
             self._merged.result()
 
     def _results(self, rows: columns.Rows, held: _Held) -> Iterator[Finished]:
-        for item_id, result in columns.results_of(rows, self._decode):
+        for item_id, result in columns.results_of(rows, self._decoder):
             entry = held.entries.pop(item_id)
             yield entry.index, entry.item, result
 
     def _read(self) -> Missing:
         held, self._found, self._read_seconds = self._found, _Held(), 0.0
-        wanted: defaultdict[str, list[int]] = defaultdict(list)
-        for name, row in filter(None, map(self._catalog.find, held.entries)):
-            wanted[name].append(row)
-        for name, positions in wanted.items():
-            started = time.monotonic()
-            try:
-                rows = self._catalog.rows(name, positions)
-            except LostFileError as error:
-                self._forget(error)
-                continue
-            self._read_seconds += time.monotonic() - started
-            yield from self._results(rows, held)
+        while found := list(filter(None, map(self._writer.catalog.find, held.entries))):
+            wanted: defaultdict[int, list[int]] = defaultdict(list)
+            for number, row in found:
+                wanted[number].append(row)
+            for number, positions in wanted.items():
+                started = time.monotonic()
+                try:
+                    rows = self._writer.catalog.rows(number, positions)
+                except LostFileError as error:  # its results may be in another file now
+                    self._wait()
+                    self._writer.settle(error)
+                    self._report()
+                    break
+                self._read_seconds += time.monotonic() - started
+                yield from self._results(rows, held)
         return list(held.entries.values())
-
-    def _forget(self, error: LostFileError) -> None:
-        self._wait()
-        self._writer.forget([error])
-        self._catalog.update({name: file for name, file in self._catalog.files.items() if name != error.name})
 
     def discard_from(self, start: int) -> None:
         self._wait()
-        self._writer.discard_from(start, self._catalog)
+        self._writer.discard_from(start)
+        self._report()
 
     def finish(self) -> None:
         """Complete the output, after all results were committed and yielded."""
         self._wait()
-        try:
-            self._writer.merge(self._catalog)
-        except LostFileError as error:
-            self._writer.forget([error])
-            raise MapError(f"{error}: the same call computes its results again") from None
-        self._writer.clean_up()
+        self._writer.finish()
+        self._report()
 
     def close(self) -> None:
         """Commit what is computed, if the run ends early. An error here would hide why it does."""
@@ -326,4 +279,4 @@ class FileOutput:
         if self._computed.entries:
             with suppress(MapError, EtcrayError):
                 self._wait()
-                self._commit(self._computed, self._classes)
+                self._commit(self._computed)

@@ -1,20 +1,21 @@
 # etcray: pure
-"""The keys of a job, below /etcray/maps/NAME/. A job of format 2 has its results in the store, and one of
-format 3 in files. Format 1 had only the first three keys.
+"""The keys of a job, below /etcray/maps/NAME/. A job of format 2 has its results in the store. One of format
+4 has them in a folder, and its keys only show its progress. Format 1 had only the first three keys, and in
+format 3 the keys `files/` said which files count.
 
 job          the `Definition`. Each run writes it, and its mod revision fences the tasks of earlier runs
 results/ID   one result, never overwritten. ID is the item's key, or its index with ten digits
 failure      why the last run stopped
 errors/ID    why an item failed in the last run
-items/INDEX  without `key=`: the hashes of the 100 items from INDEX on, written before their results
+items/INDEX  format 2 without `key=`: the hashes of the 100 items from INDEX on, before their results
 discarded    the index from which a stream of items was last restarted
 count        the number of items, once it is known
 timings/ID   the duration of the items of one commit, which begins with that item
 run          the `RunStats` of the last run
 driver       the `Driver` that is running the job, on its lease
 classes/ID   a class that pickled results refer to
-folders/ID   the path or URL of a folder in `storage`, written before its files
-files/NAME   format 3, in place of `results/`: a committed `File`
+folders/ID   the path or URL of a folder that is deleted with the job
+files/NAME   format 4, in place of `results/`: a `FileRecord`
 committed    written with each change of `files/`
 """
 
@@ -26,7 +27,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from etcray.client.compare import Condition, CreateRevision, ModRevision
+from etcray.client.compare import Condition, CreateRevision, ModRevision, Value
 from etcray.client.core import steps
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range
 from etcray.client.core.steps import Context, Steps, as_range, when
@@ -39,7 +40,9 @@ T = TypeVar("T")
 
 MAPS: Final = b"/etcray/maps/"
 STORE_FORMAT: Final = 2
-FILES_FORMAT: Final = 3
+OLDER_FILES_FORMAT: Final = 3
+FILES_FORMAT: Final = 4
+CURRENT_FOLDER: Final = b"folders/current"
 CHUNK_ITEMS: Final = 100
 CHUNK_BYTES: Final = CHUNK_ITEMS * 8
 CHUNKS_PER_READ: Final = 1_000
@@ -64,17 +67,14 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     items_hash: str = ""
     """Only format 1 uses this and `items`."""
     folder: str = ""
-    """The folder for new files, in format 3."""
+    """From format 3 on. A file does not name its own folder, so that it can move."""
 
 
-class File(msgspec.Struct, frozen=True):
+class FileRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     folder: str
     rows: int
-    data_bytes: int
-    """The size of the file's rows in memory."""
-    crc32: int
-    outline_crc32: int
-    """The checksum of the file's layout and ids, which are read without the rest."""
+    crc32: int = 0
+    """Only format 3 uses this."""
 
 
 class Driver(msgspec.Struct, frozen=True):
@@ -125,8 +125,9 @@ class Job(msgspec.Struct, frozen=True):
     def is_current(self) -> Condition:
         return ModRevision(self.prefix + b"job") == self.revision
 
-    def replaced(self) -> MapError:
-        return MapError(f"the job {self.name!r} was deleted or redefined, or another run has taken it over")
+
+def replaced(name: str) -> MapError:
+    return MapError(f"the job {name!r} was deleted or redefined, or another run has taken it over")
 
 
 def prefix_of(name: str) -> bytes:
@@ -148,32 +149,39 @@ def decoded(pair: KeyValue | None, kind: type[T]) -> T | None:
 def write(context: Context, job: Job, *operations: Operation) -> Steps[None]:
     """Commit idempotent operations. Raises MapError if the job no longer belongs to this run."""
     if not (yield from steps.commit(context, when(job.is_current).then(*operations)))[0].succeeded:
-        raise job.replaced()
+        raise replaced(job.name)
 
 
 def read(context: Context, job: Job, *ranges: Range) -> Steps[list[RangeResult]]:
     answer, _ = yield from steps.commit(context, when(job.is_current).then(*ranges))
     if not answer.succeeded:
-        raise job.replaced()
+        raise replaced(job.name)
     return [as_range(response) for response in answer.responses]
 
 
 def define(context: Context, before: Job, definition: Definition, *, discards: bool) -> Steps[Job]:
     """Begin a run, or change its format. `before` has the revision of the stored definition, or 0."""
     prefix, value = before.prefix, msgspec.json.encode(definition)
-    names = [b"errors/", b"failure", b"run"]
-    names += [] if discards else [b"results/" if definition.format == FILES_FORMAT else b"files/"]
-    if discards:
-        names += b"results/", b"files/", b"items/", b"count", b"timings/", b"classes/"
-    deletes = (Delete(prefix + name, prefix=True) for name in names)
-    defining = when(before.is_current).then(Put(prefix + b"job", value), *deletes)
+    names, puts = [b"errors/", b"failure", b"run"], [Put(prefix + b"job", value)]
+    if discards or definition.format == FILES_FORMAT:
+        names += (
+            b"results/",
+            b"items/",
+            b"classes/",
+            *([b"files/", b"count", b"timings/"] if discards else []),
+        )
+    if definition.format == FILES_FORMAT:
+        puts.append(Put(prefix + CURRENT_FOLDER, definition.folder))
+    elif discards:
+        names.append(CURRENT_FOLDER)
+    defining = when(before.is_current).then(*puts, *(Delete(prefix + name, prefix=True) for name in names))
     answer, _ = yield from steps.commit(context, defining.otherwise(Range(prefix + b"job")))
     if answer.succeeded:
         return Job(before.name, answer.revision)
     for pair in as_range(answer.responses[0]):
         if pair.value == value:  # with this run's `nonce`, so only the first answer was lost
             return Job(before.name, pair.mod_revision)
-    raise before.replaced()
+    raise replaced(before.name)
 
 
 def read_digests(context: Context, job: Job, start: int, end: int) -> Steps[bytes]:
@@ -187,21 +195,25 @@ def read_digests(context: Context, job: Job, start: int, end: int) -> Steps[byte
 
 
 def write_digests(context: Context, job: Job, start: int, digests: bytes, stored: int) -> Steps[None]:
-    """Store the items' hashes, except the first `stored` bytes, which are in the store already."""
+    """Store the items' hashes, except the first `stored` bytes, which are in the store already. A chunk only
+    grows, also if a request arrives late."""
     offsets = range(stored - stored % CHUNK_BYTES, len(digests), CHUNK_BYTES) if len(digests) > stored else ()
     puts = (
-        Put(job.prefix + b"items/" + index_id(start + at // CHUNK_BYTES * CHUNK_ITEMS), chunk)
+        Nested(when(Value(key) > chunk).otherwise(Put(key, chunk)))
         for at in offsets
-        if (chunk := digests[at : at + CHUNK_BYTES])
+        for key in [job.prefix + b"items/" + index_id(start + at // CHUNK_BYTES * CHUNK_ITEMS)]
+        for chunk in [digests[at : at + CHUNK_BYTES]]
     )
-    for batch in steps.batches(puts, lambda _: CHUNK_BYTES):
+    for batch in steps.batches(puts, lambda _: 2 * CHUNK_BYTES):
         yield from write(context, job, *batch)
 
 
-def discard_from(context: Context, job: Job, start: int) -> Steps[None]:
-    """Delete the results and hashes from this index on. Call this at most once in a run."""
+def discard_from(context: Context, job: Job, start: int, kept: bytes) -> Steps[None]:
+    """Delete the results and hashes from this index on. `kept` has the hashes before it in its chunk. Call
+    this at most once in a run."""
     folders = (job.prefix + name for name in (b"results/", b"items/", b"timings/"))
-    deletes = [Delete(folder + index_id(start), prefix_end(folder)) for folder in folders]
+    deletes: list[Operation] = [Delete(folder + index_id(start), prefix_end(folder)) for folder in folders]
+    deletes += [Put(job.prefix + b"items/" + index_id(start - start % CHUNK_ITEMS), kept)] if kept else []
     # The marker keeps a late copy of this request from deleting what the run has written since.
     marker = job.prefix + b"discarded"
     only_once = when(ModRevision(marker) < job.revision).then(*deletes, Put(marker, b"%d" % start))
@@ -252,28 +264,23 @@ def change_files(context: Context, job: Job, previous: int, operations: Sequence
     once = Nested(when(ModRevision(marker) < previous + 1).then(*operations, Put(marker, b"")))
     answer, _ = yield from steps.commit(context, when(job.is_current).then(once))
     if not answer.succeeded:
-        raise job.replaced()
+        raise replaced(job.name)
     return answer.revision
 
 
-def files_in(page: RangeResult) -> dict[str, File]:
+def files_in(page: RangeResult) -> dict[str, FileRecord]:
     """Decode the file records of a page, by name. Raises MapError."""
     files = {}
     for pair in page:
-        if (file := decoded(pair, File)) is None or file.rows < 1:
+        if (file := decoded(pair, FileRecord)) is None or file.rows < 1:
             raise MapError(f"{pair.key_text} does not describe a file of results: delete that key")
         files[pair.key_text.rpartition("/")[2]] = file
     return files
 
 
-def read_files(context: Context, job: Job) -> Steps[dict[str, File]]:
+def read_files(context: Context, job: Job) -> Steps[dict[str, FileRecord]]:
     (page,) = yield from read(context, job, Range(job.prefix + b"files/", prefix=True))
     return files_in(page)
-
-
-def folders(context: Context, job: Job) -> Steps[list[str]]:
-    (page,) = yield from read(context, job, Range(job.prefix + b"folders/", prefix=True))
-    return [pair.text for pair in page]
 
 
 def _put_if_new(key: bytes, value: bytes) -> Nested:
@@ -314,8 +321,8 @@ def summarize(context: Context, name: str) -> Steps[Summary | None]:
         return None
     total = definition.items if definition.format == 1 else decoded(count, int)
     stats, error = decoded(run, RunStats), decoded(failure or next(iter(errors), None), Failure)
-    in_files = sum(file.rows for pair in files if (file := decoded(pair, File)))
-    done = in_files if definition.format == FILES_FORMAT else results.count
+    in_files = sum(file.rows for pair in files if (file := decoded(pair, FileRecord)))
+    done = in_files if definition.format >= OLDER_FILES_FORMAT else results.count
     is_done = total is not None and done + errors.count >= total
     state = "running" if driver else "failed" if failure else "done" if is_done else "stopped"
     per_item = stats.item_seconds / stats.items if stats and stats.items else None

@@ -10,16 +10,18 @@ from etcray.client.core import steps
 from etcray.client.generated.object_base import run
 from etcray.client.objects import codecs
 from etcray.client.values import prefix_end
-from etcray.maps import files, folders, records
+from etcray.maps import files, folders, moving, records
 from etcray.maps.encoding import Decoder
 from etcray.maps.errors import MapError
 from etcray.maps.folders import LostFileError
-from etcray.maps.records import FILES_FORMAT, Definition, File
+from etcray.maps.records import FILES_FORMAT, OLDER_FILES_FORMAT, Definition, FileRecord
 
 RESULTS_PER_READ: Final = 100
 
 
-def _read(client: Client, name: str, after: bytes | None) -> tuple[Definition, RangeResult, dict[str, File]]:
+def _read(
+    client: Client, name: str, after: bytes | None
+) -> tuple[Definition, RangeResult, dict[str, FileRecord]]:
     """Read the definition, the next results in the store, and the files, all at one revision."""
     prefix = records.prefix_of(name)
     folder = prefix + b"results/"
@@ -34,40 +36,57 @@ def _read(client: Client, name: str, after: bytes | None) -> tuple[Definition, R
     return definition, page, records.files_in(keys)
 
 
+def _catalog(name: str, definition: Definition, reported: dict[str, FileRecord]) -> files.Catalog:
+    if definition.format == OLDER_FILES_FORMAT:
+        catalog = moving.catalog_of_format_3(definition, reported)
+    else:
+        catalog = files.catalog_of(files.read_folder(definition.folder, {}).files)
+    is_same_job = all(file.head.definition.id == definition.id for file in catalog.files)
+    if is_same_job and (lost := sum(file.rows for file in reported.values()) - len(catalog)) > 0:
+        raise LostFileError(
+            f"{lost:,} results of the job {name!r} are missing or damaged in "
+            f"{folders.location(definition.folder, '')}: run the job, with its new storage= if it has moved"
+        )
+    return catalog
+
+
 def committed_files(client: Client, name: str) -> list[str]:
-    definition, _, committed = _read(client, name, None)
-    if definition.format != FILES_FORMAT:
+    definition, _, reported = _read(client, name, None)
+    if definition.format < OLDER_FILES_FORMAT:
         raise MapError(f"the job {name!r} has its results in the store: run it with storage= to get files")
-    return [folders.location(file.folder, file_name) for file_name, file in committed.items()]
+    if definition.format == OLDER_FILES_FORMAT:
+        return [folders.location(file.folder, file_name) for file_name, file in reported.items()]
+    found = _catalog(name, definition, reported).without_repetitions()
+    return [folders.location(definition.folder, file.name) for file in found]
 
 
 def stored(client: Client, name: str, codec: codecs.Codec) -> Iterator[tuple[int | str, Any]]:
     """Yield the stored results. Each read is at the current revision, so that compaction does not end a slow
     reader. If a run merges the files meanwhile, or moves results to files, reading continues after the last
     id."""
-    decode, catalog = Decoder(client, name, codecs.checked(codec)).decode, files.Catalog()
-    skipped = len(records.prefix_of(name) + b"results/")
-    job_id, after, lost = "", None, list[LostFileError]()
+    decoder, skipped = (
+        Decoder(client, name, codecs.checked(codec)),
+        len(records.prefix_of(name) + b"results/"),
+    )
+    job_id, after, lost = "", None, ""
     while True:
-        definition, page, committed = _read(client, name, after)
+        definition, page, reported = _read(client, name, after)
         if job_id not in ("", definition.id):
             raise MapError(f"the job {name!r} was discarded")
-        job_id = definition.id
-        for error in lost:
-            if error.name in committed or definition.format != FILES_FORMAT:
-                raise error
-        if definition.format != FILES_FORMAT:
-            pairs = ((pair.key[skipped:], pair.value) for pair in page)
-            found: Iterator[tuple[bytes, Any]] = ((item_id, decode(item_id, data)) for item_id, data in pairs)
-        elif lost := catalog.update(committed):
-            continue
-        else:
-            found = catalog.in_order(after, decode)
+        job_id, has_keys = definition.id, definition.has_keys
         try:
+            if definition.format < OLDER_FILES_FORMAT:
+                pairs = ((pair.key[skipped:], pair.value) for pair in page)
+                found: Iterator[tuple[bytes, Any]] = ((one, decoder.decode(one, data)) for one, data in pairs)
+            else:
+                catalog = _catalog(name, definition, reported)
+                has_keys = any(file.head.definition.has_keys for file in catalog.files)
+                found = catalog.in_order(after, decoder)
             for after, result in found:
-                yield after.decode() if definition.has_keys else int(after), result
+                yield after.decode() if has_keys else int(after), result
         except LostFileError as error:
-            lost = [error]
+            if lost == (lost := str(error)):  # so no run has replaced the file
+                raise
             continue
         if not page.more:
             return

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 import warnings
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -84,17 +85,23 @@ def delete(client: Client, name: str, compact: bool | None) -> None:
     prefix = records.prefix_of(name)
     parts = (prefix + b"a", prefix + b"folders/"), (prefix_end(prefix + b"folders/"), prefix_end(prefix))
     answer, is_resent = run(client, steps.commit(client._objects, when().then(*(Delete(*p) for p in parts))))
-    remove_folders(client, name)
+    remove_folders(client, name, ())
     if compact or is_resent or any(getattr(response, "deleted", 0) for response in answer.responses):
         reclaim(client, name, compact)
 
 
-def remove_folders(client: Client, name: str, spared_id: str | None = None) -> None:
-    prefix = records.prefix_of(name) + b"folders/"
-    (found,) = run(client, steps.read(client._objects, Range(prefix, prefix=True)))
+def remove_folders(client: Client, name: str, spared: Sequence[bytes]) -> None:
+    """Except those whose keys, below the job's, begin with one of `spared`."""
+    prefix = records.prefix_of(name)
+    (found,) = run(client, steps.read(client._objects, Range(prefix + b"folders/", prefix=True)))
     for pair in found:
-        if spared_id is None or not pair.key.startswith(prefix + spared_id.encode()):
-            folders.remove_all(pair.text, pair.key_text)
+        if not pair.key[len(prefix) :].startswith(tuple(spared)):
+            try:
+                folders.remove_all(pair.text)
+            except MapError as error:
+                raise MapError(
+                    f"{error}. Try again, or delete the key {pair.key_text} to leave the files"
+                ) from None
             run(client, steps.commit(client._objects, when().then(Delete(pair.key))))
 
 

@@ -20,6 +20,7 @@ from etcray.client.objects import codecs
 from etcray.maps import arguments, batches, causes, columns, encoding, records
 from etcray.maps.errors import MapError
 from etcray.maps.records import Job, Timing
+from etcray.maps.schemas import Type
 from etcray_storage.errors import Code
 
 COMMIT_SECONDS: Final = 1.0
@@ -39,8 +40,10 @@ class Work(NamedTuple):
     items: Items
     bytes_max: int
     """A task whose results have so many bytes starts no further call."""
-    layouts: Sequence[columns.Layout] | None
-    """The layouts of the run's files so far; None if the task commits its results to the store."""
+    schema: Type | None
+    """The job's schema so far; None if the task commits its results to the store."""
+    digests: dict[bytes, bytes | None]
+    """The items' hashes by id, for files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,10 +72,8 @@ class Outcome:
     timing: Timing = field(default_factory=Timing)
     """The timing of the items that were computed."""
     result_bytes: int = 0
-    tables: list[tuple[columns.Layout, bytes]] = field(default_factory=list)
-    """The results for the driver to write to files, from `columns.packed`."""
-    classes: dict[str, bytes] = field(default_factory=dict)
-    """The class definitions that the results' pickles may refer to."""
+    rows: columns.Rows | None = None
+    """The results for the driver to write to files, with their table serialized."""
     failures: dict[bytes, Failed] = field(default_factory=dict)
     suspects: set[bytes] = field(default_factory=set)
     """The ids of batches that raised. The driver sends each item again alone."""
@@ -136,6 +137,7 @@ class Handler:
         self._pending_bytes = 0
         self._timing = Timing()
         self._rows: columns.Builder | None = None
+        self._digests: dict[bytes, bytes | None] = {}
         self._knows_shape = False
         """A batch has shown that the function does not exchange rows and columns."""
 
@@ -146,8 +148,8 @@ class Handler:
         settings = self._settings
         outcome, step = Outcome(), settings.batch_size or 1
         started = committed_at = time.monotonic()
-        rows = None if work.layouts is None else columns.Builder(settings.codec, self._classes, work.layouts)
-        self._rows = rows
+        rows = None if work.schema is None else columns.Builder(settings.codec, self._classes, work.schema)
+        self._rows, self._digests = rows, work.digests
         try:
             for at in range(0, len(work.items), step):
                 goes_on = self._compute(work.items[at : at + step], outcome)
@@ -162,8 +164,8 @@ class Handler:
                 self._commit()
             else:
                 self._verify()
-                outcome.tables = list(map(columns.packed, rows.take(has_keys=settings.has_keys)))
-                outcome.classes = self._classes
+                if taken := rows.take(has_keys=settings.has_keys):
+                    outcome.rows = taken._replace(table=columns.serialized(taken.table))
         except (UnavailableError, NotAnsweredError) as error:
             outcome.store_error = f"its result could not be committed: {error}"
         except ExhaustedError as error:
@@ -222,7 +224,7 @@ class Handler:
     def _keep(self, item_id: bytes, value: Any) -> int:
         """Returns about the result's bytes. Raises CodecError."""
         if self._rows is not None:
-            return self._rows.add(item_id, value)
+            return self._rows.add(item_id, self._digests.get(item_id), value)
         data = encoding.encode(value, self._settings.codec, self._classes)
         if len(data) > steps.VALUE_BYTES_MAX:
             raise CodecError(

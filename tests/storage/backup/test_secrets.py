@@ -156,8 +156,9 @@ def test_whichever_request_is_refused(
         store.tree()
         store.download(name, tmp_path / "copy")
         store.remove(name)
-        folders.read(folder, folders.write(folder, b"rows"), zlib.crc32(b"rows"))
-        folders.remove_all(folders.folder_in(url, "2" * 16), "key")
+        folders.write(folder, name := f"_runs/{'1' * 13}-{'a' * 8}", b"rows")
+        folders.read(folder, name, zlib.crc32(b"rows"))
+        folders.remove_all(folders.folder_in(url, "2" * 16))
 
     def is_refused(request: Request) -> bool:
         """Arrow waits 15 s for a lease on Azure that it cannot release."""

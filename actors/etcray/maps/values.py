@@ -1,0 +1,314 @@
+"""A result to its type and a plain copy, and back. Part of format 4 of jobs.
+
+A plain value has only None, numbers, strings, lists, dictionaries and NumPy arrays of numbers. A date is its
+days since 1970, and any other time its nanoseconds. Nothing is left to Arrow's inference.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime as dt
+import decimal
+import sys
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum
+from functools import lru_cache, reduce
+from typing import Any, Final
+
+from etcray.client.objects import json_values
+from etcray.maps import schemas
+from etcray.maps.schemas import NEGATIVE, NO_FLOAT, NO_NANOSECONDS, NULL, MisfitError, Type
+
+DEPTH_MAX: Final = 16
+NUMBERS: Final = {"|b1", "|i1", "<i2", "<i4", "<i8", "|u1", "<u2", "<u4", "<u8", "<f2", "<f4", "<f8"}
+
+_SCALARS: Final = {bool: Type("bool"), float: Type("number", "<f8"), str: Type("str"), bytes: Type("bytes")}
+_EPOCH: Final = dt.datetime(1970, 1, 1)
+_MICROSECOND: Final = dt.timedelta(microseconds=1)
+_DIGITS: Final = decimal.Context(prec=schemas.DIGITS_MAX)
+
+Cell = tuple[Type, Any]
+
+
+class Encoded(bytes):
+    """The plain form of a value that a codec has stored."""
+
+
+class Converter:
+    """If `encode` is given, nothing is converted: it gets each field that would not read back exactly, or
+    else the whole result."""
+
+    def __init__(self, encode: Callable[[Any], Cell] | None) -> None:
+        self.size = 0
+        """About the bytes of the last result."""
+        self._encode = encode
+
+    def result(self, value: Any) -> Cell:
+        """Raises MisfitError, and what `encode` raises."""
+        self.size = 0
+        return self._or_encoded(value, 0)
+
+    def _or_encoded(self, value: Any, depth: int) -> Cell:
+        try:
+            return self._cell(value, depth)
+        except MisfitError:
+            if self._encode is None:
+                raise
+        cell = self._encode(value)
+        self.size += len(cell[1])
+        return cell
+
+    def _cell(self, value: Any, depth: int) -> Cell:
+        kind, numpy = type(value), sys.modules.get("numpy")
+        self.size += 8
+        if value is None:
+            return NULL, None
+        if kind in _SCALARS:
+            try:
+                self.size += len(value.encode() if kind is str else value) if kind in (str, bytes) else 0
+            except UnicodeEncodeError:
+                raise MisfitError("has a string that is not valid Unicode") from None
+            return _SCALARS[kind], value
+        if kind is int:
+            return _number("<i8" if value < 2**63 else "<u8", _flags(value, value)), value
+        if depth >= DEPTH_MAX:
+            raise MisfitError(f"contains itself, or has more than {DEPTH_MAX} levels")
+        if kind is list:
+            return self._list(value, depth)
+        if kind in (dict, Counter) and all(type(name) is str for name in value):
+            return self._dictionary(value, depth)
+        is_numpy = (
+            numpy is not None
+            and kind.__module__ == "numpy"
+            and isinstance(value, numpy.ndarray | numpy.generic)
+        )
+        if (
+            is_numpy
+            and kind.__name__ != "matrix"
+            and (value.dtype.str in NUMBERS or value.dtype.kind in "Mm")
+        ):
+            with suppress(OverflowError):
+                return self._array("array" if isinstance(value, numpy.ndarray) else "scalar", value, depth)
+        if kind is getattr(sys.modules.get("torch"), "Tensor", None) and not vars(value):
+            with suppress(TypeError, RuntimeError, OverflowError):  # sparse, nested, quantized or complex
+                if "bfloat16" in str(value.dtype):  # Parquet lacks it, and float32 holds it exactly
+                    return self._array("bfloat16", value.float().numpy(force=True), depth)
+                return self._array("tensor", value.numpy(force=True), depth)
+        with suppress(OverflowError):
+            if cell := _time_or_decimal(value):
+                return cell
+        with suppress(TypeError, ValueError, OverflowError):
+            if self._encode is None:
+                return self._cell(
+                    converted := _converted(value), depth + (type(converted) not in (list, dict))
+                )
+        raise MisfitError(f"has a {kind.__name__} that no column can hold: {value!r:.60}")
+
+    def _common(self, types: list[Type]) -> Type:
+        distinct = dict.fromkeys(types)
+        both = reduce(schemas.common, distinct, NULL)
+        if self._encode is not None and not all(_reads_back_as(one, both) for one in distinct):
+            raise MisfitError("has elements of several types")
+        return both
+
+    def _list(self, values: list[Any], depth: int) -> Cell:
+        if set(map(type, values)) == {float}:
+            self.size += 8 * len(values)
+            return Type("list", "", (_SCALARS[float],)), values.copy()
+        cells = [self._cell(one, depth + 1) for one in values]
+        return Type("list", "", (self._common([kind for kind, _ in cells]),)), [plain for _, plain in cells]
+
+    def _dictionary(self, values: dict[str, Any], depth: int) -> Cell:
+        types, plain, convert = [], {}, self._cell if depth else self._or_encoded
+        for name, value in values.items():
+            try:
+                kind, plain[name] = convert(value, depth + 1)
+            except MisfitError as error:
+                raise error.below(name) from None
+            types.append(kind)
+        if type(values) is dict and (kind := schemas.record(tuple(values), tuple(types))).kind == "struct":
+            return kind, plain
+        self._cell("".join(values), depth)  # the keys are data now
+        origin = None if type(values) is dict else ("Counter", "")
+        return Type("map", "", (self._common(types),), origin=origin), plain
+
+    def _array(self, origin: str, array: Any, depth: int) -> Cell:
+        dtype, shape = array.dtype, array.shape
+        if depth + len(shape) > DEPTH_MAX or not (dtype.str in NUMBERS or dtype.kind in "Mm"):
+            raise OverflowError
+        self.size += array.nbytes
+        if dtype.kind in "Mm":
+            element, plain = _numpy_times(array)
+            if plain is None and self._encode is not None:
+                raise MisfitError("is NaT")
+        else:
+            flags = _flags(int(array.min()), int(array.max())) if dtype.kind in "iu" and array.size else 0
+            element = _SCALARS[bool] if dtype.kind == "b" else _number(dtype.str, flags)
+            plain = array.copy() if shape else array.item()
+        return _array_type(element, (origin, dtype.str), len(shape), None if array.size else shape), plain
+
+
+def _flags(low: int, high: int) -> int:
+    if low < -(2**63) or high >= 2**64:
+        raise MisfitError("has an integer of more than 64 bits")
+    return NEGATIVE * (low < 0) | NO_FLOAT * (max(-low, high) > 2**53)
+
+
+@lru_cache(schemas.TYPES_CACHED_MAX)
+def _number(dtype: str, flags: int) -> Type:
+    return Type("number", dtype, extent=flags)
+
+
+@lru_cache(schemas.TYPES_CACHED_MAX)
+def _array_type(kind: Type, origin: tuple[str, str], levels: int, empty: tuple[int, ...] | None) -> Type:
+    for _ in range(levels):
+        kind = Type("list", "", (kind,))
+    return kind._replace(origin=origin, empty_shape=empty)
+
+
+def _reads_back_as(kind: Type, wider: Type) -> bool:
+    own, other = (one._replace(items=(), extent=0) for one in (kind, wider))
+    return kind == NULL or (own == other and all(map(_reads_back_as, kind.items, wider.items)))
+
+
+def _time(kind: str, unit: str, nanoseconds: int) -> Type:
+    if abs(nanoseconds) >= 2**63 * (1 if unit == "ns" else 1_000):
+        raise OverflowError
+    return Type(kind, unit, extent=NO_NANOSECONDS * (abs(nanoseconds) >= 2**63))
+
+
+def _numpy_times(array: Any) -> Cell:
+    """NaT becomes None."""
+    import numpy
+
+    letter, unit = array.dtype.kind, numpy.datetime_data(array.dtype)[0]
+    is_date = letter == "M" and unit in "YMWD"
+    unit = "D" if is_date else "ns" if unit in ("ns", "ps", "fs", "as") else "us"
+    times, is_missing = numpy.asarray(array).astype(f"{letter}8[{unit}]"), numpy.isnat(array)
+    is_safe = numpy.can_cast(array.dtype, times.dtype, "same_kind")
+    if not is_safe or not ((times.astype(array.dtype) == array) | is_missing).all():
+        raise OverflowError
+    counts = numpy.where(is_missing, 0, times.view("i8")).astype(object) * (1_000 if unit == "us" else 1)
+    largest = max(map(abs, numpy.ravel(counts).tolist()), default=0)
+    if is_date and largest >= 2**31:
+        raise OverflowError
+    kind = Type("date") if is_date else _time("timestamp" if letter == "M" else "duration", unit, largest)
+    return kind, numpy.where(is_missing, None, numpy.array(counts, object)).tolist()  # type: ignore[call-overload]
+
+
+def _time_or_decimal(value: Any) -> Cell | None:
+    kind = type(value)
+    if kind is dt.date:
+        return Type("date"), (value - _EPOCH.date()).days
+    if kind is decimal.Decimal and value.is_finite():
+        places, digits = max(0, -value.as_tuple().exponent), max(0, value.adjusted() + 1)
+        fits = places + digits <= schemas.DIGITS_MAX
+        return (Type("decimal", str(places), extent=digits), value) if fits else None
+    if getattr(value, "tzinfo", None) not in (None, dt.UTC) or getattr(value, "fold", 0) == 1:
+        return None
+    if kind is dt.time and value.tzinfo is None:
+        return Type("time", "us"), (dt.datetime.combine(_EPOCH, value) - _EPOCH) // _MICROSECOND * 1_000
+    if not isinstance(value, dt.datetime | dt.timedelta):
+        return None
+    name = "duration" if isinstance(value, dt.timedelta) else "utc" if value.tzinfo else "timestamp"
+    if kind.__module__.startswith("pandas") and kind.__name__ in ("Timestamp", "Timedelta"):
+        own, plain = _numpy_times(array := value.asm8)  # type: ignore[union-attr]
+        return own._replace(kind=name, origin=("pandas", array.dtype.str)), plain
+    span = value if isinstance(value, dt.timedelta) else value.replace(tzinfo=None) - _EPOCH
+    plain = span // _MICROSECOND * 1_000
+    return (_time(name, "us", plain), plain) if kind in (dt.datetime, dt.timedelta) else None
+
+
+def _converted(value: Any) -> Any:
+    """One step of the conversions that the manual lists. Raises TypeError if there is none."""
+    kind = type(value)
+    if isinstance(value, Enum):
+        return value.value
+    if dataclasses.is_dataclass(kind):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    if isinstance(value, tuple) and (kind is tuple or hasattr(kind, "_fields")):
+        return list(value) if kind is tuple else dict(zip(kind._fields, value, strict=True))
+    if kind in (dict, Counter, OrderedDict, defaultdict):
+        names = json_values.exact(dict.fromkeys(value))
+        return (Counter if kind is Counter else dict)(dict(zip(names, value.values(), strict=True)))
+    if kind.__module__.startswith("pandas") and kind.__name__ in ("NaTType", "NAType"):
+        return None
+    if isinstance(value, dt.datetime) and (value.fold or value.tzinfo not in (None, dt.UTC)):
+        return (value.astimezone(dt.UTC) if value.tzinfo else value).replace(fold=0)
+    return json_values.from_array(value)
+
+
+def restored(kind: Type, plain: Any, decode: Callable[[bytes], Any]) -> Any:
+    """The value of this type. `plain` may come from a column of a wider one."""
+    if kind.kind == "null" or plain is None:
+        return None
+    if type(plain) is Encoded:
+        return decode(plain)
+    if kind.origin and kind.origin[0] != "Counter":
+        return _from_numpy(kind, plain)
+    match kind.kind:
+        case "struct":
+            pairs = zip(kind.names, kind.items, strict=True)
+            return {name: restored(own, plain.get(name), decode) for name, own in pairs}
+        case "map":
+            values = {name: restored(kind.items[0], one, decode) for name, one in plain.items()}
+            return Counter(values) if kind.origin else values
+        case "list" if kind.items[0] == _SCALARS[float] and set(map(type, plain)) == {float}:
+            return list(plain)
+        case "list":
+            return [restored(kind.items[0], one, decode) for one in plain]
+        case "number":
+            return float(plain) if "f" in kind.unit else int(plain)
+        case "decimal":
+            return plain.quantize(decimal.Decimal(f"1e-{kind.unit}"), context=_DIGITS)
+        case "date":
+            return _EPOCH.date() + dt.timedelta(plain)
+        case "time" | "timestamp" | "utc" | "duration" if (
+            kind.unit == "ns"
+        ):  # only in a list of mixed classes
+            return _from_numpy(
+                kind._replace(origin=("pandas", f"<{'Mm'[kind.kind == 'duration']}8[ns]")), plain
+            )
+        case "duration":
+            return plain // 1_000 * _MICROSECOND
+        case "time" | "timestamp" | "utc":
+            time = _EPOCH + plain // 1_000 * _MICROSECOND
+            return (
+                time.time()
+                if kind.kind == "time"
+                else time.replace(tzinfo=dt.UTC if kind.kind == "utc" else None)
+            )
+    return bool(plain) if kind.kind == "bool" else plain
+
+
+def _from_numpy(kind: Type, plain: Any) -> Any:
+    import numpy
+
+    assert kind.origin is not None
+    (origin, dtype), element = kind.origin, kind
+    if dtype not in NUMBERS:
+        while element.items:
+            (element,) = element.items
+        scale = 1_000 if element.unit == "us" else 1
+        counts = numpy.vectorize(lambda one: -(2**63) if one is None else one // scale, ["i8"])(
+            numpy.array(plain, object)
+        )
+        plain = numpy.asarray(counts).view(f"{dtype[1]}8[{element.unit or 'D'}]")
+    array = (
+        numpy.asarray(plain).astype(dtype, copy=False)
+        if hasattr(plain, "dtype")
+        else numpy.array(plain, dtype)
+    )
+    array = array if array.size or kind.empty_shape is None else array.reshape(kind.empty_shape)
+    if origin == "pandas":
+        import pandas  # type: ignore[import-untyped, unused-ignore]
+
+        zone = {"tz": dt.UTC} if kind.kind == "utc" else {}
+        return (pandas.Timedelta if kind.kind == "duration" else pandas.Timestamp)(array[()], **zone)
+    if origin in ("array", "scalar"):
+        return array if origin == "array" else array[()]
+    import torch  # type: ignore[import-not-found, unused-ignore]
+
+    return torch.from_numpy(array).bfloat16() if origin == "bfloat16" else torch.from_numpy(array)

@@ -1,0 +1,261 @@
+"""Changes a job's folder for one run. The store has no part in this.
+
+A run first writes its name into the folder, and then reads the files. After each file that it writes, it
+looks for a later run's name. A listing shows every finished write, so either the later run finds the file, or
+this one stops without having returned its results.
+
+To lose little in a crash, a run writes small files often, and later replaces them by a large one. A file is
+removed only if files with later names hold all its results, or on the user's request. So the last file with a
+result always stays, whichever runs are at work.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import pyarrow as pa
+from msgspec.structs import replace
+from pyarrow import compute
+from zlib_ng import zlib_ng
+
+from etcray.client import CodecError
+from etcray.maps import columns, files, folders, records, schemas
+from etcray.maps.columns import Rows
+from etcray.maps.errors import MapError
+from etcray.maps.files import Catalog, File
+from etcray.maps.folders import LostFileError
+from etcray.maps.records import Definition
+from etcray_storage.limits import MIB
+
+FILE_BYTES: Final = 32 * MIB
+"""A file with less data is small. Small files are merged when they have so much together."""
+SMALL_FILES_MAX: Final = 60
+"""Small files are also merged once there are this many."""
+CACHE_BYTES_MAX: Final = 2 * FILE_BYTES
+"""The rows of small files that stay in memory until they are merged."""
+ROUNDS_MAX: Final = 100
+"""How often a step starts again because files were lost, or a replaced run has changed them."""
+
+
+class Writer:
+    """Takes the folder over from any other run. Call `describe` before it writes, and use it from one thread
+    at a time. All methods raise MapError."""
+
+    def __init__(self, folder: str, name: str) -> None:
+        self.folder: Final = folder
+        self._name = name
+        earlier = list(folders.listing(folder))
+        began = max((int(one.rpartition("/")[2].lstrip(".").partition("-")[0]) for one in earlier), default=0)
+        self._run = f"{max(began + 1, time.time_ns() // 10**6):013d}-{secrets.token_hex(4)}"
+        self._written = 0
+        folders.write(folder, f"{folders.RUNS}/{self._run}", b"")
+        self.files: dict[str, File] = {}
+        self.catalog = files.catalog_of(self._read().files)
+        """The files as they were at the last listing."""
+        folders.remove(folder, (one for one in earlier if one.startswith(folders.RUNS)))
+        self.schema = schemas.NULL
+        self._small: dict[str, Rows | None] = {}
+        """The small files that were written since that listing, with their rows if those fit the cache."""
+
+    def describe(self, definition: Definition, count: int | None) -> None:
+        """Set what the next files say about the job."""
+        self._definition = replace(definition, format=records.FILES_FORMAT, nonce="", folder="")
+        self._count = None if definition.has_keys else count
+
+    def _is_replaced(self) -> bool:
+        return max(folders.listing(self.folder, folders.RUNS), default="") != f"{folders.RUNS}/{self._run}"
+
+    def _read(self) -> files.Listing:
+        found = files.read_folder(self.folder, self.files)
+        if self._is_replaced():  # after the listing, so that it has no file of a later run
+            raise records.replaced(self._name)
+        self.files = {file.name: file for file in found.files}
+        return found
+
+    def _write(self, parts: Sequence[Rows]) -> tuple[File, Rows, Any]:
+        codec: Any = self._definition.codec
+        for rows in parts:
+            self._widen(rows.schema)
+        try:
+            rows = columns.Builder(codec, {}, self.schema).joined(parts)
+        except CodecError as error:
+            raise MapError(f"the results of the job {self._name!r} have no common type: {error}") from None
+        data = files.encoded(rows, self._definition, self._count)
+        self._written += 1
+        name = f"{self._run}-{self._written:07d}-{zlib_ng.crc32(data):08x}.parquet"
+        folders.write(self.folder, name, data)
+        self.files[name] = files.described(self.folder, name, pa.BufferReader(data))
+        return self.files[name], rows, data
+
+    def _widen(self, other: schemas.Type) -> None:
+        try:
+            self.schema = schemas.widened(self.schema, other, None)
+        except schemas.MisfitError as error:  # only in what older releases or a replaced run have written
+            self.schema = schemas.widened(self.schema, other, self._definition.codec)
+            if self._definition.codec == "json":
+                _warn(f"in the job {self._name!r}, {error}, so its column holds JSON text")
+
+    def _commit(self, parts: Sequence[Rows], old: Sequence[File] = ()) -> Rows:
+        """Write a file in place of the `old` ones. New rows are returned as its bytes read back."""
+        file, rows, data = self._write(parts)
+        if self._is_replaced():
+            with suppress(MapError):  # the next run does the same
+                self._withdraw(file)
+            raise records.replaced(self._name)
+        self._remove(old)
+        rows = rows if old else files.decoded(data)
+        if file.head.data_bytes < FILE_BYTES:
+            cached = sum(self.files[one].head.data_bytes for one, kept in self._small.items() if kept)
+            self._small[file.name] = rows if cached + file.head.data_bytes <= CACHE_BYTES_MAX else None
+        return rows
+
+    def _remove(self, old: Iterable[File]) -> None:
+        for file in old:
+            folders.remove(self.folder, [file.name])
+            self.files.pop(file.name, None)
+            self._small.pop(file.name, None)
+
+    def _withdraw(self, late: File) -> None:
+        """The later run may have ended, so a replaced one removes the repetitions that it has caused."""
+        catalog = files.catalog_of(files.read_folder(self.folder, self.files).files)
+        if not folders.listing(self.folder, folders.RUNS):  # the job was deleted
+            self._remove([late])
+        elif all(file.name != late.name for file in catalog.files):
+            folders.set_aside(self.folder, late.name)
+        else:
+            self._remove_repetitions(catalog, late.name, lambda rows: self._write([rows]))
+
+    def _remove_repetitions(self, catalog: Catalog, last: str, write: Callable[[Rows], object]) -> None:
+        """In the files up to the name `last`. Raises LostFileError."""
+        sharing = [
+            (number, file)
+            for number, file in enumerate(catalog.files)
+            if compute.any(compute.is_in(file.ids, catalog.repeated)).as_py()
+        ]
+        for _, file in sharing:
+            file.load()  # a damaged file replaces no other
+        for number, file in sharing:
+            if file.name <= last and len(kept := catalog.counting_rows(number)) < len(file.ids):
+                if kept:
+                    write(catalog.rows(number, kept))
+                self._remove([file])
+
+    def _rounds(self) -> Iterator[int]:
+        yield from range(ROUNDS_MAX)
+        raise MapError(f"another process keeps changing the files of the job {self._name!r}")
+
+    def settle(self, lost: LostFileError | None = None) -> None:
+        """Read the folder again, and leave only intact files of this job in it, with each result once."""
+        for _ in self._rounds():
+            if lost is not None:
+                self.files.pop(lost.name, None)
+            self._small.clear()
+            found, lost, known = self._read(), None, lost
+            folders.remove(self.folder, found.unfinished)
+            unusable = {error.name: str(error) for error in (*found.lost, *([known] if known else []))}
+            for file in found.files:
+                if file.head.definition.id != self._definition.id:
+                    unusable[file.name] = f"{folders.location(self.folder, file.name)} belongs to other code"
+            for name in unusable.keys() & {*self.files, *(error.name for error in found.lost)}:
+                _warn(f"{unusable[name]}: it moves to {folders.SET_ASIDE}, and its results do not count")
+                folders.set_aside(self.folder, name)
+                self.files.pop(name, None)
+            self.catalog = Catalog(self.files.values())
+            for file in self.catalog.files:
+                self._widen(file.head.schema)
+            if not len(self.catalog.repeated):
+                return
+            try:
+                self._remove_repetitions(self.catalog, max(self.files), lambda rows: self._commit([rows]))
+            except LostFileError as error:
+                lost = error
+
+    def add(self, parts: Sequence[Rows]) -> Rows:
+        """Commit new results. Returns them as they read back."""
+        return self._commit(parts)
+
+    def merge(self) -> None:
+        """Merge this run's small files, if there are enough."""
+        small = [self.files[name] for name in self._small]
+        if len(small) >= SMALL_FILES_MAX or sum(file.head.data_bytes for file in small) >= FILE_BYTES:
+            self._replace(small)
+
+    def _replace(self, old: Sequence[File]) -> None:
+        self._commit([self._small.get(file.name) or file.load() for file in old], old)
+
+    def finish(self) -> None:
+        """Merge all small files, and give every file the job's schema."""
+        lost, expected = None, len(Catalog(self.files.values()))
+        for _ in self._rounds():
+            self.settle(lost)
+            if len(self.catalog) < expected:
+                raise MapError(
+                    f"the job {self._name!r} has lost files: the same call computes their results again"
+                )
+            by_size, wanted = sorted(self.files.values(), key=_size), schemas.stored_as(self.schema)
+            small = [file for file in by_size if _size(file) < FILE_BYTES]
+            old = [
+                file
+                for at, file in enumerate(by_size)
+                if at < len(small) > 1 or schemas.stored_as(file.head.schema) != wanted
+            ]
+            head = self.catalog.files[0].head if by_size else None
+            if not old and head and (head.definition, head.count) != (self._definition, self._count):
+                old = by_size[:1]
+            if not old:
+                return
+            try:
+                for group in _groups(old):
+                    self._replace(group)
+                lost = None
+            except LostFileError as error:
+                lost = error
+
+    def discard_from(self, start: int) -> None:
+        """Delete the results from this index on, at the user's request."""
+        lost = None
+        for _ in self._rounds():
+            self.settle(lost)
+            lost = None
+            if not len(self.catalog) or self.catalog.ids[-1].as_py() < start:
+                return
+            try:
+                for number, file in enumerate(self.catalog.files):
+                    kept = [row for row, index in enumerate(file.ids.to_pylist()) if index < start]
+                    if not kept:
+                        self._remove([file])
+                    elif len(kept) < len(file.ids):
+                        self._commit([self.catalog.rows(number, kept)], [file])
+            except LostFileError as error:
+                lost = error
+
+    def discard_all(self) -> None:
+        """At the user's request. The newest file goes last, because it says which job the folder holds."""
+        names = [name for name in folders.listing(self.folder) if not name.startswith(folders.RUNS)]
+        if self._is_replaced():
+            raise records.replaced(self._name)
+        folders.remove(self.folder, sorted(names))
+        self.files, self.catalog = {}, Catalog([])
+
+
+def _size(file: File) -> int:
+    return file.head.data_bytes
+
+
+def _groups(old: Iterable[File]) -> Iterator[list[File]]:
+    group: list[File] = []
+    for file in old:
+        group.append(file)
+        if len(group) == SMALL_FILES_MAX or sum(map(_size, group)) >= FILE_BYTES:
+            yield group
+            group = []
+    yield from [group] if group else []
+
+
+def _warn(text: str) -> None:
+    warnings.warn(text, RuntimeWarning, stacklevel=2)
