@@ -173,7 +173,6 @@ def test_a_job_follows_its_folder_and_is_copied_to_an_empty_one(jobs, tmp_path):
         compute("first")
     with pytest.raises(MapError, match="is the folder of a job: pass its parent"):
         compute("moved/j")
-    shutil.rmtree(tmp_path / "moved/j/j")
     assert compute("moved") == expected
     before = on_disk(tmp_path / "moved")
     with pytest.warns(RuntimeWarning, match=r"8 results .* were copied to .*new/j. You can delete .*moved/j"):

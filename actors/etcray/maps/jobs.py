@@ -172,8 +172,6 @@ class OpenJob:
         """Bring the job's results into its folder. By the store, where it is `stored`, it has `done`."""
         context, name, here = self._client._objects, self.job.name, urls.shown(writer.folder)
         writer.describe(self.definition, self._count)
-        if not writer.files and folders.listing(outer := folders.storage_of(writer.folder), folders.RUNS):
-            raise MapError(f"storage={urls.shown(outer)!r} is the folder of a job: pass its parent")
         if self.is_new and writer.files:
             writer.discard_all()
         writer.settle()

@@ -34,7 +34,7 @@ from etcray_storage.limits import MIB
 
 TASK_BYTES_MAX: Final = 8 * MIB
 """A task whose results have so many bytes starts no further call."""
-HELD_BYTES_MAX: Final = 16 * MIB
+HELD_BYTES_MAX: Final = 8 * MIB
 HELD_ITEMS_MAX: Final = 100_000
 """The most items and results in memory. At this limit the driver waits for them to be written, or reads
 them."""

@@ -61,7 +61,7 @@ class Converter:
         return cell
 
     def _cell(self, value: Any, depth: int) -> Cell:
-        kind, numpy = type(value), sys.modules.get("numpy")
+        kind = type(value)
         self.size += 8
         if value is None:
             return NULL, None
@@ -79,18 +79,10 @@ class Converter:
             return self._list(value, depth)
         if kind in (dict, Counter) and all(type(name) is str for name in value):
             return self._dictionary(value, depth)
-        is_numpy = (
-            numpy is not None
-            and kind.__module__ == "numpy"
-            and isinstance(value, numpy.ndarray | numpy.generic)
-        )
-        if (
-            is_numpy
-            and kind.__name__ != "matrix"
-            and (value.dtype.str in NUMBERS or value.dtype.kind in "Mm")
-        ):
+        if (numpy := sys.modules.get("numpy")) and kind.__module__ == "numpy":
             with suppress(OverflowError):
-                return self._array("array" if isinstance(value, numpy.ndarray) else "scalar", value, depth)
+                if kind is numpy.ndarray or isinstance(value, numpy.generic):
+                    return self._array("array" if kind is numpy.ndarray else "scalar", value, depth)
         if kind is getattr(sys.modules.get("torch"), "Tensor", None) and not vars(value):
             with suppress(TypeError, RuntimeError, OverflowError):  # sparse, nested, quantized or complex
                 if "bfloat16" in str(value.dtype):  # Parquet lacks it, and float32 holds it exactly
@@ -135,6 +127,7 @@ class Converter:
         return Type("map", "", (self._common(types),), origin=origin), plain
 
     def _array(self, origin: str, array: Any, depth: int) -> Cell:
+        """Raises OverflowError if no column holds its dtype or its values."""
         dtype, shape = array.dtype, array.shape
         if depth + len(shape) > DEPTH_MAX or not (dtype.str in NUMBERS or dtype.kind in "Mm"):
             raise OverflowError

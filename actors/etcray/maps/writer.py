@@ -30,6 +30,7 @@ from etcray.maps.errors import MapError
 from etcray.maps.files import Catalog, File
 from etcray.maps.folders import LostFileError
 from etcray.maps.records import Definition
+from etcray_storage import urls
 from etcray_storage.limits import MIB
 
 FILE_BYTES: Final = 32 * MIB
@@ -49,6 +50,8 @@ class Writer:
     def __init__(self, folder: str, name: str) -> None:
         self.folder: Final = folder
         self._name = name
+        if folders.listing(storage := folders.storage_of(folder), folders.RUNS):
+            raise MapError(f"storage={urls.shown(storage)!r} is the folder of a job: pass its parent")
         earlier = list(folders.listing(folder))
         began = max((int(one.rpartition("/")[2].lstrip(".").partition("-")[0]) for one in earlier), default=0)
         self._run = f"{max(began + 1, time.time_ns() // 10**6):013d}-{secrets.token_hex(4)}"
@@ -187,6 +190,7 @@ class Writer:
 
     def _replace(self, old: Sequence[File]) -> None:
         self._commit([self._small.get(file.name) or file.load() for file in old], old)
+        pa.default_memory_pool().release_unused()  # its allocator keeps the merged rows' memory otherwise
 
     def finish(self) -> None:
         """Merge all small files, and give every file the job's schema."""
