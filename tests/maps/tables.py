@@ -39,7 +39,7 @@ EXACT = [
     st.integers(-9, 9) | _FLOATS | st.just(numpy.float32(0.5)),
     st.text(max_size=3),
     st.binary(max_size=3),
-    st.decimals(-999, 999, places=2) | st.decimals(-9, 9, places=5),
+    st.decimals(-999, 999, places=2) | st.decimals(-9, 9, places=5) | st.integers(-9, 2**63),
     _TIMES.map(dt.datetime.date) | _TIMES.map(lambda one: numpy.datetime64(one, "D")),
     _TIMES.map(dt.datetime.time),
     _TIMES | _TIMES.map(numpy.datetime64) | _TIMES.map(lambda one: numpy.datetime64(one, "s")),

@@ -163,19 +163,29 @@ def test_the_folder_knows_its_code_and_its_items_without_the_store(jobs, local, 
     assert again(hex, range(9), on_change="keep") == again(hex, range(9)) == [*expected, "0x8"]
 
 
+def test_a_refused_call_does_not_stop_a_running_one(jobs, tmp_path):
+    running = jobs.imap(abs, range(30), name="j", storage=tmp_path)
+    next(running)
+    with pytest.raises(MapChangedError):
+        jobs.map(str, range(30), name="j", storage=tmp_path)
+    assert len(list(running)) == 29
+
+
 def test_a_job_follows_its_folder_and_is_copied_to_an_empty_one(jobs, tmp_path):
     def compute(place, **options):
         return jobs.map(lambda _: os.urandom(4), range(8), name="j", storage=tmp_path / place, **options)
 
     expected = compute("first")
     (tmp_path / "first").rename(tmp_path / "moved")
-    with pytest.raises(MapError, match=r"8 results .* are missing in .*first.*pass their new storage="):
+    with pytest.raises(
+        MapError, match=r"8 results .* are missing or damaged in .*first.*pass their new storage="
+    ):
         compute("first")
     with pytest.raises(MapError, match="is the folder of a job: pass its parent"):
         compute("moved/j")
     assert compute("moved") == expected
     before = on_disk(tmp_path / "moved")
-    with pytest.warns(RuntimeWarning, match=r"8 results .* were copied to .*new/j. You can delete .*moved/j"):
+    with pytest.warns(RuntimeWarning, match=r"8 results .* were copied to .*new/j. Their files in .*moved/j"):
         assert compute("new") == expected
     assert jobs.map_files("j") == on_disk(tmp_path / "new")
     assert compute("new", version=2, on_change="restart") != expected

@@ -124,6 +124,8 @@ def test_keys_that_are_data_become_a_map(jobs, tmp_path, monkeypatch):
     assert in_sql(jobs, what="sum(counts['word 7']), max(cardinality(counts)), count(n)") == [
         (7, 1, len(results))
     ]
+    with pytest.warns(RuntimeWarning, match="cannot all be columns, so they are in the map `result`"):
+        assert computed(jobs, tmp_path, [{"a": 1}, {"A": 2}]) == [{"a": 1}, {"A": 2}]
     assert computed(jobs, tmp_path, [{"item_index": 7}]) == [{"item_index": 7}]
     assert in_sql(jobs, what="item_index, result.item_index") == [(0, 7)]
 
@@ -138,11 +140,11 @@ def test_keys_that_are_data_become_a_map(jobs, tmp_path, monkeypatch):
         (0.5, numpy.int64(2**53 + 1), "both floats and very large integers"),
         (1, 2**64, "has an integer of more than 64 bits"),
         (dt.datetime(2020, 1, 1), dt.datetime(2020, 1, 1, tzinfo=dt.UTC), "and times with a zone"),
-        (dt.datetime(1, 1, 1), pandas.Timestamp(1), "and timestamp values in nanoseconds"),
-        (decimal.Decimal(10**30), decimal.Decimal("1e-30"), "decimals with 31 digits"),
+        (dt.datetime(1, 1, 1), pandas.Timestamp(1), "and times without a zone in nanoseconds"),
+        (decimal.Decimal(10**30), decimal.Decimal("1e-30"), "decimals of the form (31, 0)"),
         ({"pair": None}, {"pair": ("cat", 0.5)}, "the field 'pair' has both str values and floats"),
         ({"tags": ["a"]}, {"tags": {"a"}}, "the field 'tags' has a set that no column can hold"),
-        ({"a": 1}, {"A": "x"}, "keys that cannot be columns"),
+        ({"a": 1}, {"A": "x"}, "the keys ['a', 'A'], which SQL cannot tell apart"),
         (collections.Counter("a"), {"a": "x"}, "both integers and str values"),
     ],
 )

@@ -90,7 +90,8 @@ class Builder:
             )
         except MisfitError as error:
             advice = (
-                'return another type, or use codec="pickle", with on_change="keep" for the results so far'
+                'return another type, with on_change="restart" if the earlier results have the wrong one. Or '
+                'use codec="pickle", with on_change="keep" for the results so far'
             )
             encoding.encode(value, "pickle", {})  # its error is the better one
             raise CodecError(Code.INVALID_ARGUMENT, f"{error}: {advice}") from None

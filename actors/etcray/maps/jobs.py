@@ -106,7 +106,7 @@ def define(function: Any, inputs: Inputs, options: Options) -> Definition:
 
 
 class OpenJob:
-    """Raises MapChangedError, before it has changed any result, if the stored job is another one. If the
+    """Raises MapChangedError, before it has changed anything, if the stored job is another one. If the
     job's folder has files, they say what the job is, whatever the store says."""
 
     def __init__(
@@ -171,7 +171,7 @@ class OpenJob:
     def _open_folder(self, writer: Writer, stored: Definition | None, done: int) -> None:
         """Bring the job's results into its folder. By the store, where it is `stored`, it has `done`."""
         context, name, here = self._client._objects, self.job.name, urls.shown(writer.folder)
-        writer.describe(self.definition, self._count)
+        writer.take_over(self.definition, self._count)
         if self.is_new and writer.files:
             writer.discard_all()
         writer.settle()
@@ -187,14 +187,14 @@ class OpenJob:
                     source = moving.catalog_in(stored.folder, stored)
             if source and (copied := moving.from_other_folder(source, writer)):
                 _warn(
-                    f"{copied:,} results of the job {name!r} were copied to {here}. You can delete "
-                    f"{urls.shown(stored.folder)}"
+                    f"{copied:,} results of the job {name!r} were copied to {here}. Their files in "
+                    f"{urls.shown(stored.folder)} are no longer used"
                 )
                 writer.settle()
         if stored and (lost := done - len(writer.catalog)) > 0:
             if self._on_change == "error" and (not writer.files or stored.format < OLDER_FILES_FORMAT):
                 raise MapError(  # the files may only be out of reach
-                    f"the files with {lost:,} results of the job {name!r} are missing in "
+                    f"the files with {lost:,} results of the job {name!r} are missing or damaged in "
                     f"{urls.shown(stored.folder or here)}. If they have moved, pass their new storage=. Or "
                     'pass on_change="keep" to compute them again'
                 )
@@ -219,7 +219,7 @@ class OpenJob:
         if stored.has_keys != wanted.has_keys:
             raise self._changed(f"{job} was started {'with' if stored.has_keys else 'without'} key=")
         if stored.codec != wanted.codec and (wanted.codec != "pickle" or self._on_change != "keep"):
-            advice = 'Pass on_change="keep" to keep the results so far, as JSON made them'
+            advice = 'Pass on_change="keep" to keep the results so far, as they were converted'
             started = f'{job} was started with codec="{stored.codec}"'
             raise self._changed(started, advice if wanted.codec == "pickle" else "")
         everything = inputs.peek_all(first) if stored.format == 1 else []

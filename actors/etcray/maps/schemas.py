@@ -7,6 +7,7 @@ results, and decides the columns. A job's schema only widens, and a wider one ho
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from functools import lru_cache, partial, reduce
 from typing import Final, NamedTuple
@@ -76,27 +77,31 @@ def _most_fields(kind: Type) -> int:
     return max([len(kind.names), *map(_most_fields, kind.items)])
 
 
-def _as_map(items: tuple[Type, ...]) -> Type:
+def _as_map(names: tuple[str, ...], items: tuple[Type, ...]) -> Type:
     try:
         return Type("map", "", (reduce(common, items),))
     except MisfitError:
-        raise MisfitError(
-            f"has values of several types, and keys that cannot be columns: at most {COLUMNS_MAX:,} in the "
-            "job, not empty, and distinct also in lower case"
-        ) from None
+        counts = Counter(map(str.casefold, names))
+        odd = [name for name in names if counts[name.casefold()] > 1 or not name or not name.isprintable()]
+        problem = f"the keys {odd!r:.80}, which SQL cannot tell apart or use" if odd else "too many keys"
+        raise MisfitError(f"has {problem} as columns, and values of too many types for a map") from None
 
 
 def _with_maps(kind: Type, fields: int) -> Type:
     """Replace the structs that have so many fields."""
     items = tuple(_with_maps(one, fields) for one in kind.items)
-    return _as_map(items) if len(kind.names) == fields else kind._replace(items=items)
+    return _as_map(kind.names, items) if len(kind.names) == fields else kind._replace(items=items)
 
 
 @lru_cache(TYPES_CACHED_MAX)
 def record(names: tuple[str, ...], items: tuple[Type, ...]) -> Type:
     """A struct, or a map if the names cannot be columns. SQL ignores their case. Raises MisfitError."""
     distinct = {name.casefold() for name in names if name and name.isprintable()}
-    return Type("struct", "", items, names) if len(distinct) == len(names) <= COLUMNS_MAX else _as_map(items)
+    return (
+        Type("struct", "", items, names)
+        if len(distinct) == len(names) <= COLUMNS_MAX
+        else _as_map(names, items)
+    )
 
 
 def common(one: Type, other: Type) -> Type:
@@ -107,6 +112,10 @@ def common(one: Type, other: Type) -> Type:
         return other
     if one.kind == other.kind == "struct":
         return _common_fields(one, other, common)
+    if {one.kind, other.kind} == {"decimal", "number"} and "f" not in one.unit + other.unit:
+        decimal, integer = sorted((one, other))
+        digits = len(str(2**64 if integer.extent & NO_FLOAT else 2**53))
+        return common(decimal, Type("decimal", "0", extent=digits))
     unit = _common_unit(one, other)
     if unit is None:
         raise MisfitError(f"has both {_described(one)} and {_described(other)}")
@@ -173,6 +182,7 @@ def _described(kind: Type) -> str:
         signed = "negative " if kind.extent & NEGATIVE else large
         return "floats" if "f" in kind.unit else f"{large or signed}integers"
     if kind.kind == "decimal":
-        return f"decimals with {kind.extent} digits before and {kind.unit} after the point"
+        return f"decimals of the form ({kind.extent + int(kind.unit)}, {kind.unit})"
     names = {"struct": "dictionaries", "map": "dictionaries", "list": "lists", "utc": "times with a zone"}
+    names["timestamp"] = "times without a zone"
     return names.get(kind.kind, f"{kind.kind} values") + (" in nanoseconds" if kind.unit == "ns" else "")

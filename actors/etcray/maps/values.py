@@ -255,7 +255,7 @@ def restored(kind: Type, plain: Any, decode: Callable[[bytes], Any]) -> Any:
         case "number":
             return float(plain) if "f" in kind.unit else int(plain)
         case "decimal":
-            return plain.quantize(decimal.Decimal(f"1e-{kind.unit}"), context=_DIGITS)
+            return decimal.Decimal(plain).quantize(decimal.Decimal(f"1e-{kind.unit}"), context=_DIGITS)
         case "date":
             return _EPOCH.date() + dt.timedelta(plain)
         case "time" | "timestamp" | "utc" | "duration" if (

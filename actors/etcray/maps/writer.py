@@ -44,26 +44,34 @@ ROUNDS_MAX: Final = 100
 
 
 class Writer:
-    """Takes the folder over from any other run. Call `describe` before it writes, and use it from one thread
-    at a time. All methods raise MapError."""
+    """Only reads until `take_over`. Use it from one thread at a time. All methods raise MapError."""
 
     def __init__(self, folder: str, name: str) -> None:
         self.folder: Final = folder
         self._name = name
         if folders.listing(storage := folders.storage_of(folder), folders.RUNS):
             raise MapError(f"storage={urls.shown(storage)!r} is the folder of a job: pass its parent")
-        earlier = list(folders.listing(folder))
-        began = max((int(one.rpartition("/")[2].lstrip(".").partition("-")[0]) for one in earlier), default=0)
-        self._run = f"{max(began + 1, time.time_ns() // 10**6):013d}-{secrets.token_hex(4)}"
-        self._written = 0
-        folders.write(folder, f"{folders.RUNS}/{self._run}", b"")
-        self.files: dict[str, File] = {}
-        self.catalog = files.catalog_of(self._read().files)
+        self._run, self._written = "", 0
+        self.files = {file.name: file for file in files.read_folder(folder, {}).files}
+        self.catalog = files.catalog_of(list(self.files.values()))
         """The files as they were at the last listing."""
-        folders.remove(folder, (one for one in earlier if one.startswith(folders.RUNS)))
         self.schema = schemas.NULL
         self._small: dict[str, Rows | None] = {}
         """The small files that were written since that listing, with their rows if those fit the cache."""
+
+    def take_over(self, definition: Definition, count: int | None) -> None:
+        """Stop any other run, also one that uses another store."""
+        earlier = folders.listing(self.folder)
+        began = max((int(one.rpartition("/")[2].lstrip(".").partition("-")[0]) for one in earlier), default=0)
+        self._run = f"{max(began + 1, time.time_ns() // 10**6):013d}-{secrets.token_hex(4)}"
+        folders.write(self.folder, f"{folders.RUNS}/{self._run}", b"")
+        seen, now = (
+            [file.head.definition for file in some[:1]] for some in (self.catalog.files, self._read().files)
+        )
+        if now not in ([], seen):  # the caller has decided by the job that the folder held before
+            raise MapError(f"another run of the job {self._name!r} has just begun: call it again")
+        folders.remove(self.folder, (one for one in earlier if one.startswith(folders.RUNS)))
+        self.describe(definition, count)
 
     def describe(self, definition: Definition, count: int | None) -> None:
         """Set what the next files say about the job."""
@@ -96,12 +104,17 @@ class Writer:
         return self.files[name], rows, data
 
     def _widen(self, other: schemas.Type) -> None:
+        had_columns = bool(self.schema.names)
         try:
             self.schema = schemas.widened(self.schema, other, None)
         except schemas.MisfitError as error:  # only in what older releases or a replaced run have written
             self.schema = schemas.widened(self.schema, other, self._definition.codec)
             if self._definition.codec == "json":
                 _warn(f"in the job {self._name!r}, {error}, so its column holds JSON text")
+        if had_columns and self.schema.kind == "map":
+            _warn(
+                f"the keys of the job {self._name!r} cannot all be columns, so they are in the map `result`"
+            )
 
     def _commit(self, parts: Sequence[Rows], old: Sequence[File] = ()) -> Rows:
         """Write a file in place of the `old` ones. New rows are returned as its bytes read back."""
