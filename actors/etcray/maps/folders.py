@@ -196,5 +196,9 @@ def remove_all(folder: str) -> None:
     remove(folder, listing(folder, RUNS))
     remove(folder, listing(folder))
     with _using(folder, "remove ") as (system, path), suppress(OSError):  # it may be gone already
-        if _entries(system, path).keys() <= {RUNS, SET_ASIDE}:
-            system.delete_dir(path)
+        if (left := _entries(system, path)).keys() <= {RUNS, SET_ASIDE}:
+            for one in (
+                *(entry.path for entry in left.values()),
+                path,
+            ):  # not every server has a batch delete
+                system.delete_dir(one)
