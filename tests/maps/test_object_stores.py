@@ -13,7 +13,6 @@ from pathlib import Path
 
 import duckdb
 import numpy
-import pandas
 import psutil
 import pytest
 from pyarrow import dataset
@@ -86,6 +85,8 @@ def processes_in(directory):
 @pytest.mark.long(part="ray-libraries")
 @pytest.mark.parametrize("location", ["s3"], indirect=True)
 def test_the_embedding_example_is_killed_three_times_and_goes_on_with_empty_clusters(location, tmp_path):
+    import pandas  # of the extra dev
+
     texts = [
         f"Parcel {n} left the depot late, and reached the customer on day {n % 31}." for n in range(TEXTS)
     ]

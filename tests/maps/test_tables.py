@@ -60,6 +60,7 @@ def test_duckdb_and_pandas_find_what_the_function_returned(jobs, tmp_path, monke
 
 
 @pytest.mark.cluster
+@pytest.mark.timeout(900)
 @pytest.mark.long(part="ray-libraries")
 @pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::ResourceWarning")  # of Ray Data itself
 def test_ray_data_finds_what_the_function_returned(jobs, tmp_path, monkeypatch):
