@@ -56,12 +56,16 @@ NULL: Final = Type("null")
 class MisfitError(Exception):
     """A value has no type, or none in common with the other values of its column."""
 
-    def __init__(self, problem: str, path: tuple[str, ...] = ()) -> None:
-        super().__init__(f"the field {'.'.join(path)!r} {problem}" if path else f"the result {problem}")
-        self._problem, self._path = problem, path
+    def __init__(self, problem: str, field: str = "") -> None:
+        super().__init__(problem, field)
+
+    def __str__(self) -> str:
+        problem, field = self.args
+        return f"the field {field!r} {problem}" if field else f"the result {problem}"
 
     def below(self, name: str) -> MisfitError:
-        return MisfitError(self._problem, (name, *self._path))
+        problem, field = self.args
+        return MisfitError(problem, f"{name}.{field}" if field else name)
 
 
 def stored_as(kind: Type) -> tuple[object, ...]:
