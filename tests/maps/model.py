@@ -23,6 +23,7 @@ import tempfile
 import warnings
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
+from functools import lru_cache
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -32,9 +33,9 @@ from pyarrow import parquet
 
 from etcray.client import UnavailableError
 from etcray.maps import MapError, driver, folders, inputs, outputs, records, writer
-from etcray.testing import LocalServer
 from etcray_storage.errors import Code
 from tests.client.objects.inline import InlinePool, InlinePrograms
+from tests.gateway.serving import ServingGateway
 
 ITEMS = 12
 KEYS = "/etcray/maps/"
@@ -60,10 +61,15 @@ class InlineThread:
         pass
 
 
-def rows_in(paths):
+@lru_cache(256)
+def rows_of(data):
     """Items and results, as any reader of Parquet finds them."""
-    rows = [row for path in paths for row in parquet.ParquetFile(path).read().to_pylist()]
+    rows = parquet.ParquetFile(pyarrow.BufferReader(data)).read(use_threads=False).to_pylist()
     return [(int(row.get("item_key", row.get("item_index"))), row["call"]) for row in rows]
+
+
+def rows_in(paths):
+    return [row for path in paths for row in rows_of(Path(path).read_bytes())]
 
 
 def finished_in(folder):
@@ -259,7 +265,7 @@ if __name__ == "__main__":
     first, count = map(int, sys.argv[1:])
     warnings.simplefilter("error", RuntimeWarning)
     with ExitStack() as stack:
-        servers = [stack.enter_context(LocalServer()).endpoint for _ in range(2)]
+        servers = [stack.enter_context(ServingGateway()).address for _ in range(2)]
         for seed in range(first, first + count):
             print(f"\rseed {seed}", end="", flush=True)
             played(seed, servers)

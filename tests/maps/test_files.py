@@ -27,6 +27,7 @@ from etcray.maps import (
     files,
     folders,
     inputs,
+    moving,
     outputs,
     records,
     space,
@@ -397,6 +398,28 @@ def test_jobs_of_format_3_resume(jobs, local, tmp_path, event):
     found = jobs.map(str, "cab", name="pickled", key=str, version=1, codec="pickle", **options)
     assert found == ["c", {"a"}, {"b"}]
     assert on_disk(first) == ([] if options else jobs.map_files("pickled") + jobs.map_files("records"))
+
+
+def test_a_file_of_format_3_stays_if_a_restored_store_does_not_know_its_items(jobs, local, tmp_path):
+    restore(local, "maps_format_3.json", tmp_path)
+    before = on_disk(tmp_path)
+    for later in ("items/", "files/"):
+        local.delete(f"/etcray/maps/records/{later}", prefix=True)
+    with pytest.warns(RuntimeWarning, match="lost 1 results"):
+        assert jobs.map(str, [0], name="records", version=1) == ["0"]
+    assert set(before) < set(on_disk(tmp_path))
+
+
+def test_older_results_that_share_no_json_column_move_as_pickles(jobs, tmp_path, monkeypatch):
+    results = [{"day": datetime.date(2020, 1, 2)}, {"day": "unknown"}]  # format 3 accepted them
+    options = {"name": "j", "version": 1, "storage": tmp_path}
+    jobs.map(abs, range(2), name="j", version=1)
+    monkeypatch.setattr(
+        moving, "_in_store", lambda *_: zip(map(records.index_id, range(2)), results, strict=True)
+    )
+    with pytest.raises(MapError, match=r'cannot move to files.*codec="pickle", with on_change="keep"'):
+        jobs.map(abs, range(2), **options)
+    assert jobs.map(abs, range(2), codec="pickle", on_change="keep", **options) == results
 
 
 def test_results_of_several_types_move_from_the_store_into_one_column(jobs, tmp_path):

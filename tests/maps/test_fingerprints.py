@@ -246,4 +246,4 @@ def test_a_class_of_etcray_keeps_its_hash_when_its_module_moves(name, former_mod
     """Otherwise a stored job whose function uses the class would count as changed after an upgrade."""
     kind = getattr(client, name)
     assert format1.fingerprint(kind) == released_hash
-    assert hashing.of_code(kind).digest == hashing._hash(hashing._Hasher()._all(former_module, name)).hex()
+    assert hashing.of_code(kind).digest == hashing.hash_of(hashing._Hasher()._all(former_module, name)).hex()

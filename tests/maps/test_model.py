@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from etcray.maps import files, folders, writer
-from etcray.testing import LocalServer
+from tests.gateway.serving import ServingGateway
 from tests.maps.model import played
 from tests.suites import seeds
 
@@ -18,8 +18,8 @@ SEEDS_PER_TEST = 10
 
 @pytest.fixture(scope="module")
 def stores():
-    with LocalServer() as one, LocalServer() as other:
-        yield [one.endpoint, other.endpoint]
+    with ServingGateway() as one, ServingGateway() as other:
+        yield [one.address, other.address]
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
@@ -46,7 +46,7 @@ def test_no_result_is_lost_or_repeated(stores, group):
 def removes_before_it_merges(self, old):
     parts = [file.load() for file in old]
     self._remove(old)
-    self._commit(parts, old)
+    self.commit(parts, old)
 
 
 PLANTED = {

@@ -155,11 +155,11 @@ def through_files(results, codec, per_task=2):
         builder = columns.Builder(codec, {}, schema)
         for index, result in enumerate(results[start : start + per_task], start):
             try:
-                builder.add(b"%010d" % index, None, result)
+                builder.add(b"%010d" % index, bytes(8), result)
             except CodecError as error:
                 if codec == "pickle" or 'use codec="pickle"' not in str(error):
                     raise
-        if rows := builder.take(has_keys=False):
+        if rows := builder.take():
             parts.append(as_parquet(rows))
             schema = rows.schema
     if not parts:

@@ -82,7 +82,8 @@ class Builder:
         self._rows: list[tuple[bytes, bytes | None, Type, Any]] = []
 
     def add(self, item_id: bytes, digest: bytes | None, value: Any) -> int:
-        """Returns about the result's bytes. Raises CodecError, and is unchanged then."""
+        """An item with a key has no `digest`. Returns about the result's bytes. Raises CodecError, and is
+        unchanged then."""
         try:
             kind, plain = self._converter.result(value)
             schema = (
@@ -126,24 +127,22 @@ class Builder:
 
     def _table(self, ids: Any, kinds: Iterable[Type], plains: Iterable[Any], last: Sequence[Any]) -> Any:
         schema = self.schema
-        column = _column(
-            schema, [self._fitted(kind, schema, one) for kind, one in zip(kinds, plains, strict=True)]
-        )
+        column = _column(schema, list(map(self._fitted, kinds, itertools.repeat(schema), plains)))
         names, arrays = (
             (schema.names, column.flatten()) if _has_columns(schema) else ([RESULT_COLUMN], [column])
         )
         first = INDEX_COLUMN if pa.types.is_integer(ids.type) else KEY_COLUMN
         return pa.table([ids, *arrays, *last], [first, *names, "\ttype", "\tdigest"])
 
-    def take(self, *, has_keys: bool) -> Rows | None:
-        """The results that were added since the last call."""
+    def take(self) -> Rows | None:
+        """The results that were added since the last call. Raises CodecError."""
         if not self._rows:
             return None
         ids, digests, kinds, plains = zip(*self._rows, strict=True)
         numbers = pa.array(map(self._types.__getitem__, kinds), pa.int32())
         types = pa.DictionaryArray.from_arrays(numbers, list(map(msgspec.msgpack.encode, self._types)))
         self._rows, self._types = [], {}
-        first = pa.array(ids, pa.string()) if has_keys else pa.array(map(int, ids), pa.int64())
+        first = pa.array(ids, pa.string()) if digests[0] is None else pa.array(map(int, ids), pa.int64())
         last = types, pa.array(digests, pa.binary(ITEM_DIGEST_BYTES))
         return Rows(self.schema, self._table(first, kinds, plains, last), self._classes)
 
@@ -165,8 +164,6 @@ class Builder:
 def _column(kind: Type, plains: Sequence[Any]) -> Any:
     if kind.kind in _ARROW_TYPES:
         arrow = _ARROW_TYPES[kind.kind](kind.unit)
-        if kind.unit == "<f2":  # older versions of Arrow take no Python floats for it
-            return pa.array(plains, pa.float32()).cast(arrow)
         return pa.array([one and one // 1_000 for one in plains] if kind.unit == "us" else plains, arrow)
     is_null = pa.array([one is None for one in plains], pa.bool_())
     if kind.names:
@@ -248,15 +245,13 @@ def _batches(rows: Rows) -> Iterator[tuple[Any, list[Type], list[Any]]]:
 
 def plains_of(kind: Type, column: Any) -> list[Any]:
     found: Iterable[Any]
-    if kind.kind == "null":
-        return [None] * len(column)
     if kind.kind in ENCODED:
         return [one and Encoded(one) for one in column.cast(pa.binary()).to_pylist()]
     if kind.kind == "date" or kind.unit in ("us", "ns"):
         counts = column.cast(pa.int32() if kind.kind == "date" else pa.int64()).to_pylist()
         return [one and one * (1_000 if kind.unit == "us" else 1) for one in counts]
     if kind.kind in _ARROW_TYPES:
-        return list((column.cast(pa.float32()) if kind.unit == "<f2" else column).to_pylist())
+        return list(column.to_pylist())
     if kind.names:
         fields = zip(*map(plains_of, kind.items, column.flatten()), strict=True)
         found = (

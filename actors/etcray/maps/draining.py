@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 import time
 import traceback
-import warnings
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -13,7 +12,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final, cast
 
 from etcray.client import Client, FencedError, Message, Queue, QueueStats
-from etcray.maps.errors import MapError
+from etcray.maps.errors import MapError, warn
 from etcray.maps.options import DEFERRED
 from etcray.maps.pool import Lost, Pool, RayAccess
 
@@ -88,9 +87,5 @@ def drain(access: RayAccess, queue: Queue[Any], function: Any, max_tasks: int | 
                     f"{losses} workers of {queue.name!r} died and no item was finished: {lost[0].reason}"
                 )
     if stats.dead:
-        warnings.warn(
-            f"the queue {queue.name!r} has {stats.dead} dead letters: see its dead_letters()",
-            RuntimeWarning,
-            stacklevel=3,
-        )
+        warn(f"the queue {queue.name!r} has {stats.dead} dead letters: see its dead_letters()", stacklevel=3)
     return stats

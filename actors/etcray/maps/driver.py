@@ -8,6 +8,7 @@ import time
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from importlib.util import find_spec
 from typing import Any, Final
@@ -20,13 +21,12 @@ from rich.text import Text
 from etcray.client import Client, EtcrayError, ExhaustedError, Put
 from etcray.client.core import steps
 from etcray.client.core.requests import Operation
-from etcray.client.generated.object_base import run
 from etcray.maps import causes, folders, jobs, records, task
 from etcray.maps.arguments import Packer
 from etcray.maps.errors import MapError
-from etcray.maps.inputs import Inputs, Piece
+from etcray.maps.inputs import Entry, Inputs, Piece
 from etcray.maps.options import Options
-from etcray.maps.outputs import Entry, FileOutput, Finished, StoreOutput
+from etcray.maps.outputs import FileOutput, Finished, StoreOutput
 from etcray.maps.pool import WAIT_SECONDS, Lost, Pool, RayAccess
 from etcray.maps.records import Failure, RunStats
 from etcray.maps.task import Failed, Outcome
@@ -53,19 +53,11 @@ def run_map(
     try:
         with jobs.as_only_driver(client, name):
             opened = jobs.OpenJob(client, name, definition, function, inputs, first, options, folder)
-            output = (FileOutput if opened.writer else StoreOutput)(client, opened, options)
-            settings = task.Settings(
-                client,
-                opened.job,
-                options.codec,
-                opened.definition.has_keys,
-                options.batch_size,
-                options.timeout,
-                options.retried,
-                options.on_error == "raise",
-            )
-            pool = Pool(access, f"map:{name}", function, partial(task.Handler, settings), options.max_tasks)
-            driver = _Run(client, opened, output, pool, inputs, first, options)
+            # Only the driver needs `key`, which may not be picklable, and `storage`.
+            handler = partial(task.Handler, client, opened.job, replace(options, key=None, storage=None))
+            output = FileOutput(opened, opened.writer) if opened.writer else StoreOutput(opened)
+            pool = Pool(access, f"map:{name}", function, handler, options.max_tasks)
+            driver = _Run(opened, output, pool, inputs, first)
             del first
             with closing(pool), closing(driver.finish()) as finished, _progress_bar(name, options) as bar:
                 yield from _counted(finished, bar, name, inputs)
@@ -107,21 +99,13 @@ def _progress_bar(name: str, options: Options) -> bars.Progress:
 
 class _Run:
     def __init__(
-        self,
-        client: Client,
-        opened: jobs.OpenJob,
-        output: StoreOutput | FileOutput,
-        pool: Pool,
-        inputs: Inputs,
-        first: Piece,
-        options: Options,
+        self, opened: jobs.OpenJob, output: StoreOutput | FileOutput, pool: Pool, inputs: Inputs, first: Piece
     ) -> None:
-        self._client = client
         self._opened = opened
         self._job = opened.job
         self._pool = pool
         self._inputs = inputs
-        self._options = options
+        self._options = opened.options
         self._output = output
         self._packer = Packer()
         self._piece, self._offset = first, 0
@@ -130,7 +114,7 @@ class _Run:
         self._suspects: deque[list[Entry]] = deque()
         """Parts of batches that raised, or whose worker died."""
         self._delayed: list[tuple[float, Entry]] = []
-        self._step = options.batch_size or 1
+        self._step = opened.options.batch_size or 1
         self._batch_items = self._step
         self._task_bytes = 0
         self._stats = RunStats()
@@ -202,7 +186,7 @@ class _Run:
         self._reported_at = time.monotonic()
         self._stats.seconds = self._reported_at - self._started
         stats = Put(self._job.prefix + b"run", msgspec.json.encode(self._stats))
-        run(self._client, records.write(self._client._objects, self._job, stats, *operations))
+        self._opened.run(records.write, stats, *operations)
 
     # --- items to workers -------------------------------------------------------------------------
 
@@ -212,12 +196,7 @@ class _Run:
             self._opened.admit(self._piece, self._output.discard_from)
         piece, start = self._piece, self._offset
         self._offset = min(start + PIECE_ITEMS_MAX, len(piece.items))
-        entries = [
-            Entry(
-                piece.start + at, piece.id_at(at), piece.items[at], piece.argument_at(at), piece.digest_at(at)
-            )
-            for at in range(start, self._offset)
-        ]
+        entries = map(piece.entry_at, range(start, self._offset))
         self._waiting += entries if self._opened.is_new else (yield from self._output.look_up(entries))
 
     def _submit(self) -> None:
@@ -235,9 +214,8 @@ class _Run:
             self._task_bytes = self._output.task_bytes(self._pool.size)
             started = time.thread_time()
             tag = [batch, 0.0]
-            items = [(one.id, one.argument or self._packer.pack(one.item)) for one in batch]
-            digests = {} if self._output.schema is None else {one.id: one.digest for one in batch}
-            self._pool.submit(task.Work(items, self._task_bytes, self._output.schema, digests), tag)
+            items = [(one.id, one.digest, one.argument or self._packer.pack(one.item)) for one in batch]
+            self._pool.submit(task.Work(items, self._task_bytes, self._output.schema), tag)
             tag[1] = time.thread_time() - started
 
     def _resize(self, outcome: Outcome, submit_seconds_per_item: float) -> None:

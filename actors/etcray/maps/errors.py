@@ -1,6 +1,8 @@
-"""The errors of jobs."""
+"""The errors and warnings of jobs."""
 
 from __future__ import annotations
+
+import warnings
 
 
 class MapError(Exception):
@@ -20,3 +22,7 @@ class MapError(Exception):
 
 class MapChangedError(MapError):
     """A job of this name exists with another function, other items or another codec."""
+
+
+def warn(text: str, stacklevel: int = 1) -> None:
+    warnings.warn(text, RuntimeWarning, stacklevel=stacklevel + 1)

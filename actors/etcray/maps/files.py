@@ -14,8 +14,9 @@ import io
 import struct
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
+from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -104,14 +105,11 @@ def decoded(data: Any) -> Rows:
     return Rows(head.schema, table, head.classes)
 
 
-def _load(folder: str, name: str) -> Rows:
-    return decoded(folders.read(folder, name, int(name.removesuffix(".parquet")[-8:], 16)))
-
-
 def described(folder: str, name: str, source: Any) -> File:
     """Reads only the file's end. Raises LostFileError."""
     head, own = _block(source, folders.damaged(folder, name))
-    return File(name, head, own[0].combine_chunks(), own[2].combine_chunks(), partial(_load, folder, name))
+    read = partial(folders.read, folder, name, int(name.removesuffix(".parquet")[-8:], 16))
+    return File(name, head, own[0].combine_chunks(), own[2].combine_chunks(), lambda: decoded(read()))
 
 
 class Listing(NamedTuple):
@@ -122,9 +120,9 @@ class Listing(NamedTuple):
     """What interrupted writes have left."""
 
 
-def read_folder(folder: str, known: Mapping[str, File]) -> Listing:
+def read_folder(folder: str, known: Iterable[File]) -> Listing:
     """A listing may miss both sides of a merge, so it is repeated until it stays the same."""
-    read, sizes = dict(known), folders.listing(folder)
+    read, sizes = {file.name: file for file in known}, folders.listing(folder)
     for _ in range(LISTINGS_MAX):
         names = sorted((name for name in sizes if "/" not in name), reverse=True)
         found = Listing([], [], [name for name in names if name.startswith(".") or not sizes[name]])
@@ -140,15 +138,17 @@ def read_folder(folder: str, known: Mapping[str, File]) -> Listing:
     raise MapError(f"the files in {folders.location(folder, '')} changed in {LISTINGS_MAX} listings")
 
 
+def _integers(array: Any) -> Sequence[int]:
+    return memoryview(array.buffers()[1]).cast("B").cast("q")[array.offset :][: len(array)]
+
+
 class Catalog:
     """Finds results in some files, of which an earlier one outranks a later one. It holds their ids, and the
     file that it has read last."""
 
     def __init__(self, files: Iterable[File]) -> None:
         self.files: Final = list(files)
-        self._starts = [0]
-        for file in self.files:
-            self._starts.append(self._starts[-1] + len(file.ids))
+        self._starts = list(accumulate((len(file.ids) for file in self.files), initial=0))
         ids = pa.concat_arrays([file.ids for file in self.files] or [pa.array([], pa.int64())])
         order = compute.sort_indices(ids)  # stable
         ids = ids.take(order)
@@ -166,14 +166,9 @@ class Catalog:
         """The ids and their places in a form that Python searches quickly, and what converts an id to it."""
         if not len(self.ids):
             return [], [], bytes
-        places = memoryview(self._order.buffers()[1]).cast("B").cast("Q")[self._order.offset :]
-        if not pa.types.is_integer(self.ids.type):
-            return columns.ids_of(self.ids), places, bytes
-        return (
-            memoryview(self.ids.buffers()[1]).cast("B").cast("q")[self.ids.offset :][: len(self)],
-            places,
-            int,
-        )
+        if pa.types.is_integer(self.ids.type):
+            return _integers(self.ids), _integers(self._order), int
+        return columns.ids_of(self.ids), _integers(self._order), bytes
 
     def find(self, item_id: bytes) -> tuple[int, int] | None:
         """The file's position in `files`, and the row."""
@@ -208,10 +203,8 @@ class Catalog:
 
     def counting_rows(self, number: int) -> list[int]:
         """The rows of a file that no other one outranks."""
-        ids = self.files[number].ids
-        if not len(self.repeated) or not compute.any(compute.is_in(ids, self.repeated)).as_py():
-            return list(range(len(ids)))
-        return [row for row, one in enumerate(columns.ids_of(ids)) if self.find(one) == (number, row)]
+        ids = columns.ids_of(self.files[number].ids)
+        return [row for row, one in enumerate(ids) if self.find(one) == (number, row)]
 
     def in_order(self, after: bytes | None, decoder: Decoder) -> Iterator[tuple[bytes, Any]]:
         """Yield the ids after `after`, with their results. Raises LostFileError."""
@@ -240,6 +233,7 @@ class Catalog:
         return chosen[::-1]
 
 
-def catalog_of(files: Sequence[File]) -> Catalog:
-    """The newest file says which job a folder holds."""
-    return Catalog(file for file in files if file.head.definition.id == files[0].head.definition.id)
+def catalog_in(folder: str, job_id: str = "", known: Iterable[File] = ()) -> Catalog:
+    """The files of one job. By default that is the job which the folder holds: that of its newest file."""
+    found = read_folder(folder, known).files
+    return Catalog(one for one in found if one.head.definition.id == (job_id or found[0].head.definition.id))

@@ -107,7 +107,7 @@ def _is_exported(thing: Any, module: str | None = None) -> bool:
     return reduce(lambda found, part: getattr(found, part, None), name.split("."), owner) is thing
 
 
-def _hash(parts: Iterable[Any]) -> bytes:
+def hash_of(parts: Iterable[Any]) -> bytes:
     total = hashlib.blake2b(digest_size=16)
     for part in parts:
         total.update(b"%d:" % len(part))
@@ -140,11 +140,11 @@ class _Hasher:
         self.cost += 1
         kind = type(thing)
         if thing is None or thing is Ellipsis or kind in (bool, float, complex):
-            return _hash([repr(thing).encode()])
+            return hash_of([repr(thing).encode()])
         if kind is int:
-            return _hash([b"int", b"%x" % thing])
+            return hash_of([b"int", b"%x" % thing])
         if kind in (str, bytes) and len(thing) <= SHORT_BYTES_MAX:
-            return _hash(self._parts(thing))
+            return hash_of(self._parts(thing))
         if (known := self._known.get(id(thing))) is not None:
             return known[1]
         if (position := self._positions.get(id(thing))) is not None:
@@ -153,12 +153,12 @@ class _Hasher:
         position, outer, cost = len(self._stack), self._lowest, self.cost
         self._stack.append(thing)
         self._positions[id(thing)] = self._lowest = position
-        digest = _hash(self._parts(thing))
+        digest = hash_of(self._parts(thing))
         if self._lowest == position:
             for number, member in enumerate(self._stack[position:]):
                 del self._positions[id(member)]
                 if self.cost - cost >= REMEMBERED_COST_MIN:
-                    self._known[id(member)] = member, _hash([digest, b"%d" % number]) if number else digest
+                    self._known[id(member)] = member, hash_of([digest, b"%d" % number]) if number else digest
             if len(self._stack) == position + 1 and id(thing) in self._known and not _is_constant(thing):
                 self._mutable.append(id(thing))
             del self._stack[position:]

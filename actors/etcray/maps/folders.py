@@ -197,8 +197,6 @@ def remove_all(folder: str) -> None:
     remove(folder, listing(folder))
     with _using(folder, "remove ") as (system, path), suppress(OSError):  # it may be gone already
         if (left := _entries(system, path)).keys() <= {RUNS, SET_ASIDE}:
-            for one in (
-                *(entry.path for entry in left.values()),
-                path,
-            ):  # not every server has a batch delete
-                system.delete_dir(one)
+            for name in left:  # one by one, because not every server has a batch delete
+                system.delete_dir(f"{path}/{name}")
+            system.delete_dir(path)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import copyreg
 import dis
-import hashlib
 import os
 import sys
 import sysconfig
@@ -17,6 +16,8 @@ from functools import cache
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
+from etcray.maps.fingerprints import hash_of
+from etcray.maps.sources import nested_codes
 from etcray.moved import former_name
 
 _HANDLE_PACKAGES: Final = ("ray", "etcray")
@@ -38,21 +39,6 @@ def _is_installed(module: str | None) -> bool:
     return bool(folders & {"site-packages", "dist-packages"}) or file.startswith(sysconfig.get_path("stdlib"))
 
 
-def _codes(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _codes(constant)
-
-
-def _hash(parts: Iterable[bytes]) -> bytes:
-    total = hashlib.blake2b(digest_size=16)
-    for part in parts:
-        total.update(b"%d:" % len(part))
-        total.update(part)
-    return total.digest()
-
-
 class _Hasher:
     def __init__(self) -> None:
         self._open: set[int] = set()
@@ -63,19 +49,19 @@ class _Hasher:
     def digest(self, thing: Any) -> bytes:
         kind = type(thing)
         if thing is None or thing is Ellipsis or kind in (bool, float, complex):
-            return _hash([repr(thing).encode()])
+            return hash_of([repr(thing).encode()])
         if kind is int:
-            return _hash([b"int", b"%x" % thing])
+            return hash_of([b"int", b"%x" % thing])
         if kind is str:
-            return _hash([b"str", thing.encode(errors="surrogatepass")])
+            return hash_of([b"str", thing.encode(errors="surrogatepass")])
         if kind in (bytes, bytearray):
-            return _hash([b"bytes", thing])
+            return hash_of([b"bytes", thing])
         if id(thing) in self._known:
             return self._known[id(thing)][1]
         if id(thing) in self._open:
             return b"cycle"
         self._open.add(id(thing))
-        digest = _hash(self._parts(thing))
+        digest = hash_of(self._parts(thing))
         self._open.remove(id(thing))
         if isinstance(thing, FunctionType | type):
             self._known[id(thing)] = (thing, digest)
@@ -110,7 +96,7 @@ class _Hasher:
 
     def _function(self, function: FunctionType) -> Iterator[bytes]:
         yield from self._all(function.__code__, function.__defaults__, function.__kwdefaults__)
-        codes = list(_codes(function.__code__))
+        codes = list(nested_codes(function.__code__))
         loaded = {
             step.argval
             for code in codes

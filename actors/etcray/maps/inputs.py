@@ -20,6 +20,17 @@ READ_SECONDS_MAX: Final = 0.1
 """A piece of a stream ends after so long, so that a slow source does not hold back the items it has given."""
 
 
+@dataclass(slots=True, order=True)
+class Entry:
+    index: int
+    id: bytes = field(compare=False)
+    item: Any = field(compare=False)
+    argument: Argument | None = field(compare=False)
+    """The serialized item; None if the item cannot change, and is serialized when it is sent."""
+    digest: bytes | None = field(compare=False)
+    failures: int = field(default=0, compare=False)
+
+
 @dataclass(slots=True)
 class Piece:
     start: int
@@ -34,14 +45,13 @@ class Piece:
     def end(self) -> int:
         return self.start + len(self.items)
 
-    def id_at(self, offset: int) -> bytes:
-        return self.keys[offset] if self.keys else records.index_id(self.start + offset)
-
     def digest_at(self, offset: int) -> bytes | None:
         return self.digests[offset * ITEM_DIGEST_BYTES : (offset + 1) * ITEM_DIGEST_BYTES] or None
 
-    def argument_at(self, offset: int) -> Argument | None:
-        return self.arguments[offset] if self.arguments else None
+    def entry_at(self, offset: int) -> Entry:
+        item_id = self.keys[offset] if self.keys else records.index_id(self.start + offset)
+        argument = self.arguments[offset] if self.arguments else None
+        return Entry(self.start + offset, item_id, self.items[offset], argument, self.digest_at(offset))
 
 
 class Inputs:

@@ -7,22 +7,22 @@ import secrets
 import socket
 import sys
 import threading
-import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from etcray.client import Client, Delete, EtcrayError, ModRevision, Put
 from etcray.client.core import calls, steps
-from etcray.client.core.steps import Steps, Wait, when
+from etcray.client.core.steps import Context, Steps, Wait, when
 from etcray.client.generated.object_base import run
-from etcray.maps import fingerprints, folders, format1, moving, records, sources, space
-from etcray.maps.errors import MapChangedError, MapError
+from etcray.maps import files, fingerprints, folders, format1, moving, records, sources, space
+from etcray.maps.encoding import Decoder
+from etcray.maps.errors import MapChangedError, MapError, warn
 from etcray.maps.files import Catalog
 from etcray.maps.fingerprints import ITEM_DIGEST_BYTES
 from etcray.maps.inputs import Inputs, Piece
@@ -32,6 +32,7 @@ from etcray.maps.writer import Writer
 from etcray.support.processes import process_lives, process_started
 from etcray_storage import urls
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 DRIVER_TTL: Final = 30
@@ -120,12 +121,13 @@ class OpenJob:
         options: Options,
         folder: str,
     ) -> None:
-        self._client = client
+        self.client, self.options = client, options
+        self.decoder = Decoder(client, name, options.codec)
         self._on_change = options.on_change
         context, prefix = client._objects, records.prefix_of(name)
-        pair = self._run(steps.get(context, prefix + b"job"))
+        pair = run(client, steps.get(context, prefix + b"job"))
         self.job = Job(name, pair.mod_revision if pair else 0)
-        self._count = records.decoded(self._run(steps.get(context, prefix + b"count")), int)
+        self._count = records.decoded(run(client, steps.get(context, prefix + b"count")), int)
         self._chunk = b""
         """The hashes of the items that precede the next piece in its chunk."""
         self._differs_at = 0
@@ -135,7 +137,7 @@ class OpenJob:
         if stored and stored.folder and not folder:
             folder = folders.folder_in(folders.storage_of(stored.folder), name)
         self.writer = Writer(folder, name) if folder else None
-        summary = self._run(records.summarize(context, name)) if folder else None
+        summary = run(client, records.summarize(context, name)) if folder else None
         done = summary.done if summary else 0
         self._catalog: Catalog | None = None
         """The earlier results, if their items' hashes are in files."""
@@ -148,7 +150,7 @@ class OpenJob:
                     f"results. To keep only the first, call delete_map({name!r}). Or pass another storage="
                 )
         elif stored and stored.format == FILES_FORMAT:
-            self._catalog = moving.catalog_in(stored.folder, stored)
+            self._catalog = files.catalog_in(stored.folder, stored.id)
         self.is_new = pair is None and known is None
         """Whether there are no results of earlier runs."""
         try:
@@ -160,50 +162,53 @@ class OpenJob:
         self.definition, self._count = wanted, None if self.is_new else self._count
         goes_on = bool(stored and known and stored.id == known.id and not self.is_new)
         if self.writer:
-            self._open_folder(self.writer, stored if goes_on else None, done if goes_on else 0)
-        self.job = self._run(records.define(context, self.job, self.definition, discards=not goes_on))
+            self.writer.take_over(wanted, self._count, discards=self.is_new)
+            if stored and goes_on:
+                self._gather(self.writer, stored, done)
+            self.definition = replace(wanted, format=FILES_FORMAT, folder=folder)
+        self.job = self.run(records.define, self.definition, discards=not goes_on)
         older = [] if self.writer else [b"folders/" + wanted.id.encode()]
         space.remove_folders(client, name, [records.CURRENT_FOLDER, *older])
         if pair and (self.is_new or (self.writer and stored and stored.format < OLDER_FILES_FORMAT)):
             space.reclaim(client, name, compact=None)
         self.admit(first)
 
-    def _open_folder(self, writer: Writer, stored: Definition | None, done: int) -> None:
+    def _gather(self, writer: Writer, stored: Definition, done: int) -> None:
         """Bring the job's results into its folder. By the store, where it is `stored`, it has `done`."""
-        context, name, here = self._client._objects, self.job.name, urls.shown(writer.folder)
-        writer.take_over(self.definition, self._count)
-        if self.is_new and writer.files:
-            writer.discard_all()
-        writer.settle()
-        if stored and stored.format < FILES_FORMAT:  # first stop the tasks of earlier runs
+        name, here, unknown = self.job.name, urls.shown(writer.folder), 0
+        if stored.format < FILES_FORMAT:  # first stop the tasks of earlier runs
             older = replace(self.definition, format=max(stored.format, 2), folder=stored.folder)
-            self.job = self._run(records.define(context, self.job, older, discards=False))
-            moving.from_older_format(self._client, self.job, older, writer, older.codec)
+            self.job = self.run(records.define, older, discards=False)
+            unknown = moving.from_older_format(self.client, self.job, older, writer)
             writer.settle()
-        elif stored and stored.folder != writer.folder:
+        elif stored.folder != writer.folder:
             source = Catalog([]) if writer.files else self._catalog
             with suppress(MapError):  # an interrupted copy goes on, if its source is in reach
                 if writer.files and not _code_change(stored, self.definition):
-                    source = moving.catalog_in(stored.folder, stored)
+                    source = files.catalog_in(stored.folder, stored.id)
             if source and (copied := moving.from_other_folder(source, writer)):
-                _warn(
+                warn(
                     f"{copied:,} results of the job {name!r} were copied to {here}. Their files in "
                     f"{urls.shown(stored.folder)} are no longer used"
                 )
                 writer.settle()
-        if stored and (lost := done - len(writer.catalog)) > 0:
-            if self._on_change == "error" and (not writer.files or stored.format < OLDER_FILES_FORMAT):
-                raise MapError(  # the files may only be out of reach
-                    f"the files with {lost:,} results of the job {name!r} are missing or damaged in "
-                    f"{urls.shown(stored.folder or here)}. If they have moved, pass their new storage=. Or "
-                    'pass on_change="keep" to compute them again'
-                )
-            _warn(f"the job {name!r} has lost {lost:,} results, which will be computed again")
-            self._run(records.write(context, self.job, Delete(self.job.prefix + b"folders/", prefix=True)))
-        self.definition = replace(self.definition, format=FILES_FORMAT, folder=writer.folder)
+        lost = done - len(writer.catalog)
+        may_be_out_of_reach = not writer.files or stored.format < OLDER_FILES_FORMAT
+        if lost > 0 and may_be_out_of_reach and self._on_change == "error":
+            raise MapError(
+                f"the files with {lost:,} results of the job {name!r} are missing or damaged in "
+                f"{urls.shown(stored.folder or here)}. If they have moved, pass their new storage=. Or "
+                'pass on_change="keep" to compute them again'
+            )
+        if (lost := max(lost, unknown)) > 0:  # without their keys, the older folders are not removed
+            warn(f"the job {name!r} has lost {lost:,} results, which will be computed again")
+            self.run(records.write, Delete(self.job.prefix + b"folders/", prefix=True))
 
-    def _run(self, protocol: Steps[T]) -> T:
-        return run(self._client, protocol)
+    def run(
+        self, protocol: Callable[Concatenate[Context, Job, P], Steps[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Run a protocol of `records` for this job."""
+        return run(self.client, protocol(self.client._objects, self.job, *args, **kwargs))
 
     def _changed(self, what: str, advice: str = "") -> MapChangedError:
         advice = f"{advice}. Or {_DISCARD}" if advice else _DISCARD.capitalize()
@@ -239,9 +244,8 @@ class OpenJob:
             raise self._changed(f"the function of {job} ({stored.function}) has changed: {change}", advice)
         if stored.format == 1:  # before the definition: results must not be left without a hash
             digests = b"".join(map(fingerprints.Items(is_stream=False).digest, everything))
-            context = self._client._objects
-            self._run(records.write(context, self.job, Delete(self.job.prefix + b"items/", prefix=True)))
-            self._run(records.write_digests(context, self.job, 0, digests, 0))
+            self.run(records.write, Delete(self.job.prefix + b"items/", prefix=True))
+            self.run(records.write_digests, 0, digests, 0)
             self._count = None
             return wanted
         classes = {**stored.item_classes, **wanted.item_classes}
@@ -265,7 +269,7 @@ class OpenJob:
             pairs = catalog.digests(piece.start, piece.end)
         else:
             start = piece.start - len(self._chunk) // size
-            stored = self._run(records.read_digests(self._client._objects, self.job, start, piece.end))
+            stored = self.run(records.read_digests, start, piece.end)
             own = stored[len(self._chunk) :][: len(piece.digests)]
             offsets = range(0, 0 if piece.digests.startswith(own) else len(own), size)
             pairs = ((piece.start + at // size, own[at : at + size]) for at in offsets)
@@ -279,7 +283,7 @@ class OpenJob:
     def admit(self, piece: Piece, discard_from: Callable[[int], None] | None = None) -> None:
         """Check and record the next items, before any of them runs. `discard_from(index)` deletes results
         that are not in the store."""
-        context, key = self._client._objects, self.job.prefix + b"count"
+        key = self.job.prefix + b"count"
         if not self.definition.has_keys:
             digests, start = self._chunk + piece.digests, piece.start - len(self._chunk) // ITEM_DIGEST_BYTES
             try:
@@ -292,27 +296,19 @@ class OpenJob:
                 stored = (self._differs_at - start) * ITEM_DIGEST_BYTES
                 kept = b"" if self.writer else digests[stored - stored % CHUNK_BYTES : stored]
                 self._count = None
-                self._run(records.write(context, self.job, Delete(key)))
+                self.run(records.write, Delete(key))
                 if self.writer:
                     self.writer.describe(self.definition, None)
                     (discard_from or self.writer.discard_from)(self._differs_at)
-                self._run(records.discard_from(context, self.job, self._differs_at, kept))
+                self.run(records.discard_from, self._differs_at, kept)
             if not self.writer:
-                self._run(records.write_digests(context, self.job, start, digests, stored))
+                self.run(records.write_digests, start, digests, stored)
             self._chunk = digests[len(digests) - len(digests) % CHUNK_BYTES :]
         if piece.is_last or (self._count is not None and piece.end > self._count):
             self._count = piece.end if piece.is_last else None
-            self._run(
-                records.write(
-                    context, self.job, Put(key, b"%d" % piece.end) if piece.is_last else Delete(key)
-                )
-            )
+            self.run(records.write, Put(key, b"%d" % piece.end) if piece.is_last else Delete(key))
         if self.writer:
             self.writer.describe(self.definition, self._count)
-
-
-def _warn(text: str) -> None:
-    warnings.warn(text, RuntimeWarning, stacklevel=2)
 
 
 def _code_change(stored: Definition, wanted: Definition) -> str:

@@ -3,9 +3,9 @@ from another folder. Each step can be repeated, and the sources stay until the s
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 import msgspec
@@ -16,7 +16,7 @@ from etcray.client import Client, CodecError, Range
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
 from etcray.client.values import prefix_end
-from etcray.maps import columns, files, folders, records
+from etcray.maps import columns, folders, records, values
 from etcray.maps.columns import Rows
 from etcray.maps.encoding import Decoder
 from etcray.maps.errors import MapError
@@ -32,6 +32,7 @@ MOVED_BYTES_MAX: Final = 8 * MIB
 """The results in memory at once."""
 
 _KINDS_OF_FORMAT_3: Final = {
+    "|b1": Type("bool"),
     "int": Type("number", "<i8"),
     "float": Type("number", "<f8"),
     "datetime": Type("timestamp", "us"),
@@ -40,25 +41,15 @@ _KINDS_OF_FORMAT_3: Final = {
 
 
 def _type_of_format_3(kind: str, depth: int, dtype: str, empty_shape: list[int] | None) -> Type:
-    found = (
-        (Type("bool") if dtype == "|b1" else Type("number", dtype))
-        if dtype
-        else _KINDS_OF_FORMAT_3.get(kind, Type(kind))
-    )
-    for _ in range(depth):
-        found = Type("list", "", (found,))
-    return (
-        found._replace(origin=(kind, dtype), empty_shape=tuple(empty_shape) if empty_shape else None)
-        if dtype
-        else found
-    )
+    found = _KINDS_OF_FORMAT_3.get(dtype or kind) or (Type("number", dtype) if dtype else Type(kind))
+    shape = tuple(empty_shape) if empty_shape else None
+    return values.array_type(found, (kind, dtype) if dtype else None, depth, shape)
 
 
 def _load_format_3(folder: str, name: str, crc32: int | None) -> Rows:
+    data = folders.read(folder, name, crc32)
     try:
-        table = parquet.ParquetFile(pa.BufferReader(folders.read(folder, name, crc32))).read(
-            use_threads=False
-        )
+        table = parquet.ParquetFile(pa.BufferReader(data)).read(use_threads=False)
     except (pa.ArrowException, OSError):
         raise folders.damaged(folder, name) from None
     names, kinds = msgspec.json.decode(table.schema.metadata[b"etcray.layout"])
@@ -68,22 +59,17 @@ def _load_format_3(folder: str, name: str, crc32: int | None) -> Rows:
     return Rows(schema, table.append_column("type", own).append_column("digest", pa.nulls(len(table))), {})
 
 
-def catalog_of_format_3(
-    definition: Definition, committed: Mapping[str, FileRecord], here: str = ""
-) -> Catalog:
+def catalog_of_format_3(definition: Definition, committed: dict[str, FileRecord], here: str = "") -> Catalog:
     """Leaves out lost files. `here` is the place to which the user may have moved the job's folder."""
     found, places = [], filter(None, (definition.folder, here))
     present = {
         name: folder for folder in places for name in folders.listing(folder) if name.endswith(".parquet")
     }
-    wanted: dict[str, tuple[str, int | None]] = {
-        name: (one.folder, one.crc32) for name, one in committed.items()
-    }
-    # After a restore, results are also in files that the store lacks.
-    wanted |= {name: (folder, None) for name, folder in present.items() if name not in committed}
-    for name, (folder, crc32) in wanted.items():
+    for name in committed | present:  # after a restore, results are also in files that the store lacks
+        folder = present.get(name) or committed[name].folder
+        load = partial(_load_format_3, folder, name, committed[name].crc32 if name in committed else None)
         with suppress(LostFileError):
-            rows = (load := partial(_load_format_3, present.get(name, folder), name, crc32))()
+            rows = load()
             head = Head(definition, None, rows.schema, rows.table.nbytes, {})
             found.append(File(name, head, pa.concat_arrays(rows.table[0].chunks), None, load))
     return Catalog(found)
@@ -102,44 +88,40 @@ def _in_store(client: Client, job: Job, decoder: Decoder) -> Iterator[tuple[byte
         start = page.kvs[-1].key + b"\0"
 
 
-def from_older_format(client: Client, job: Job, stored: Definition, writer: Writer, codec: Any) -> None:
-    """Results of several types share a column of the codec, because an older format has accepted them."""
+def from_older_format(client: Client, job: Job, stored: Definition, writer: Writer) -> int:
+    """Results of several types share a column of the codec, because an older format has accepted them.
+    Returns how many stay behind, because a restored store lacks the hashes that say whose they are."""
+    codec: Any = stored.codec
     context, decoder = client._objects, Decoder(client, job.name, codec)
     results = _in_store(client, job, decoder)
     if stored.format == records.OLDER_FILES_FORMAT:
         here = folders.folder_in(folders.storage_of(writer.folder), f"etcray-map-{stored.id}")
         committed = run(client, records.read_files(context, job))
         results = catalog_of_format_3(stored, committed, here).in_order(None, decoder)
-    chunk_start, chunk = -1, b""
-    builder, size = columns.Builder(codec, {}, writer.schema, keeps_all=True), 0
-    for item_id, result in results:
-        digest = None
-        if not stored.has_keys:
-            if (start := int(item_id) - (offset := int(item_id) % records.CHUNK_ITEMS)) != chunk_start:
-                chunk_start, chunk = start, run(client, records.read_digests(context, job, start, start + 1))
-            digest = chunk[offset * ITEM_DIGEST_BYTES : (offset + 1) * ITEM_DIGEST_BYTES]
-        if digest == b"" or writer.catalog.find(item_id):  # without its hash, it may be of another item
-            continue
-        try:
+    builder, size, unknown = columns.Builder(codec, {}, writer.schema, keeps_all=True), 0, 0
+    chunk_at = lru_cache(1)(lambda start: run(client, records.read_digests(context, job, start, start + 1)))
+
+    def digest_of(index: int) -> bytes:
+        offset = index % records.CHUNK_ITEMS
+        return chunk_at(index - offset)[offset * ITEM_DIGEST_BYTES :][:ITEM_DIGEST_BYTES]
+
+    try:
+        for item_id, result in results:
+            if writer.catalog.find(item_id):
+                continue
+            if (digest := None if stored.has_keys else digest_of(int(item_id))) == b"":
+                unknown += 1
+                continue
             size += builder.add(item_id, digest, result)
-        except CodecError as error:
-            raise MapError(f"the results of the job {job.name!r} cannot move to files: {error}") from None
-        if size >= MOVED_BYTES_MAX:
-            _write(builder, writer, stored)
-            size = 0
-    _write(builder, writer, stored)
-
-
-def _write(builder: columns.Builder, writer: Writer, stored: Definition) -> None:
-    if rows := builder.take(has_keys=stored.has_keys):
-        writer.add([rows])
-        writer.merge()
-
-
-def catalog_in(folder: str, definition: Definition) -> Catalog:
-    return Catalog(
-        one for one in files.read_folder(folder, {}).files if one.head.definition.id == definition.id
-    )
+            if size >= MOVED_BYTES_MAX and (rows := builder.take()):
+                writer.commit([rows])
+                writer.merge()
+                size = 0
+        if rows := builder.take():
+            writer.commit([rows])
+    except CodecError as error:
+        raise MapError(f"the results of the job {job.name!r} cannot move to files: {error}") from None
+    return unknown
 
 
 def from_other_folder(source: Catalog, writer: Writer) -> int:
@@ -149,5 +131,5 @@ def from_other_folder(source: Catalog, writer: Writer) -> int:
         ids = columns.ids_of(file.ids)
         if missing := [row for row in source.counting_rows(number) if not writer.catalog.find(ids[row])]:
             with suppress(LostFileError):
-                copied += len(writer.add([source.rows(number, missing)]).table)
+                copied += len(writer.commit([source.rows(number, missing)]).table)
     return copied

@@ -17,19 +17,17 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
-from etcray.client import Client, Delete, EtcrayError, Put
+from etcray.client import Delete, EtcrayError, Put
 from etcray.client.core import steps
 from etcray.client.core.requests import Operation
-from etcray.client.generated.object_base import run
 from etcray.maps import columns, records, schemas, space
-from etcray.maps.arguments import Argument
-from etcray.maps.encoding import Decoder
 from etcray.maps.errors import MapError
 from etcray.maps.folders import LostFileError
+from etcray.maps.inputs import Entry
 from etcray.maps.jobs import OpenJob
-from etcray.maps.options import Options
 from etcray.maps.records import FileRecord, Timing
 from etcray.maps.task import COMMIT_SECONDS, Outcome
+from etcray.maps.writer import Writer
 from etcray_storage.limits import MIB
 
 TASK_BYTES_MAX: Final = 8 * MIB
@@ -41,19 +39,6 @@ them."""
 
 Finished = tuple[int, Any, Any]
 """An index, its item, and the result or a collected MapError."""
-
-
-@dataclass(slots=True, order=True)
-class Entry:
-    index: int
-    id: bytes = field(compare=False)
-    item: Any = field(compare=False)
-    argument: Argument | None = field(compare=False)
-    """The serialized item; None if the item cannot change, and is serialized when it is sent."""
-    digest: bytes | None = field(compare=False)
-    failures: int = field(default=0, compare=False)
-
-
 Missing = Generator[Finished, None, list[Entry]]
 """Yields results, and returns the entries that have to be computed."""
 
@@ -62,28 +47,25 @@ class StoreOutput:
     schema: Final = None
     holds_entries: Final = False
 
-    def __init__(self, client: Client, opened: OpenJob, options: Options) -> None:
-        self._client = client
+    def __init__(self, opened: OpenJob) -> None:
         self._opened = opened
-        self._decoder = Decoder(client, opened.job.name, options.codec)
-        self._budget = space.Budget(client, opened.job)
+        self._budget = space.Budget(opened.client, opened.job)
 
     def task_bytes(self, tasks: int) -> int:
         """Return the bytes that each of `tasks` tasks may commit. Raises MapError if the job has to stop."""
         return min(self._budget.share(tasks) or TASK_BYTES_MAX, TASK_BYTES_MAX)
 
     def look_up(self, entries: Iterable[Entry], *, are_new: bool = False) -> Missing:
-        missing, job, has_keys = [], self._opened.job, self._opened.definition.has_keys
+        missing, has_keys = [], self._opened.definition.has_keys
         for some in steps.batches(entries, lambda _: 0):
-            ids = [entry.id for entry in some]
-            found = run(self._client, records.fetch(self._client._objects, job, ids, has_keys=has_keys))
+            found = self._opened.run(records.fetch, [entry.id for entry in some], has_keys=has_keys)
             for entry in some:
                 if entry.id not in found:
                     missing.append(entry)
                     continue
                 if are_new:
                     self._budget.count(entry.id, found[entry.id])
-                yield entry.index, entry.item, self._decoder.decode(entry.id, found.pop(entry.id))
+                yield entry.index, entry.item, self._opened.decoder.decode(entry.id, found.pop(entry.id))
         return missing
 
     def end_batch(self, batch: Sequence[Entry]) -> Missing:
@@ -133,13 +115,11 @@ class _Held:
 class FileOutput:
     """A thread writes and merges the files, so that the driver keeps the workers busy meanwhile."""
 
-    def __init__(self, client: Client, opened: OpenJob, options: Options) -> None:
-        assert opened.writer is not None
-        self._client, self._job, self._writer = client, opened.job, opened.writer
-        self._decoder = Decoder(client, opened.job.name, options.codec)
-        self._fallback = options.codec if options.codec == "pickle" else None
-        self.schema = self._writer.schema
-        self._reported = run(client, records.read_files(client._objects, opened.job))
+    def __init__(self, opened: OpenJob, writer: Writer) -> None:
+        self._opened, self._job, self._writer = opened, opened.job, writer
+        self._fallback = "pickle" if opened.options.codec == "pickle" else None
+        self.schema = writer.schema
+        self._reported = opened.run(records.read_files)
         self._revision = opened.job.revision
         """The revision of the last report."""
         self._report()
@@ -206,7 +186,7 @@ class FileOutput:
         return []
 
     def _commit(self, held: _Held) -> columns.Rows:
-        rows = self._writer.add(held.parts)
+        rows = self._writer.commit(held.parts)
         self._report(records.timing_put(self._job, next(iter(held.entries)), held.timing))
         return rows
 
@@ -228,9 +208,7 @@ class FileOutput:
             if one != before.get(name)
         )
         for some in steps.batches([*changes, *others], lambda _: len(self._writer.folder)):
-            self._revision = run(
-                self._client, records.change_files(self._client._objects, self._job, self._revision, some)
-            )
+            self._revision = self._opened.run(records.change_files, self._revision, some)
         self._reported = now
 
     def _wait(self) -> None:
@@ -239,7 +217,7 @@ class FileOutput:
             self._merged.result()
 
     def _results(self, rows: columns.Rows, held: _Held) -> Iterator[Finished]:
-        for item_id, result in columns.results_of(rows, self._decoder):
+        for item_id, result in columns.results_of(rows, self._opened.decoder):
             entry = held.entries.pop(item_id)
             yield entry.index, entry.item, result
 

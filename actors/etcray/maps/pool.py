@@ -13,7 +13,6 @@ import math
 import secrets
 import threading
 import time
-import warnings
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
@@ -22,7 +21,7 @@ from weakref import WeakSet
 
 from etcray.errors import ClusterNotFoundError
 from etcray.maps import actor, causes, printing, sources
-from etcray.maps.errors import MapError
+from etcray.maps.errors import MapError, warn
 from etcray.maps.options import is_worker_class
 
 TASKS_PER_CPU: Final = 2
@@ -142,11 +141,7 @@ class Pool:
         fitting = sum(int(min(node.get(name, 0) / needed[name] for name in needed) + 1e-9) for node in nodes)
         if not fitting and not self._has_warned:
             self._has_warned = True
-            warnings.warn(
-                f"{self._label}: no Ray node has the resources {needed}; waiting until one joins",
-                RuntimeWarning,
-                stacklevel=2,
-            )
+            warn(f"{self._label}: no Ray node has the resources {needed}; waiting until one joins")
         return fitting if "CPU" in needed or "GPU" in needed else min(fitting, cpus)
 
     def has_room(self, backlog: int) -> bool:

@@ -31,7 +31,7 @@ from etcray.client.compare import Condition, CreateRevision, ModRevision, Value
 from etcray.client.core import steps
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range
 from etcray.client.core.steps import Context, Steps, as_range, when
-from etcray.client.results import KeyValue, RangeResult
+from etcray.client.results import KeyValue, RangeResult, TxnResult
 from etcray.client.values import prefix_end
 from etcray.maps.errors import MapChangedError as MapChangedError  # its name in pickles of earlier releases
 from etcray.maps.errors import MapError
@@ -146,17 +146,16 @@ def decoded(pair: KeyValue | None, kind: type[T]) -> T | None:
         return None
 
 
-def write(context: Context, job: Job, *operations: Operation) -> Steps[None]:
+def write(context: Context, job: Job, *operations: Operation) -> Steps[TxnResult]:
     """Commit idempotent operations. Raises MapError if the job no longer belongs to this run."""
-    if not (yield from steps.commit(context, when(job.is_current).then(*operations)))[0].succeeded:
+    answer, _ = yield from steps.commit(context, when(job.is_current).then(*operations))
+    if not answer.succeeded:
         raise replaced(job.name)
+    return answer
 
 
 def read(context: Context, job: Job, *ranges: Range) -> Steps[list[RangeResult]]:
-    answer, _ = yield from steps.commit(context, when(job.is_current).then(*ranges))
-    if not answer.succeeded:
-        raise replaced(job.name)
-    return [as_range(response) for response in answer.responses]
+    return list(map(as_range, (yield from write(context, job, *ranges)).responses))
 
 
 def define(context: Context, before: Job, definition: Definition, *, discards: bool) -> Steps[Job]:
@@ -164,12 +163,9 @@ def define(context: Context, before: Job, definition: Definition, *, discards: b
     prefix, value = before.prefix, msgspec.json.encode(definition)
     names, puts = [b"errors/", b"failure", b"run"], [Put(prefix + b"job", value)]
     if discards or definition.format == FILES_FORMAT:
-        names += (
-            b"results/",
-            b"items/",
-            b"classes/",
-            *([b"files/", b"count", b"timings/"] if discards else []),
-        )
+        names += b"results/", b"items/", b"classes/"
+    if discards:
+        names += b"files/", b"count", b"timings/"
     if definition.format == FILES_FORMAT:
         puts.append(Put(prefix + CURRENT_FOLDER, definition.folder))
     elif discards:
@@ -238,19 +234,13 @@ def commit_results(
     timing: Timing,
     classes: Mapping[str, bytes],
 ) -> Steps[None]:
-    yield from commit_classes(context, job, classes)
-    if not results:
-        return
+    for name, definition in classes.items():
+        yield from write(context, job, _put_if_new(job.prefix + b"classes/" + name.encode(), definition))
     extra = [timing_put(job, results[0][0], timing)]
     pairs = [(job.prefix + b"results/" + name, data) for name, data in results]
     for batch in steps.batches(pairs, lambda pair: 2 * len(pair[0]) + len(pair[1])):
         yield from write(context, job, *(_put_if_new(*pair) for pair in batch), *extra)
         extra = []
-
-
-def commit_classes(context: Context, job: Job, classes: Mapping[str, bytes]) -> Steps[None]:
-    for name, definition in classes.items():
-        yield from write(context, job, _put_if_new(job.prefix + b"classes/" + name.encode(), definition))
 
 
 def timing_put(job: Job, first_id: bytes, timing: Timing) -> Put:
@@ -262,10 +252,7 @@ def change_files(context: Context, job: Job, previous: int, operations: Sequence
     Without the marker, a late copy of this request would bring back a file that has been merged since."""
     marker = job.prefix + b"committed"
     once = Nested(when(ModRevision(marker) < previous + 1).then(*operations, Put(marker, b"")))
-    answer, _ = yield from steps.commit(context, when(job.is_current).then(once))
-    if not answer.succeeded:
-        raise replaced(job.name)
-    return answer.revision
+    return (yield from write(context, job, once)).revision
 
 
 def files_in(page: RangeResult) -> dict[str, FileRecord]:

@@ -40,7 +40,7 @@ def _catalog(name: str, definition: Definition, reported: dict[str, FileRecord])
     if definition.format == OLDER_FILES_FORMAT:
         catalog = moving.catalog_of_format_3(definition, reported)
     else:
-        catalog = files.catalog_of(files.read_folder(definition.folder, {}).files)
+        catalog = files.catalog_in(definition.folder)
     is_same_job = all(file.head.definition.id == definition.id for file in catalog.files)
     if is_same_job and (lost := sum(file.rows for file in reported.values()) - len(catalog)) > 0:
         raise LostFileError(
@@ -64,10 +64,8 @@ def stored(client: Client, name: str, codec: codecs.Codec) -> Iterator[tuple[int
     """Yield the stored results. Each read is at the current revision, so that compaction does not end a slow
     reader. If a run merges the files meanwhile, or moves results to files, reading continues after the last
     id."""
-    decoder, skipped = (
-        Decoder(client, name, codecs.checked(codec)),
-        len(records.prefix_of(name) + b"results/"),
-    )
+    decoder = Decoder(client, name, codecs.checked(codec))
+    skipped = len(records.prefix_of(name) + b"results/")
     job_id, after, lost = "", None, ""
     while True:
         definition, page, reported = _read(client, name, after)

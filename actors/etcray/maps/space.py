@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-import warnings
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -14,7 +13,7 @@ from etcray.client.core.steps import when
 from etcray.client.generated.object_base import run
 from etcray.client.values import prefix_end
 from etcray.maps import folders, records
-from etcray.maps.errors import MapError
+from etcray.maps.errors import MapError, warn
 from etcray.maps.records import Job
 from etcray_storage.limits import MIB
 
@@ -129,10 +128,9 @@ def reclaim(client: Client, name: str, compact: bool | None) -> None:
         return
     revision = run(client, steps.read(context, Range(records.prefix_of(name) + b"job")))[0].revision
     if not compact:
-        warnings.warn(
+        warn(
             f"over half of the store's quota is used, so it is compacted at revision {revision} to free the "
             f"results of {name!r}: reads and watches of older revisions will fail with CompactedError",
-            RuntimeWarning,
             stacklevel=4,
         )
     time.sleep(WATCH_GRACE_SECONDS)
@@ -142,7 +140,7 @@ def reclaim(client: Client, name: str, compact: bool | None) -> None:
     except AccessDeniedError:
         if compact:
             raise
-        warnings.warn("this user may not compact the store: no space was freed", RuntimeWarning, stacklevel=4)
+        warn("this user may not compact the store: no space was freed", stacklevel=4)
         return
     deadline = time.monotonic() + ALARM_SECONDS_MAX
     while _is_full(run(client, steps.send(context, calls.status()))) and time.monotonic() < deadline:

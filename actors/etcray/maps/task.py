@@ -16,9 +16,9 @@ from typing import Any, Final, NamedTuple, NoReturn
 from etcray.client import Client, CodecError, ExhaustedError, NotAnsweredError, UnavailableError
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
-from etcray.client.objects import codecs
 from etcray.maps import arguments, batches, causes, columns, encoding, records
 from etcray.maps.errors import MapError
+from etcray.maps.options import Options
 from etcray.maps.records import Job, Timing
 from etcray.maps.schemas import Type
 from etcray_storage.errors import Code
@@ -32,8 +32,8 @@ TIMEOUT_GRACE_SECONDS: Final = 5.0
 RESULT_OVERHEAD_BYTES: Final = 80
 """About what a result takes in the store, besides its value, its id and the name of its job."""
 
-Items = Sequence[tuple[bytes, arguments.Argument]]
-"""The items of a task, each with its id."""
+Items = Sequence[tuple[bytes, bytes | None, arguments.Argument]]
+"""The items of a task, each after its id and its hash. Items with keys have no hash."""
 
 
 class Work(NamedTuple):
@@ -42,20 +42,6 @@ class Work(NamedTuple):
     """A task whose results have so many bytes starts no further call."""
     schema: Type | None
     """The job's schema so far; None if the task commits its results to the store."""
-    digests: dict[bytes, bytes | None]
-    """The items' hashes by id, for files."""
-
-
-@dataclass(frozen=True, slots=True)
-class Settings:
-    client: Client
-    job: Job
-    codec: codecs.Codec
-    has_keys: bool
-    batch_size: int | None
-    timeout: float | None
-    retried: tuple[type[BaseException], ...]
-    stops_at_failure: bool
 
 
 class Failed(NamedTuple):
@@ -126,9 +112,11 @@ class Handler:
     """Computes the batches that one worker gets of one run."""
 
     def __init__(
-        self, settings: Settings, function: Callable[[Any], Any], verify: Callable[[], None]
+        self, client: Client, job: Job, options: Options, function: Any, verify: Callable[[], None]
     ) -> None:
-        self._settings = settings
+        self._client = client
+        self._job = job
+        self._options = options
         self._function = function
         self._verify = verify
         self._classes: dict[str, bytes] = {}
@@ -137,50 +125,42 @@ class Handler:
         self._pending_bytes = 0
         self._timing = Timing()
         self._rows: columns.Builder | None = None
-        self._digests: dict[bytes, bytes | None] = {}
         self._knows_shape = False
         """A batch has shown that the function does not exchange rows and columns."""
 
     def close(self) -> None:
-        self._settings.client.close()
+        self._client.close()
 
     def __call__(self, work: Work) -> Outcome:
-        settings = self._settings
-        outcome, step = Outcome(), settings.batch_size or 1
+        outcome, step, codec = Outcome(), self._options.batch_size or 1, self._options.codec
         started = committed_at = time.monotonic()
-        rows = None if work.schema is None else columns.Builder(settings.codec, self._classes, work.schema)
-        self._rows, self._digests = rows, work.digests
+        self._rows = None if work.schema is None else columns.Builder(codec, self._classes, work.schema)
         try:
             for at in range(0, len(work.items), step):
                 goes_on = self._compute(work.items[at : at + step], outcome)
                 now = time.monotonic()
                 if not goes_on or now - started >= TASK_SECONDS_MAX or outcome.result_bytes >= work.bytes_max:
                     break
-                is_due = self._pending_bytes >= steps.VALUE_BYTES_MAX or now - committed_at >= COMMIT_SECONDS
-                if rows is None and is_due:
+                if self._pending_bytes >= steps.VALUE_BYTES_MAX or now - committed_at >= COMMIT_SECONDS:
                     self._commit()
                     committed_at = time.monotonic()
-            if rows is None:
-                self._commit()
-            else:
-                self._verify()
-                if taken := rows.take(has_keys=settings.has_keys):
-                    outcome.rows = taken._replace(table=columns.serialized(taken.table))
+            self._commit()
+            if self._rows and (rows := self._rows.take()):
+                outcome.rows = rows._replace(table=columns.serialized(rows.table))
         except (UnavailableError, NotAnsweredError) as error:
             outcome.store_error = f"its result could not be committed: {error}"
         except ExhaustedError as error:
-            raise store_is_full(settings.job.name, error) from None
+            raise store_is_full(self._job.name, error) from None
         return outcome
 
     def _call(self, work: Items) -> Any:
-        settings = self._settings
-        items = [arguments.unpack(argument) for _, argument in work]
-        with nullcontext() if settings.timeout is None else _time_limit(settings.timeout * len(items)):
-            return self._function(items if settings.batch_size else items[0])
+        items, timeout = [arguments.unpack(argument) for _, _, argument in work], self._options.timeout
+        with nullcontext() if timeout is None else _time_limit(timeout * len(items)):
+            return self._function(items if self._options.batch_size else items[0])
 
     def _compute(self, work: Items, outcome: Outcome) -> bool:
         """Call the function once. Returns False if the job is about to stop."""
-        started, is_batch = time.monotonic(), self._settings.batch_size is not None
+        started, is_batch = time.monotonic(), self._options.batch_size is not None
         try:
             returned = self._call(work)
         except Exception as error:
@@ -191,9 +171,9 @@ class Handler:
                 return self._check_shape(work, outcome)
             self._knows_shape = True
         goes_on, kept = True, 0
-        for (item_id, _), value in zip(work, values, strict=True):
+        for (item_id, digest, _), value in zip(work, values, strict=True):
             try:
-                outcome.result_bytes += self._keep(item_id, value)
+                outcome.result_bytes += self._keep(item_id, digest, value)
                 kept += 1
             except CodecError as error:
                 goes_on &= self._fail(item_id, error, str(error), False, outcome)
@@ -216,39 +196,38 @@ class Handler:
 
     def _raised(self, work: Items, error: Exception, outcome: Outcome) -> bool:
         if len(work) == 1:
-            may_retry = isinstance(error, self._settings.retried)
+            may_retry = isinstance(error, self._options.retried)
             return self._fail(work[0][0], error, traceback.format_exc(), may_retry, outcome)
-        outcome.suspects.update(item_id for item_id, _ in work)
+        outcome.suspects.update(item_id for item_id, _, _ in work)
         return True
 
-    def _keep(self, item_id: bytes, value: Any) -> int:
+    def _keep(self, item_id: bytes, digest: bytes | None, value: Any) -> int:
         """Returns about the result's bytes. Raises CodecError."""
         if self._rows is not None:
-            return self._rows.add(item_id, self._digests.get(item_id), value)
-        data = encoding.encode(value, self._settings.codec, self._classes)
+            return self._rows.add(item_id, digest, value)
+        data = encoding.encode(value, self._options.codec, self._classes)
         if len(data) > steps.VALUE_BYTES_MAX:
             raise CodecError(
                 Code.INVALID_ARGUMENT,
-                f"the result is {len(data):,} bytes as {self._settings.codec}, and the store takes "
+                f"the result is {len(data):,} bytes as {self._options.codec}, and the store takes "
                 f"{steps.VALUE_BYTES_MAX:,}: pass storage=, a directory or URL for the results",
             )
         self._pending.append((item_id, data))
         self._pending_bytes += len(data)
-        return len(self._settings.job.name) + len(item_id) + len(data) + RESULT_OVERHEAD_BYTES
+        return len(self._job.name) + len(item_id) + len(data) + RESULT_OVERHEAD_BYTES
 
     def _fail(self, item_id: bytes, error: Exception, text: str, may_retry: bool, outcome: Outcome) -> bool:
         outcome.failures[item_id] = Failed(
             text[-records.ERROR_CHARACTERS_MAX :], may_retry, causes.pack(error)
         )
-        return may_retry or not self._settings.stops_at_failure
+        return may_retry or self._options.on_error == "collect"
 
     def _commit(self) -> None:
-        pending, timing, settings = self._pending, self._timing, self._settings
-        self._pending, self._pending_bytes, self._timing = [], 0, Timing()
         self._verify()  # the function may have imported more
+        if not self._pending:
+            return
+        pending, timing = self._pending, self._timing
+        self._pending, self._pending_bytes, self._timing = [], 0, Timing()
         new = {name: data for name, data in self._classes.items() if name not in self._stored_classes}
-        run(
-            settings.client,
-            records.commit_results(settings.client._objects, settings.job, pending, timing, new),
-        )
+        run(self._client, records.commit_results(self._client._objects, self._job, pending, timing, new))
         self._stored_classes.update(new)

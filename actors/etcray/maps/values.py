@@ -93,9 +93,8 @@ class Converter:
                 return cell
         with suppress(TypeError, ValueError, OverflowError):
             if self._encode is None:
-                return self._cell(
-                    converted := _converted(value), depth + (type(converted) not in (list, dict))
-                )
+                converted = _converted(value)
+                return self._cell(converted, depth + (type(converted) not in (list, dict)))
         raise MisfitError(f"has a {kind.__name__} that no column can hold: {value!r:.60}")
 
     def _common(self, types: list[Type]) -> Type:
@@ -140,7 +139,7 @@ class Converter:
             flags = _flags(int(array.min()), int(array.max())) if dtype.kind in "iu" and array.size else 0
             element = _SCALARS[bool] if dtype.kind == "b" else _number(dtype.str, flags)
             plain = array.copy() if shape else array.item()
-        return _array_type(element, (origin, dtype.str), len(shape), None if array.size else shape), plain
+        return array_type(element, (origin, dtype.str), len(shape), None if array.size else shape), plain
 
 
 def _flags(low: int, high: int) -> int:
@@ -155,7 +154,9 @@ def _number(dtype: str, flags: int) -> Type:
 
 
 @lru_cache(schemas.TYPES_CACHED_MAX)
-def _array_type(kind: Type, origin: tuple[str, str], levels: int, empty: tuple[int, ...] | None) -> Type:
+def array_type(
+    kind: Type, origin: tuple[str, str] | None, levels: int, empty: tuple[int, ...] | None
+) -> Type:
     for _ in range(levels):
         kind = Type("list", "", (kind,))
     return kind._replace(origin=origin, empty_shape=empty)
@@ -258,21 +259,15 @@ def restored(kind: Type, plain: Any, decode: Callable[[bytes], Any]) -> Any:
             return decimal.Decimal(plain).quantize(decimal.Decimal(f"1e-{kind.unit}"), context=_DIGITS)
         case "date":
             return _EPOCH.date() + dt.timedelta(plain)
-        case "time" | "timestamp" | "utc" | "duration" if (
-            kind.unit == "ns"
-        ):  # only in a list of mixed classes
-            return _from_numpy(
-                kind._replace(origin=("pandas", f"<{'Mm'[kind.kind == 'duration']}8[ns]")), plain
-            )
+        case _ if kind.unit == "ns":  # only in a list of mixed classes
+            dtype = "<m8[ns]" if kind.kind == "duration" else "<M8[ns]"
+            return _from_numpy(kind._replace(origin=("pandas", dtype)), plain)
         case "duration":
             return plain // 1_000 * _MICROSECOND
         case "time" | "timestamp" | "utc":
-            time = _EPOCH + plain // 1_000 * _MICROSECOND
-            return (
-                time.time()
-                if kind.kind == "time"
-                else time.replace(tzinfo=dt.UTC if kind.kind == "utc" else None)
-            )
+            epoch = _EPOCH.replace(tzinfo=dt.UTC) if kind.kind == "utc" else _EPOCH
+            time = epoch + plain // 1_000 * _MICROSECOND
+            return time.time() if kind.kind == "time" else time
     return bool(plain) if kind.kind == "bool" else plain
 
 
@@ -289,11 +284,7 @@ def _from_numpy(kind: Type, plain: Any) -> Any:
             numpy.array(plain, object)
         )
         plain = numpy.asarray(counts).view(f"{dtype[1]}8[{element.unit or 'D'}]")
-    array = (
-        numpy.asarray(plain).astype(dtype, copy=False)
-        if hasattr(plain, "dtype")
-        else numpy.array(plain, dtype)
-    )
+    array = numpy.asarray(plain, dtype)
     array = array if array.size or kind.empty_shape is None else array.reshape(kind.empty_shape)
     if origin == "pandas":
         import pandas  # type: ignore[import-untyped, unused-ignore]

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 import secrets
 import time
-import warnings
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import pyarrow as pa
@@ -26,7 +26,7 @@ from zlib_ng import zlib_ng
 from etcray.client import CodecError
 from etcray.maps import columns, files, folders, records, schemas
 from etcray.maps.columns import Rows
-from etcray.maps.errors import MapError
+from etcray.maps.errors import MapError, warn
 from etcray.maps.files import Catalog, File
 from etcray.maps.folders import LostFileError
 from etcray.maps.records import Definition
@@ -52,15 +52,15 @@ class Writer:
         if folders.listing(storage := folders.storage_of(folder), folders.RUNS):
             raise MapError(f"storage={urls.shown(storage)!r} is the folder of a job: pass its parent")
         self._run, self._written = "", 0
-        self.files = {file.name: file for file in files.read_folder(folder, {}).files}
-        self.catalog = files.catalog_of(list(self.files.values()))
+        self.catalog = files.catalog_in(folder)
         """The files as they were at the last listing."""
+        self.files = {file.name: file for file in self.catalog.files}
         self.schema = schemas.NULL
         self._small: dict[str, Rows | None] = {}
         """The small files that were written since that listing, with their rows if those fit the cache."""
 
-    def take_over(self, definition: Definition, count: int | None) -> None:
-        """Stop any other run, also one that uses another store."""
+    def take_over(self, definition: Definition, count: int | None, *, discards: bool) -> None:
+        """Stop any other run, also one that uses another store. `discards` is the user's request."""
         earlier = folders.listing(self.folder)
         began = max((int(one.rpartition("/")[2].lstrip(".").partition("-")[0]) for one in earlier), default=0)
         self._run = f"{max(began + 1, time.time_ns() // 10**6):013d}-{secrets.token_hex(4)}"
@@ -72,6 +72,10 @@ class Writer:
             raise MapError(f"another run of the job {self._name!r} has just begun: call it again")
         folders.remove(self.folder, (one for one in earlier if one.startswith(folders.RUNS)))
         self.describe(definition, count)
+        if discards and self.files:
+            names = {name for name in (*earlier, *self.files) if not name.startswith(folders.RUNS)}
+            folders.remove(self.folder, sorted(names))  # the newest last: it says which job the folder holds
+        self.settle()
 
     def describe(self, definition: Definition, count: int | None) -> None:
         """Set what the next files say about the job."""
@@ -82,7 +86,7 @@ class Writer:
         return max(folders.listing(self.folder, folders.RUNS), default="") != f"{folders.RUNS}/{self._run}"
 
     def _read(self) -> files.Listing:
-        found = files.read_folder(self.folder, self.files)
+        found = files.read_folder(self.folder, self.files.values())
         if self._is_replaced():  # after the listing, so that it has no file of a later run
             raise records.replaced(self._name)
         self.files = {file.name: file for file in found.files}
@@ -110,13 +114,11 @@ class Writer:
         except schemas.MisfitError as error:  # only in what older releases or a replaced run have written
             self.schema = schemas.widened(self.schema, other, self._definition.codec)
             if self._definition.codec == "json":
-                _warn(f"in the job {self._name!r}, {error}, so its column holds JSON text")
+                warn(f"in the job {self._name!r}, {error}, so its column holds JSON text")
         if had_columns and self.schema.kind == "map":
-            _warn(
-                f"the keys of the job {self._name!r} cannot all be columns, so they are in the map `result`"
-            )
+            warn(f"the keys of the job {self._name!r} cannot all be columns, so they are in the map `result`")
 
-    def _commit(self, parts: Sequence[Rows], old: Sequence[File] = ()) -> Rows:
+    def commit(self, parts: Sequence[Rows], old: Sequence[File] = ()) -> Rows:
         """Write a file in place of the `old` ones. New rows are returned as its bytes read back."""
         file, rows, data = self._write(parts)
         if self._is_replaced():
@@ -138,15 +140,15 @@ class Writer:
 
     def _withdraw(self, late: File) -> None:
         """The later run may have ended, so a replaced one removes the repetitions that it has caused."""
-        catalog = files.catalog_of(files.read_folder(self.folder, self.files).files)
+        catalog = files.catalog_in(self.folder, known=self.files.values())
         if not folders.listing(self.folder, folders.RUNS):  # the job was deleted
             self._remove([late])
         elif all(file.name != late.name for file in catalog.files):
             folders.set_aside(self.folder, late.name)
         else:
-            self._remove_repetitions(catalog, late.name, lambda rows: self._write([rows]))
+            self._remove_repetitions(catalog, late.name, self._write)
 
-    def _remove_repetitions(self, catalog: Catalog, last: str, write: Callable[[Rows], object]) -> None:
+    def _remove_repetitions(self, catalog: Catalog, last: str, write: Callable[..., object]) -> None:
         """In the files up to the name `last`. Raises LostFileError."""
         sharing = [
             (number, file)
@@ -158,121 +160,94 @@ class Writer:
         for number, file in sharing:
             if file.name <= last and len(kept := catalog.counting_rows(number)) < len(file.ids):
                 if kept:
-                    write(catalog.rows(number, kept))
+                    write([catalog.rows(number, kept)])
                 self._remove([file])
 
-    def _rounds(self) -> Iterator[int]:
-        yield from range(ROUNDS_MAX)
-        raise MapError(f"another process keeps changing the files of the job {self._name!r}")
-
-    def settle(self, lost: LostFileError | None = None) -> None:
-        """Read the folder again, and leave only intact files of this job in it, with each result once."""
-        for _ in self._rounds():
-            if lost is not None:
-                self.files.pop(lost.name, None)
-            self._small.clear()
-            found, lost, known = self._read(), None, lost
-            folders.remove(self.folder, found.unfinished)
-            unusable = {error.name: str(error) for error in (*found.lost, *([known] if known else []))}
-            for file in found.files:
-                if file.head.definition.id != self._definition.id:
-                    unusable[file.name] = f"{folders.location(self.folder, file.name)} belongs to other code"
-            for name in unusable.keys() & {*self.files, *(error.name for error in found.lost)}:
-                _warn(f"{unusable[name]}: it moves to {folders.SET_ASIDE}, and its results do not count")
-                folders.set_aside(self.folder, name)
-                self.files.pop(name, None)
-            self.catalog = Catalog(self.files.values())
-            for file in self.catalog.files:
-                self._widen(file.head.schema)
-            if not len(self.catalog.repeated):
-                return
+    def settle(self, lost: LostFileError | None = None, change: Callable[[], bool] = lambda: False) -> None:
+        """Read the folder again, and leave only intact files of this job in it, with each result once. Then
+        call `change`, and start again if it returns True or raises LostFileError."""
+        for _ in range(ROUNDS_MAX):
+            self._keep_usable(lost)
             try:
-                self._remove_repetitions(self.catalog, max(self.files), lambda rows: self._commit([rows]))
+                if len(self.catalog.repeated):
+                    self._remove_repetitions(self.catalog, max(self.files), self.commit)
+                elif not change():
+                    return
+                lost = None
             except LostFileError as error:
                 lost = error
+        raise MapError(f"another process keeps changing the files of the job {self._name!r}")
 
-    def add(self, parts: Sequence[Rows]) -> Rows:
-        """Commit new results. Returns them as they read back."""
-        return self._commit(parts)
+    def _keep_usable(self, lost: LostFileError | None) -> None:
+        self._small.clear()
+        found = self._read()
+        folders.remove(self.folder, found.unfinished)
+        unusable = {error.name: str(error) for error in found.lost}
+        for file in found.files:
+            if file.head.definition.id != self._definition.id:
+                unusable[file.name] = f"{folders.location(self.folder, file.name)} belongs to other code"
+            elif lost and lost.name == file.name:
+                unusable[file.name] = str(lost)
+            else:
+                self._widen(file.head.schema)
+        for name, reason in unusable.items():
+            warn(f"{reason}: it moves to {folders.SET_ASIDE}, and its results do not count")
+            folders.set_aside(self.folder, name)
+            self.files.pop(name, None)
+        self.catalog = Catalog(self.files.values())
 
     def merge(self) -> None:
         """Merge this run's small files, if there are enough."""
-        small = [self.files[name] for name in self._small]
-        if len(small) >= SMALL_FILES_MAX or sum(file.head.data_bytes for file in small) >= FILE_BYTES:
+        if _fill_a_file(small := [self.files[name] for name in self._small]):
             self._replace(small)
 
     def _replace(self, old: Sequence[File]) -> None:
-        self._commit([self._small.get(file.name) or file.load() for file in old], old)
+        self.commit([self._small.get(file.name) or file.load() for file in old], old)
         pa.default_memory_pool().release_unused()  # its allocator keeps the merged rows' memory otherwise
 
     def finish(self) -> None:
         """Merge all small files, and give every file the job's schema."""
-        lost, expected = None, len(Catalog(self.files.values()))
-        for _ in self._rounds():
-            self.settle(lost)
-            if len(self.catalog) < expected:
-                raise MapError(
-                    f"the job {self._name!r} has lost files: the same call computes their results again"
-                )
-            by_size, wanted = sorted(self.files.values(), key=_size), schemas.stored_as(self.schema)
-            small = [file for file in by_size if _size(file) < FILE_BYTES]
-            old = [
-                file
-                for at, file in enumerate(by_size)
-                if at < len(small) > 1 or schemas.stored_as(file.head.schema) != wanted
-            ]
-            head = self.catalog.files[0].head if by_size else None
-            if not old and head and (head.definition, head.count) != (self._definition, self._count):
-                old = by_size[:1]
-            if not old:
-                return
-            try:
-                for group in _groups(old):
-                    self._replace(group)
-                lost = None
-            except LostFileError as error:
-                lost = error
+        self.settle(change=partial(self._unify, len(Catalog(self.files.values()))))
+
+    def _unify(self, expected: int) -> bool:
+        if len(self.catalog) < expected:
+            raise MapError(
+                f"the job {self._name!r} has lost files: the same call computes their results again"
+            )
+        by_size, wanted = sorted(self.files.values(), key=_size), schemas.stored_as(self.schema)
+        small = [file for file in by_size if _size(file) < FILE_BYTES]
+        old = small if len(small) > 1 else []
+        old += [file for file in by_size[len(old) :] if schemas.stored_as(file.head.schema) != wanted]
+        head = self.catalog.files[0].head if by_size else None
+        if not old and head and (head.definition, head.count) != (self._definition, self._count):
+            old = by_size[:1]
+        group: list[File] = []
+        for file in old:
+            group.append(file)
+            if file is old[-1] or _fill_a_file(group):
+                self._replace(group)
+                group = []
+        return bool(old)
 
     def discard_from(self, start: int) -> None:
         """Delete the results from this index on, at the user's request."""
-        lost = None
-        for _ in self._rounds():
-            self.settle(lost)
-            lost = None
-            if not len(self.catalog) or self.catalog.ids[-1].as_py() < start:
-                return
-            try:
-                for number, file in enumerate(self.catalog.files):
-                    kept = [row for row, index in enumerate(file.ids.to_pylist()) if index < start]
-                    if not kept:
-                        self._remove([file])
-                    elif len(kept) < len(file.ids):
-                        self._commit([self.catalog.rows(number, kept)], [file])
-            except LostFileError as error:
-                lost = error
+        self.settle(change=partial(self._cut, start))
 
-    def discard_all(self) -> None:
-        """At the user's request. The newest file goes last, because it says which job the folder holds."""
-        names = [name for name in folders.listing(self.folder) if not name.startswith(folders.RUNS)]
-        if self._is_replaced():
-            raise records.replaced(self._name)
-        folders.remove(self.folder, sorted(names))
-        self.files, self.catalog = {}, Catalog([])
+    def _cut(self, start: int) -> bool:
+        if not len(self.catalog) or self.catalog.ids[-1].as_py() < start:
+            return False
+        for number, file in enumerate(self.catalog.files):
+            kept = [row for row, index in enumerate(file.ids.to_pylist()) if index < start]
+            if not kept:
+                self._remove([file])
+            elif len(kept) < len(file.ids):
+                self.commit([self.catalog.rows(number, kept)], [file])
+        return True
 
 
 def _size(file: File) -> int:
     return file.head.data_bytes
 
 
-def _groups(old: Iterable[File]) -> Iterator[list[File]]:
-    group: list[File] = []
-    for file in old:
-        group.append(file)
-        if len(group) == SMALL_FILES_MAX or sum(map(_size, group)) >= FILE_BYTES:
-            yield group
-            group = []
-    yield from [group] if group else []
-
-
-def _warn(text: str) -> None:
-    warnings.warn(text, RuntimeWarning, stacklevel=2)
+def _fill_a_file(small: Sequence[File]) -> bool:
+    return len(small) >= SMALL_FILES_MAX or sum(map(_size, small)) >= FILE_BYTES
