@@ -9,7 +9,7 @@ takes the same.
 Arrow sorts and writes them, at half the cost of DuckDB's COPY. Numbers are stored as differences, which makes
 the files smaller.
 
-A part also holds the key's text form (null if it is not UTF-8), the one computed column that is stored: it
+A part also holds the key's text form (null if it is not UTF-8), and the columns of `digests`. The text
 takes 2 % of the file, and Parquet then keeps its smallest and largest as well. Conditions on the text are
 what people write: with `key_text = '...'`, or LIKE with a prefix, most row groups are skipped.
 """
@@ -31,6 +31,7 @@ from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.files.atomic import publish
 from etcray_storage.files.syncing import sync_directory, sync_file
+from etcray_storage.history.digests import DIGEST_FORMAT, DIGEST_SCHEMA, digest_columns
 from etcray_storage.history.manifest import PARTS, Manifest, Part
 from etcray_storage.history.merge import row_sizes, spans
 from etcray_storage.history.rows import ROWS_SCHEMA
@@ -47,7 +48,8 @@ _DAMAGE: Final = re.compile(
 _OWN_PART: Final = re.compile(r"\d{8}-((\d+|base)-\d+\.(parquet|new)|\d+\.keys)")
 _OWN_FILE: Final = re.compile(r"tail-\d{8}\.rows|manifest\.json\.new")
 PART_SCHEMA: Final = ROWS_SCHEMA.append(pa.field("key_text", pa.string()))
-_TEXTS: Final = ("key", "key_text")
+_WRITTEN: Final = pa.schema([*PART_SCHEMA, *DIGEST_SCHEMA], DIGEST_FORMAT)
+_TEXTS: Final = ("key", "key_text", "identity")
 _NUMBERS: Final = tuple(field.name for field in ROWS_SCHEMA if pa.types.is_integer(field.type))
 
 
@@ -62,8 +64,9 @@ def write_part(
     try:
         with translated(f"write {temporary}"), _writer(temporary) as writer:
             for batch in in_groups(tables):
+                computed = [_text(batch["key"]), *digest_columns(batch["key"], batch["value"])]
                 writer.write_batch(
-                    pa.RecordBatch.from_arrays([*batch.columns, _text(batch["key"])], schema=PART_SCHEMA),
+                    pa.RecordBatch.from_arrays([*batch.columns, *computed], schema=_WRITTEN),
                     HISTORY_ROW_GROUP_ROWS,
                 )
                 rows += batch.num_rows
@@ -118,7 +121,7 @@ def _writer(path: Path) -> parquet.ParquetWriter:
     """Values get no statistics, because queries do not select ranges of them."""
     return parquet.ParquetWriter(
         path,
-        PART_SCHEMA,
+        _WRITTEN,
         compression="zstd",
         use_dictionary=list(_TEXTS),
         column_encoding=dict.fromkeys(_NUMBERS, "DELTA_BINARY_PACKED"),

@@ -6,6 +6,9 @@ of all fields, in `table.json`, which .build/kubernetes_table.py generates. `dec
 
 Any client can write any bytes, so decoding never raises, and its depth is limited. A field that the table
 lacks appears under its number. In an object of an unknown kind, only `metadata` has field names.
+
+`kinds` knows the names of kinds, `managers` infers who made a change, and `digest` summarizes a value for
+searches.
 """
 
 from etcray_storage.kubernetes.decoding import MAGIC, identity_json, object_json

@@ -85,6 +85,34 @@ def identity_json(value: bytes) -> str | None:
     return _encode(found).decode()
 
 
+def split_fields(data: bytes, at: int = 0) -> list[tuple[int, bytes]]:
+    """The number and the undecoded content of each field of a message. Raises ValueError or IndexError."""
+    found: list[tuple[int, bytes]] = []
+    end = len(data)
+    while at < end:
+        tag = data[at]
+        at += 1
+        if tag >= 0x80:
+            tag, at = _varint(data, at - 1)
+        start, wire_type = at, tag & 7
+        if wire_type == DELIMITED:
+            size = data[at]
+            start += 1
+            if size >= 0x80:
+                size, start = _varint(data, at)
+            at = start + size
+        elif wire_type == VARINT:
+            at = _varint(data, at)[1]
+        elif wire_type in (FIXED_32, FIXED_64):
+            at += 4 if wire_type == FIXED_32 else 8
+        else:
+            raise ValueError("no wire type")
+        if at > end or tag >> 32:
+            raise ValueError("truncated, or no field number")
+        found.append((tag >> 3, data[start:at]))
+    return found
+
+
 def _envelope(value: bytes) -> tuple[dict[str, Any], int, int]:
     """The API version and kind, and the start and end offsets of the object."""
     if not value.startswith(MAGIC):

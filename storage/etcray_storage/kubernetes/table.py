@@ -96,6 +96,7 @@ class Table:
                 if plain != label:
                     message.nulls.append(field)
         self._kinds: dict[str, Message] = {kind: messages[name] for kind, name in source["kinds"].items()}
+        self.versioned_kinds: list[str] = list(self._kinds)
         self.kinds: list[str] = sorted({kind.partition(" ")[2] for kind in self._kinds})
         self._unknown_kind = Message().add(1, "metadata", MESSAGE, VALUE, messages[OBJECT_META])
 
