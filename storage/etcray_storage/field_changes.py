@@ -17,6 +17,8 @@ from typing import Any, Final
 
 import msgspec
 
+from etcray_storage.kubernetes.digest import BOOKKEEPING, LAST_APPLIED
+
 FIELDS_MAX: Final = 50
 LINES_MAX: Final = 40
 CHARACTERS_MAX: Final = 200
@@ -24,6 +26,12 @@ CHARACTERS_MAX: Final = 200
 are requested."""
 CONTEXT_CHARACTERS: Final = 30
 """A long text is shown from this many characters before its first difference."""
+CONTEXT_LINES: Final = 2
+"""So many equal lines are shown before and after those that differ."""
+SIDE_ROWS_MAX: Final = 2_000
+SIDE_CHARACTERS_MAX: Final = 10_000
+SIDE_CONTEXT_CHARACTERS: Final = 500
+"""These limit `side_by_side`, because a browser takes seconds to render more."""
 ALIGNED_MAX: Final = 2_000
 """Alignment takes quadratic time, so it is skipped if more lines or items than this differ."""
 
@@ -33,13 +41,15 @@ IDENTIFIERS: Final = (
 )  # fmt: skip
 """The first of these members that is unique in both lists identifies their items."""
 
-_LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
-_BOOKKEEPING: Final = ("resourceVersion", "generation", "managedFields")
+_STATUS: Final = re.compile(r"status($|[.\[])")
 _PLAIN_NAME: Final = re.compile(r"[A-Za-z_][\w-]*")
 _PLAIN_IDENTIFIER: Final = re.compile(r"[\w./:-]+")
 _ABSENT: Final = object()
 _encode: Final = msgspec.json.Encoder(order="sorted").encode
 _Difference = tuple[str, str, Any, Any]
+
+Cell = str | tuple[str, str, str] | None
+"""An equal line; a changed one in three parts, of which the second differs; or no line."""
 
 
 class Field(msgspec.Struct, frozen=True):
@@ -51,7 +61,8 @@ class Field(msgspec.Struct, frozen=True):
     old: str | None = None
     new: str | None = None
     lines: list[str] | None = None
-    """If set, this replaces `old` and `new`: the lines that differ, each after `- ` or `+ `."""
+    """If set, this replaces `old` and `new`: the lines that differ, each after `- ` or `+ `, and their
+    context after two spaces. `…` stands for the equal lines between two contexts."""
 
 
 class Compared(msgspec.Struct, frozen=True):
@@ -62,12 +73,14 @@ class Compared(msgspec.Struct, frozen=True):
     """A Kubernetes object in which nothing changed but `status` and bookkeeping."""
 
 
-def compare(old: bytes | None, new: bytes | None, *, is_object: bool, whole: bool) -> Compared:
+def compare(
+    old: bytes | None, new: bytes | None, *, is_object: bool, whole: bool, with_status: bool = True
+) -> Compared:
     """None stands for no value. `is_object`: they are Kubernetes objects as JSON, so leave out the metadata
-    that changes with every write."""
+    that changes with every write, and their status unless `with_status`."""
     try:
         before, after = _document(old, is_object), _document(new, is_object)
-        return _compared(list(_differences("", before, after)), is_object, whole)
+        return _compared(list(_differences("", before, after)), is_object, whole, with_status)
     except (ValueError, RecursionError):  # not JSON, or beyond the limits of the parser
         if old == new:
             return Compared([], 0, False)
@@ -79,9 +92,53 @@ def compare(old: bytes | None, new: bytes | None, *, is_object: bool, whole: boo
     return _compared([("", _change(old is None, new is None), texts[0], texts[1])], False, whole)
 
 
-def fields_json(old: bytes | None, new: bytes | None, is_object: bool, whole: bool) -> str:
-    """This is `compare` as a SQL function, with its result as JSON."""
-    return msgspec.json.encode(compare(old, new, is_object=is_object, whole=whole)).decode()
+def side_by_side(old: str, new: str) -> list[str | tuple[Cell, Cell]]:
+    """The rows of a table that compares two texts. A text in place of a row says what is left out."""
+    rows: list[str | tuple[Cell, Cell]] = []
+    more = 0
+    for run in _runs(old.split("\n"), new.split("\n")):
+        room = max(0, SIDE_ROWS_MAX - len(rows))
+        if not isinstance(run, int):
+            rows += [(_cell(one, other), _cell(other, one)) for one, other in islice(zip_longest(*run), room)]
+            more += max(0, max(map(len, run)) - room)
+        elif room:
+            rows.append(f"{run:,} equal line{'s' * (run != 1)}")
+        else:
+            more += run
+    return [*rows, f"{more:,} more line{'s' * (more != 1)}"] if more else rows
+
+
+def _cell(line: str | None, other: str | None) -> Cell:
+    def beginning(text: str, most: int = SIDE_CHARACTERS_MAX) -> str:
+        return text if len(text) <= most else f"{text[:most]}…"
+
+    if line is None:
+        return None
+    if line == other:
+        return beginning(line)
+    if other is None:
+        return beginning(line), "", ""
+    start = _in_common(line, other)
+    stop = len(line) - _in_common(line[start:][::-1], other[start:][::-1])
+    before = beginning(line[:start][::-1], SIDE_CONTEXT_CHARACTERS)[::-1]
+    return before, beginning(line[start:stop]), beginning(line[stop:], SIDE_CONTEXT_CHARACTERS)
+
+
+def _runs(old: list[str], new: list[str]) -> Iterator[tuple[list[str], list[str]] | int]:
+    """Both sides of each run of lines that differ or are context, and the numbers of the lines between."""
+    done, leading = 0, 0
+    for run in (*_unequal(old, new), None):
+        equal = old[done : run[0].start if run else None]
+        end = max(leading, len(equal) - (CONTEXT_LINES if run else 0))
+        if head := equal[:leading]:
+            yield head, head
+        if end > leading:
+            yield end - leading
+        if rest := equal[end:]:
+            yield rest, rest
+        if run:
+            yield old[run[0].start : run[0].stop], new[run[1].start : run[1].stop]
+            done, leading = run[0].stop, CONTEXT_LINES
 
 
 def _document(value: bytes | None, is_object: bool) -> Any:
@@ -92,10 +149,10 @@ def _document(value: bytes | None, is_object: bool) -> Any:
     if not isinstance(found, dict | list):
         raise ValueError("no object or array")
     if is_object and isinstance(found, dict) and isinstance(metadata := found.get("metadata"), dict):
-        for name in _BOOKKEEPING:
+        for name in BOOKKEEPING:
             metadata.pop(name, None)
         if isinstance(annotations := metadata.get("annotations"), dict):
-            annotations.pop(_LAST_APPLIED, None)
+            annotations.pop(LAST_APPLIED, None)
             if not annotations:
                 del metadata["annotations"]
     return found
@@ -171,8 +228,9 @@ def _text(value: Any) -> str:
     return _encode(value).decode()
 
 
-def _compared(found: list[_Difference], is_object: bool, whole: bool) -> Compared:
-    is_status = is_object and all(re.match(r"status($|[.\[])", path) for path, *_ in found)
+def _compared(found: list[_Difference], is_object: bool, whole: bool, with_status: bool = True) -> Compared:
+    others = [one for one in found if not (is_object and _STATUS.match(one[0]))]
+    is_status, found = is_object and not others, found if with_status else others
     shown = found if whole else found[:FIELDS_MAX]
     return Compared([_field(*one, whole) for one in shown], len(found) - len(shown), is_status)
 
@@ -188,15 +246,18 @@ def _field(path: str, change: str, old: Any, new: Any, whole: bool) -> Field:
 
 
 def _lines(old: Any, new: Any, whole: bool) -> list[str]:
-    """A text that was added or removed as a whole has no empty last line."""
-    if old is _ABSENT or new is _ABSENT:
+    """An empty last line is shown only if it is a difference."""
+    if _ABSENT in (old, new) or old[-1:] == new[-1:] == "\n":
         before, after = ([] if one is _ABSENT else one.removesuffix("\n").split("\n") for one in (old, new))
     else:
         before, after = old.split("\n"), new.split("\n")
-    lines = []
-    for removed, added in _unequal(before, after):
-        olds, news = before[removed.start : removed.stop], after[added.start : added.stop]
-        for mark, own, other in (("-", olds, news), ("+", news, olds)):
+    lines, runs = [], list(_runs(before, after))
+    for place, run in enumerate(runs):
+        if isinstance(run, int):
+            lines += ["…"] * (0 < place < len(runs) - 1)
+            continue
+        olds, news = run
+        for mark, own, other in [(" ", olds, [])] if olds == news else [("-", olds, news), ("+", news, olds)]:
             for line, beside in islice(zip_longest(own, other), len(own)):
                 lines.append(f"{mark} {line if whole else _shortened(line, beside)}")
     _text(lines)  # raises for half of a surrogate pair

@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import json
 import shlex
-from datetime import datetime
+import time
+from datetime import UTC, datetime
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
 
+from etcray.cli.history.change_log import _search
+from etcray.cli.history.erase import make_request
 from etcray.cli.history.moments import parse_range
+from etcray.cli.history.sql import QueryOptions
 from etcray.cli.main import app
+from etcray.config.restore_options import BackupMoment
 from etcray.errors import OptionsError
+from etcray.history.maintenance.erasing import erase_directory
 from etcray_storage.lineage import DROPPED_VALUE
-from etcray_storage.query.views import change_log
+from etcray_storage.query.changes import search
 from tests.examples.blocks import examples
 from tests.gateway.postgres.serving import serving
 from tests.history.copied import at, copy_of
@@ -108,8 +115,10 @@ def test_a_user_sees_and_counts_only_permitted_keys(store):
 
 @pytest.mark.slow
 def test_changes_beyond_the_limit_are_counted(store, monkeypatch):
-    monkeypatch.setattr(change_log, "COMPARED_MAX", 2)
-    assert entries(store, "12") == ([14, 15], {"not_compared": 1})
+    monkeypatch.setattr(search, "SHOWN_BY_DEFAULT", 2)
+    assert entries(store, "12") == ([14, 15], {"earlier": 1})
+    monkeypatch.setattr(search, "RESULT_BYTES_MAX", 1)
+    assert entries(store, "12") == ([15], {"earlier": 2})
 
 
 @pytest.mark.slow
@@ -153,10 +162,13 @@ def test_changes_from_a_wrong_clock_are_shown_where_they_may_have_been(tmp_path)
 def run(store):
     with serving(store) as port:
 
-        def run(*arguments):
-            return CliRunner().invoke(
-                app, [*arguments, f"--endpoints={port.gateway.address}"], env={"TZ": "UTC"}
-            )
+        def run(*arguments, zone="UTC"):
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setenv("TZ", zone)
+                time.tzset()
+                result = CliRunner().invoke(app, [*arguments, f"--endpoints={port.gateway.address}"])
+            time.tzset()
+            return result
 
         yield run
 
@@ -176,6 +188,7 @@ def test_json_has_the_entries_and_the_counts(run):
     found = json.loads(run("log", "--since=9", "--until=11", "--json").stdout)
     late, secret = found["entries"]
     assert (found["hidden"], late["entry"]) == ({"leases": 1}, "late")
+    assert found["warnings"] == [late["note"]]
     assert (secret["key"], secret["kind"], secret["fields"]) == ("/registry/secrets/shop/db", "Secret", [])
     assert '"port = 80' in run("log", "--since=14", "--values").stdout
 
@@ -197,3 +210,63 @@ def test_bad_options_are_refused(options):
 def test_a_time_of_day_is_the_latest_one_that_gives_a_range(since, until, expected):
     found = parse_range(since, until, datetime(2026, 3, 2, 14, 5))
     assert tuple(one.strftime("%d %H:%M") for one in found) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        *((text, "02 13:55") for text in ("10 minutes ago", "10min", "10m", "now - 600 seconds")),
+        *((text, "02 12:13") for text in ("12:13Z", "12:13 UTC", "2026-03-02 12:13 utc", "7:13-05:00")),
+        ("now", "02 14:05"),
+        ("now-1h", "02 13:05"),
+        ("1 day 2 hours ago", "01 12:05"),
+        ("23:00Z", "01 23:00"),
+    ],
+)
+def test_usual_spellings_of_times_are_accepted(text, expected):
+    since, _ = parse_range(text, None, datetime(2026, 3, 2, 14, 5, tzinfo=UTC))
+    assert since.astimezone(UTC).strftime("%d %H:%M") == expected
+
+
+def test_erasing_and_restoring_take_the_same_times_and_no_other_numbers(tmp_path):
+    text = "1970-01-01 00:01 UTC"
+    assert make_request("k", False, text).before_ms == BackupMoment("", text).check().time_ms == 60_000
+    assert "1213 is no revision" in erase_directory(make_request("k", False, "1213"), tmp_path, "1").problem
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--kind=deploymnet", "no kind 'deploymnet'; the nearest: Deployment"),
+        ("--namespace=shpo", "no namespace 'shpo'; the nearest: shop"),
+        ("--manager=kubectl", "no manager 'kubectl'; the nearest: kubectl-edit"),
+        ("deploy/wbe", "no object 'deploy/wbe'; the nearest: deploy/web"),
+        ("--since=1213", "1213 is no revision: the newest is 15"),
+    ],
+)
+def test_a_filter_that_can_match_nothing_fails(run, options, message):
+    error = run("log", options).exception
+    assert isinstance(error, OptionsError)
+    assert message in str(error)
+
+
+@pytest.mark.slow
+def test_an_output_has_one_time_zone(run):
+    output = run("log", "deployment/web", "--since=2026-03-02 12:11Z", zone="Asia/Kolkata").output
+    assert (output.count("2026-03-02"), output.count("+05:30")) == (4, 4)
+    assert "times are in Asia/Kolkata" in output
+
+
+@pytest.mark.slow
+def test_the_command_joins_the_steps_of_a_search_and_shows_its_progress(store, monkeypatch, capsys):
+    def sql(_, arguments, **options):
+        rows = table_of(ask(store, "FROM change_log(5, resume := ?)", arguments["resume"]))
+        return SimpleNamespace(arrow=lambda: rows, revision=15, warning="behind")
+
+    whole = _search(SimpleNamespace(sql=sql), {}, QueryOptions(False, 1, 1))
+    monkeypatch.setattr(search, "STEP_SECONDS", 0)
+    monkeypatch.setattr(search, "BATCH_ROWS_MAX", 1)
+    joined = _search(SimpleNamespace(sql=sql), {}, QueryOptions(False, 1, 1))
+    assert (joined.entries(), joined.counts, joined.warnings) == (whole.entries(), whole.counts, ["behind"])
+    assert "searched back to revision 12: 4 changes so far" in capsys.readouterr().err

@@ -46,6 +46,7 @@ DESCRIPTIONS = {
     "for [Prometheus service discovery](../monitoring.md#prometheus).",
     "/sql": "[Run a SQL query](../http-api.md#sql-queries).",
     "/tree": "[List one level of the key tree](../http-api.md#key-tree).",
+    "/diff": "[Compare two texts](../http-api.md#comparing-texts).",
     "/kubernetes/decode": "[Decode a Kubernetes object](../http-api.md#kubernetes-objects).",
     "/watchers": "[Count this gateway's watchers by prefix](../http-api.md#watcher-counts).",
     "/cluster": "[Cluster status and recent events](../http-api.md#cluster-status).",

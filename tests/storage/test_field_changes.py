@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 from random import Random
 
+import msgspec
 import pytest
 
 from etcray.cli.history.key_log import field_lines
-from etcray_storage.field_changes import CHARACTERS_MAX, FIELDS_MAX, LINES_MAX, compare, fields_json
+from etcray_storage.field_changes import CHARACTERS_MAX, FIELDS_MAX, LINES_MAX, compare, side_by_side
 
 LEAVES = (0, 1, 1.0, True, None, "", "1", "a", "a\nb", "a\nb\n", "\ud800", "\ud800\n", "é")
 
@@ -41,7 +42,7 @@ def test_two_values_have_changed_fields_exactly_if_they_differ():
     for _ in range(3000):
         old = [document(rng)]
         texts = [json.dumps(one, sort_keys=True).encode() for one in (old, changed(rng, old))]
-        fields = json.loads(fields_json(*texts, False, False))["fields"]
+        fields = msgspec.to_builtins(compare(*texts, is_object=False, whole=False).fields)
         assert bool(fields) == (texts[0] != texts[1]), texts
         assert all(one["lines"] or one["old"] != one["new"] or one["new"] is None for one in fields), texts
 
@@ -64,7 +65,7 @@ def test_an_inserted_or_removed_item_is_one_change(item):
         ({"a.b": None}, {}, ['["a.b"]: null → (none)']),
         ([{"name": "a", "v": 1}], [{"name": "a", "v": True}], ["[name=a].v: 1 → true"]),
         ({"e": [{"id": 1}, {"id": 2}]}, {"e": [{"id": 2}, {"id": 1}]}, ["e (order): [1, 2] → [2, 1]"]),
-        ({"t": "a\nb\nc\n"}, {"t": "a\nB\nc\n"}, ["t:", "  - b", "  + B"]),
+        ({"t": "a\nb\nc\n"}, {"t": "a\nB\nc\n"}, ["t:", "    a", "  - b", "  + B", "    c"]),
         (b"[1.00000000000000001]", b"[1.0]", ["[0]: 1.00000000000000001 → 1.0"]),
         (b"queued", b"done", ['"queued" → "done"']),
         (None, b"queued", ['+ "queued"']),
@@ -98,3 +99,26 @@ def test_long_changes_are_cut_where_they_differ_unless_wanted_whole():
     assert lines_of(old, new, whole=True) == [f'a: "{old["a"]}" → "{new["a"]}"']
     assert lines_of(None, b"a\n" * (LINES_MAX + 3))[-1] == "… 3 more lines"
     assert compare(b"[]", json.dumps([0] * (FIELDS_MAX + 2)).encode(), is_object=False, whole=False).more == 2
+
+
+def test_a_line_diff_has_two_lines_of_context():
+    old, new = ("\n".join(text).encode() for text in ("abcDefghiJkLmno", "abcXefghikYmno"))
+    (field,) = compare(old, new, is_object=False, whole=False).fields
+    assert "|".join(field.lines) == "  b|  c|- D|+ X|  e|  f|…|  h|  i|- J|  k|- L|+ Y|  m|  n"
+
+
+def test_a_comparison_has_or_counts_all_lines_of_both_sides_in_order():
+    rng = Random(3)
+    for _ in range(300):
+        old = rng.choices(["a", "ab", "cb", ""], k=rng.randrange(1, 30))
+        new = [line for one in old for line in rng.choice([[one]] * 12 + [[], ["ax"], [one, "b"]])] or [""]
+        left, right = [], []
+        for row in side_by_side("\n".join(old), "\n".join(new)):
+            if isinstance(row, str):
+                equal = old[len(left) :][: int(row.split()[0])]
+                left, right = left + equal, right + equal
+                continue
+            assert row != (None, None)
+            for side, cell in zip((left, right), row, strict=True):
+                side.extend([] if cell is None else ["".join(cell)])
+        assert (left, right) == (old, new)

@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from etcray.errors import OptionsError
+from etcray.support.times import parse_time
 from etcray_storage.backup import Point
 
 BUMP_REVISION_MAX: Final = 10**18
@@ -54,7 +55,7 @@ class BackupMoment(NamedTuple):
         if self.at is None:
             return Point()
         try:
-            at = datetime.fromisoformat(self.at) if isinstance(self.at, str) else self.at
+            at = parse_time(self.at, datetime.now()) if isinstance(self.at, str) else self.at
         except ValueError as error:
             raise OptionsError(f"--at takes a time such as '2026-12-20 11:55', not {self.at!r}") from error
         return Point(time_ms=int(at.timestamp() * 1000))

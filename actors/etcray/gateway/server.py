@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from etcray.gateway.api.health_checks import HealthChecks, add_health, serve_version
-from etcray.gateway.api.kubernetes import KubernetesApi
 from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.api.tree import TreeApi
+from etcray.gateway.api.values import ValuesApi
 from etcray.gateway.api.watchers import WatchersApi
 from etcray.gateway.audit import Listener, grpc_audit, with_audit
 from etcray.gateway.auth.callers import Callers
@@ -115,7 +115,7 @@ class GatewayServer:
         routes.add("GET, HEAD", "/version", serve_version)
         routes.add("POST", "/sql", self.sql.handle)
         routes.add("POST", "/tree", TreeApi(self.context, listener).handle)
-        routes.add("POST", "/kubernetes/decode", KubernetesApi(self.context).handle)
+        ValuesApi(self.context).add_to(routes)
         routes.add("GET", "/watchers", WatchersApi(self.context, self.watches.hub).handle)
         routes.add("GET", "/cluster", cluster.show)
         routes.add("GET", "/cluster/status", self._status.handle)

@@ -11,6 +11,7 @@ job_paths      keeps data out of Ray's package cache
 older_pickles  lets a class with slots gain fields
 own_address    this machine's network address
 quantities     parses and prints sizes and durations
+times          parses the times that options take
 release        the version of etcray that this process runs
 clean_output   keeps Ray's messages out of a command's standard output
 terminal       escapes untrusted text

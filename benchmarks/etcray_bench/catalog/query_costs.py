@@ -18,6 +18,7 @@ import duckdb
 import psutil
 import pyarrow as pa
 
+from etcray_bench import busy_cluster
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.etcd import free_ports
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
@@ -188,6 +189,58 @@ class QueryCost(Experiment):
             seconds, rows = _cheapest(run, settings)
         figures = {"cpu_seconds": seconds, "rows": rows.num_rows}
         return Sample(system=ETCRAY, started_at=started_at, seconds=seconds, figures=figures)
+
+
+_RECENT: Final = f"make_timestamptz({(busy_cluster.END_MS - 15 * 60_000) * 1000})"
+_MANAGERS: Final = "SELECT committed_at, name, field_manager FROM kubernetes_history"
+TIMELINE_QUERIES: Final = {
+    "last 15 minutes of a namespace": f"FROM change_log({_RECENT}, namespaces := 'team7', resume := '{{}}')",
+    "all changes by helm": "FROM change_log(managers := 'helm', resume := '{}')",
+    "newest 5,000 by the autoscaler": "FROM change_log(managers := 'autoscaler', resume := '{}')",
+    "a misspelled manager": f"FROM change_log({_RECENT}, managers := 'hlem', resume := '{{}}')",
+    "kubernetes_history: newest 20": f"{_MANAGERS} {_NEWEST} 20",
+    "kubernetes_history: newest 20 by helm": f"{_MANAGERS} WHERE field_manager = 'helm' {_NEWEST} 20",
+}
+
+
+def _in_steps(store: HistoryStore, pool: QueryPool, sql: str) -> dict[str, float]:
+    """Resume the query until it ends, as `etcray log` does."""
+    figures, resume, begun = {"cpu_seconds": 0.0, "rows": 0.0, "steps": 0.0}, "", time.perf_counter()
+    while resume or not figures["steps"]:
+        seconds, table = _in_worker(store, pool, sql.format(resume))
+        rows = table.to_pylist()
+        figures["cpu_seconds"] += seconds
+        figures["rows"] += sum(row.get("entry", "change") == "change" for row in rows)
+        figures["steps"] += 1
+        resume = next((row["note"] for row in rows if row.get("entry") == "more"), "")
+    return {**figures, "elapsed_seconds": time.perf_counter() - begun}
+
+
+class TimelineCost(Experiment):
+    name = "timeline-cost"
+    question = "How long does a search of a busy Kubernetes cluster's changes take?"
+    variables = (
+        Variable("changes", (1_000_000,), quick=(10_000,)),
+        Variable("query", tuple(TIMELINE_QUERIES), quick=("all changes by helm",)),
+    )
+    plots = (Plot("bars", x="query", lines=("changes",), y="cpu_seconds"),)
+    measures_alone = True
+    caption = (
+        f"One running worker with the default memory limit. {busy_cluster.OBJECTS:,} Deployments of 10 kB in "
+        f"{busy_cluster.NAMESPACES} namespaces change for a day: 95 % in their status, and 0.1 % by helm."
+    )
+
+    def measure_alone(self, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
+        changes, started_at = int(point["changes"]), now()
+        with _opened(settings.directory / f"busy-cluster-{changes}") as (store, pool):
+            if store.position <= changes:  # it stays for the other queries
+                tell(f"writing {changes:,} changes")
+                busy_cluster.fill(store, changes)
+            _in_worker(store, pool, "SELECT max(committed_at) FROM history")  # the store reads its times once
+            figures = _in_steps(store, pool, TIMELINE_QUERIES[str(point["query"])])
+        return Sample(
+            system=ETCRAY, started_at=started_at, seconds=figures["elapsed_seconds"], figures=figures
+        )
 
 
 class KubernetesDecoding(Experiment):

@@ -6,6 +6,7 @@ Each of these imports only from those below it:
 
     workers      the pool of processes that run queries
     execution    runs one query in a worker, and builds its answer
+    changes      searches the changes in pieces, for `change_log` and `kubernetes_history`
     checking     rewrites a statement, and checks it against the allow list
     postgres     gives the statements of the PostgreSQL port their PostgreSQL meaning
     views        the tables and functions that a query sees

@@ -32,6 +32,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "performance": {"row": ("get-1", "watch", "silent-leader"), "cluster": ("etcd", "ray-1")},
     "history": {"history": (True,), "clients": (4,)},
     "durability": {"durability": ("synced",), "clients": (4,)},
+    "disk-writes": {},
     "failover": {},
     "overload": {},
     "memory": {"keys": (0,)},
@@ -57,6 +58,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "follow-footprint": {},
     "query-cost": {},
     "kubernetes-decoding": {},
+    "timeline-cost": {},
     "postgres-latency": {"rows": (100,)},
 }
 """In an order in which as many as possible share the clusters that run."""

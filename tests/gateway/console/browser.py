@@ -121,5 +121,15 @@ class Page:
             self._tab.locator(selector).first.evaluate("one => { one.focus(); one.select?.(); }")
         self._tab.keyboard.insert_text(text)
 
+    def drag(self, selector: str, start: float, end: float) -> None:
+        """Drag between two fractions of an element's width."""
+        box, mouse = self._tab.locator(selector).first.bounding_box(), self._tab.mouse
+        for fraction, press in ((start, mouse.down), (end, mouse.up)):
+            mouse.move(box["x"] + box["width"] * fraction, box["y"] + box["height"] / 2)
+            press()
+
+    def resize(self, width: int, height: int) -> None:
+        self._tab.set_viewport_size({"width": width, "height": height})
+
     def choose_files(self, selector: str, *paths: Path) -> None:
         self._tab.locator(selector).first.set_input_files(paths)

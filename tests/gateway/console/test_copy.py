@@ -107,3 +107,34 @@ def test_a_bad_request_to_decode_is_refused(page: Page) -> None:
     post = "fetch('/kubernetes/decode', {{ method: 'POST', body: {} }}).then((one) => one.status)"
     bodies = ('{"value": "azhzAA=="}', '{"value": 1}', '{"value": "", "revision": -1}', "")
     assert [page.run(post.format(json.dumps(body))) for body in bodies] == [200, 400, 400, 400]
+
+
+def test_a_recent_range_is_one_click_and_a_drag_zooms(page: Page) -> None:
+    ends = "[...document.querySelectorAll('.writes time')].map((one) => Date.parse(one.dateTime))"
+    minutes = f"Math.round({ends}.reduce((first, last) => last - first, 0) / 60000)"
+    page.go(f"{page.address}#/time?since=14")
+    page.wait_for_text("1 change,")
+    page.click("button", "Last hour")
+    page.wait_for_text("11 changes,")
+    assert page.run(minutes) == 60
+    page.drag(".write-bars", 0.498, 0.202)
+    page.wait_for_text("No changes.")
+    assert page.run(minutes) == 18
+
+
+def test_filters_suggest_names_and_report_unknown_ones(page: Page) -> None:
+    page.go(f"{page.address}#/time?manager=hlem")
+    page.wait_for_text("the history has no manager 'hlem'; the nearest: helm")
+    page.type("shop,!b", "input[name=namespace]")
+    options = "[...document.querySelector('input[name=namespace]').list.options].map((one) => one.value)"
+    page.wait(f"{options}.join(' ') === 'shop,!billing shop,!shop'")
+
+
+def test_a_narrow_window_begins_with_the_changes(page: Page) -> None:
+    page.resize(400, 800)
+    page.go(f"{page.address}#/time")
+    page.wait_for_text("spec.replicas", "main")
+    page.click("button", "Choose a key")
+    page.click("[role=treeitem]", "jobs/")
+    page.click("button", "back to the changes")
+    page.wait_for_text("2 changes,", "main")

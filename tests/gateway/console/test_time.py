@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 
@@ -31,7 +32,9 @@ def revisions(cluster: ServedCluster) -> Iterator[list[int]]:
 
 def rows_of(page: Page) -> list[str]:
     """The changes, without their times."""
-    texts = page.run("[...document.querySelectorAll('.changes tbody')].map((one) => one.innerText)")
+    texts = page.run(
+        "[...document.querySelectorAll('.changes tbody:not([hidden])')].map((it) => it.innerText)"
+    )
     return [re.sub(r"^[\d: -]+", "", " ".join(text.split())) for text in texts]
 
 
@@ -113,6 +116,35 @@ def test_changes_of_long_values_show_the_changed_paths(page: Page, cluster: Serv
     assert "version 2 by kubectl spec.replicas: 2 → 5" in " ".join(page.text(".versions").split())
     page.click("a", "See it as it is now")
     page.wait_for_text("tier: frontend", "pre.value")
+
+
+def test_a_scale_is_one_row_but_a_further_delete_is_not_hidden(page: Page, cluster: ServedCluster) -> None:
+    def put(kind: str, name: str, owner: str, replicas: int, manager: str = "kube-controller-manager") -> int:
+        metadata = {"name": name, "uid": name, "ownerReferences": [{"uid": owner, "controller": True}]}
+        metadata["managedFields"] = [{"manager": manager, "time": str(replicas)}]
+        value = {"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": {"replicas": replicas}}
+        return client.put(f"/folded/{name}", json.dumps(value)).revision
+
+    with Client(cluster.address) as client:
+        put("Deployment", "web", "", 3, "helm")
+        put("ReplicaSet", "web-1", "web", 3)
+        since = max(put("Pod", name, "web-1", 0) for name in "abc")
+        put("Deployment", "web", "", 1, "kubectl")
+        put("ReplicaSet", "web-1", "web", 1)
+        for name in "abc":
+            client.delete(f"/folded/{name}")
+        put("Pod", "d", "web-1", 0)
+    page.go(f"{page.address}#/time?since={since}")
+    page.wait_for_text("6 changes,")
+    assert rows_of(page) == [
+        (
+            "changed Deployment web kubectl spec.replicas: 3 → 1 "
+            "followed by 1 ReplicaSet change, 2 Pod deletions"
+        ),
+        "deleted Pod c unknown followed by 1 Pod creation",
+    ]
+    page.click("button.fold")
+    assert rows_of(page)[2:4] == ["deleted Pod a unknown", "deleted Pod b unknown"]
 
 
 def test_an_erased_value_is_neither_compared_nor_restored(page: Page, cluster: ServedCluster) -> None:

@@ -138,21 +138,14 @@ def test_kubernetes_objects_are_decoded_as_in_sql(page: Page) -> None:
             assert "Kubernetes" not in views
 
 
-def test_a_comparison_has_all_lines_of_both_sides_in_order(page: Page) -> None:
-    rng = Random(3)
-    texts = [["\n".join(rng.choices("abcd", k=rng.randrange(1, 9))) for _ in range(2)] for _ in range(200)]
-    compared = call(page, "diff", "([before, after]) => it.pairLines(before, after)", texts)
-    for (before, after), pairs in zip(texts, compared, strict=True):
-        assert [pair["old"] for pair in pairs if pair["old"] is not None] == before.split("\n")
-        assert [pair["new"] for pair in pairs if pair["new"] is not None] == after.split("\n")
-        assert all(pair["old"] is not None or pair["new"] is not None for pair in pairs)
-
-
 def test_a_large_comparison_shows_its_beginning_and_every_change_in_a_long_line(page: Page) -> None:
     many = ["\n".join(f"{word} {number}" for number in range(20_000)) for word in ("old", "new")]
     long = ["x" * 50_000 + word + "y" * 50_000 for word in ("old", "new")]
     shown = call(
-        page, "diff", "([before, after]) => it.showDifference(before, after, []).innerText", [many, long]
+        page,
+        "comparison",
+        "async ([old, now]) => (await it.showDifference(old, now, [])).innerText",
+        [many, long],
     )
     assert shown[0].endswith("18,000 more lines")
     assert "new 1999" in shown[0]

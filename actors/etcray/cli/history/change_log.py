@@ -3,22 +3,33 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
+from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history import moments
-from etcray.cli.history.key_log import ROWS_MAX, field_lines, texts_json
-from etcray.cli.history.sql import QueryOptions, ask, warn_of_gaps
+from etcray.cli.history.key_log import ROWS_MAX, field_lines, key_condition, texts_json
+from etcray.cli.history.sql import QueryOptions, ask
 from etcray.cli.output import print_json
+from etcray.client import Client
+from etcray.client.sql import SqlResult
+from etcray.client.time_zone import local_time_zone
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
 from etcray_storage.field_changes import Field
+from etcray_storage.limits import MIB
+from etcray_storage.lineage import ALL_REVISIONS
 from etcray_storage.query.views.change_log import CATEGORIES
 
-_INDENT = " " * 12
+TIMELINE_BYTES_MAX: Final = 256 * MIB
+"""Earlier changes are only counted once the rows have this size."""
+
+_INDENT: Final = " " * 12
+_OBJECT_NAME: Final = re.compile(r"[A-Za-z][\w.-]*/[^/,\s]+")
 
 
 class Filters(NamedTuple):
@@ -28,6 +39,66 @@ class Filters(NamedTuple):
     kinds: str
     managers: str
     show: str
+
+
+class _Timeline:
+    """The joined results of the steps of a search, which come newest first."""
+
+    def __init__(self) -> None:
+        self.revision = 0
+        self.changes: list[dict[str, Any]] = []
+        self.counts: Counter[str] = Counter()
+        self.hidden: dict[str, dict[str, Any]] = {}
+        """The first row of each category."""
+        self.unknown: list[str] = []
+        self.warnings: list[str] = []
+        self._marks: dict[str, dict[str, Any]] = {}
+
+    def add(self, result: SqlResult) -> dict[str, Any] | None:
+        """Returns the row at which to resume, if there is one."""
+        more, rows = None, result.arrow().to_pylist()
+        if not self.revision:
+            self.revision, self.warnings = result.revision, [result.warning] * bool(result.warning)
+        self.changes[:0] = [row for row in rows if row["entry"] == "change"]
+        for row in rows:
+            match row["entry"]:
+                case "more":
+                    more = row
+                case "hidden":
+                    self.counts[row["category"]] += row["changes"]
+                    self.hidden.setdefault(row["category"], row)
+                case "unknown":
+                    self.unknown.append(row["note"])
+                case "warning":
+                    self.warnings.append(row["note"])
+                case "gap" | "late" | "clock" if row["mod_revision"] or row["note"] not in self._marks:
+                    self._marks[row["note"]] = row
+        return more
+
+    def entries(self) -> list[dict[str, Any]]:
+        return sorted(
+            [*self._marks.values(), *self.changes], key=lambda row: row["mod_revision"] or ALL_REVISIONS
+        )
+
+
+def is_object_name(text: str, at: ClientOptions, stale: bool) -> bool:
+    """Whether it is `KIND/NAME` of a kind that the history has. A key with that name has precedence."""
+    if not _OBJECT_NAME.fullmatch(text):
+        return False
+    query = "FROM change_log(0, 0, kinds := ?) WHERE entry IN ('unknown', 'warning')"
+    with at.client() as client:
+        options = QueryOptions(stale, ROWS_MAX, client.timeout)
+        return not (
+            _has_key(client, text, False, options)
+            or ask(client, query, [text.partition("/")[0]], options).fetchall()
+        )
+
+
+def _has_key(client: Client, key: str, prefix: bool, options: QueryOptions) -> bool:
+    condition, parameters = key_condition(os.fsencode(key), prefix=prefix)
+    return bool(
+        ask(client, f"SELECT 1 FROM history WHERE {condition} LIMIT 1", parameters, options).fetchall()
+    )
 
 
 def log(
@@ -47,41 +118,72 @@ def log(
     given = {"since": span[0], "until": span[1], **filters._asdict(), "newest": limit, "whole": full}
     given["prefix" if prefix else "one_key"] = None if key is None else os.fsencode(key)
     arguments = {name: value for name, value in given.items() if value is not None}
-    query = "FROM change_log(" + ", ".join(f'"{name}" := ${name}' for name in arguments) + ")"
     with at.client() as client:
-        result = ask(client, query, arguments, QueryOptions(stale, ROWS_MAX, client.timeout))
-    rows = result.arrow().to_pylist()
-    hidden = [row for row in rows if row["entry"] == "hidden"]
-    entries = [row for row in rows if row["entry"] != "hidden"]
+        options = QueryOptions(stale, ROWS_MAX, client.timeout)
+        found = _search(client, arguments, options)
+        if key and not (found.changes or found.counts or _has_key(client, key, prefix, options)):
+            found.warnings.append(
+                f"the history has no key {'that begins with' if prefix else 'or object'} {key!r}"
+            )
+    is_future = any(isinstance(one, int) and one > found.revision for one in span)
+    if found.unknown and (is_future or not found.changes):
+        raise OptionsError("\n".join(found.unknown + found.warnings))
+    warnings, entries = found.unknown + found.warnings, found.entries()
     if at.json:
-        counts = {row["category"]: row["changes"] for row in hidden}
-        print_json({"revision": result.revision, "entries": list(map(_json, entries)), "hidden": counts})
+        gaps = [row["note"] for row in entries if row["entry"] != "change"]
+        head = {"revision": found.revision, "time_zone": local_time_zone(), "warnings": warnings + gaps}
+        print_json({**head, "entries": list(map(_json, entries)), "hidden": dict(found.counts)})
     else:
         for line in (line for row in entries for line in _lines(row)):
             say(line)
         sys.stdout.flush()
-        count = sum(row["entry"] == "change" for row in entries)
-        begin = "the beginning" if span[0] is None else moments.text_of(span[0])
+        for line in _summary(found, *span):
+            say(line, sys.stderr)
+    for warning in warnings:
+        say(f"Warning: {warning}", sys.stderr)
+
+
+def _search(client: Client, arguments: dict[str, Any], options: QueryOptions) -> _Timeline:
+    """Each step goes further back in the range, within a timeout of its own."""
+    found, size, arguments = _Timeline(), 0, {**arguments, "resume": ""}
+    query = "FROM change_log(" + ", ".join(f'"{name}" := ${name}' for name in arguments) + ")"
+    while more := found.add(result := ask(client, query, arguments, options)):
         say(
-            f"{count:,} change{'' if count == 1 else 's'} from {begin} to {moments.text_of(span[1])}",
+            f"searched back to revision {more['mod_revision']}: {_changes(len(found.changes))} so far",
             sys.stderr,
         )
-        for row in hidden:
-            option = f" (--show {row['category']})" if row["category"] in CATEGORIES else ""
-            say(f"hidden: {row['changes']:,} {row['note']}{option}", sys.stderr)
-    warn_of_gaps(result)
+        arguments["resume"] = more["note"]
+        if (size := size + result.arrow().nbytes) > TIMELINE_BYTES_MAX:
+            arguments["newest"] = len(found.changes)
+    return found
+
+
+def _changes(count: int) -> str:
+    return f"{count:,} change{'' if count == 1 else 's'}"
+
+
+def _summary(found: _Timeline, since: moments.Moment | None, until: moments.Moment | None) -> Iterator[str]:
+    begin = "the beginning" if since is None else moments.text_of(since)
+    end = moments.text_of(until)
+    yield f"{_changes(len(found.changes))} from {begin} to {end}; times are in {local_time_zone()}"
+    for category, row in sorted(found.hidden.items()):
+        option = f" (--show {category})" if category in CATEGORIES else ""
+        if category == "earlier":
+            is_further = row["mod_revision"] < found.changes[-1]["mod_revision"]
+            option = f" (--until {row['mod_revision']})" if is_further else " (raise --limit)"
+        yield f"hidden: {_changes(found.counts[category])} {row['note'].partition(' ')[2]}{option}"
 
 
 def _lines(row: Mapping[str, Any]) -> Iterator[str]:
     if row["entry"] != "change":
         yield f"-------- {row['entry']}: {row['note']}"
         return
-    moment = row["committed_at"].isoformat(sep=" ", timespec="milliseconds")
+    moment = row["committed_at"].astimezone().isoformat(sep=" ", timespec="milliseconds")
     what = text_of(row["key"])
-    if row["kind"]:
-        what = f"{row['kind']} {'/'.join(filter(None, (row['namespace'], row['name'])))}"
+    if row["full_kind"]:
+        what = f"{row['full_kind']} {'/'.join(filter(None, (row['namespace'], row['name'])))}"
     late = " (late)" if row["time_source"] == "late" else ""
-    by = f"  by {row['manager']}" if row["manager"] else "  (manager unknown)" if row["kind"] else ""
+    by = f"  by {row['manager']}" if row["manager"] else "  (manager unknown)" if row["full_kind"] else ""
     yield f"{row['mod_revision']:>8}  {moment}{late}  {row['action']}  {what}{by}"
     for field in row["fields"]:
         yield from (_INDENT + line for line in field_lines(Field(**field)))
@@ -93,4 +195,5 @@ def _json(row: dict[str, Any]) -> dict[str, Any]:
     if row["entry"] != "change":
         return {name: row[name] for name in ("entry", "mod_revision", "note")}
     own = {name: value for name, value in row.items() if name not in ("key_text", "category", "changes")}
+    own["committed_at"] = row["committed_at"].astimezone()
     return dict(json_value(own | texts_json(row, "key")))

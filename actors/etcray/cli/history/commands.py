@@ -96,8 +96,8 @@ Since = Annotated[
     typer.Option(
         "--since",
         metavar="WHEN",
-        help="Start at this time (14:00, '2026-12-20 14:00', or 10m for ten minutes ago), or after this "
-        "revision.",
+        help="Start at this time (14:00, 12:13Z, '2026-12-20 14:00', 10m, '10 minutes ago', now-1h), or "
+        "after this revision.",
     ),
 ]
 Until = Annotated[str | None, typer.Option("--until", metavar="WHEN", help="End at this time or revision.")]
@@ -106,7 +106,8 @@ Namespaces = Annotated[
     typer.Option("--namespace", metavar="NAME", help="Only Kubernetes objects in this namespace."),
 ]
 Kinds = Annotated[
-    list[str] | None, typer.Option("--kind", metavar="KIND", help="Only Kubernetes objects of this kind.")
+    list[str] | None,
+    typer.Option("--kind", metavar="KIND", help="Only Kubernetes objects of this kind, named as in kubectl."),
 ]
 Managers = Annotated[
     list[str] | None,
@@ -125,11 +126,21 @@ ShowOption = Annotated[
 @app.command()
 def log(
     key: Annotated[
-        str | None, typer.Argument(metavar="KEY", help="Default: all keys.", show_default=False)
+        str | None,
+        typer.Argument(
+            metavar="KEY",
+            help="A key, or an object such as deployment/web. Default: all keys.",
+            show_default=False,
+        ),
     ] = None,
     prefix: Prefix = False,
     limit: Annotated[
-        int, typer.Option("--limit", "-n", help="Show only this many of the newest changes; 0 shows all.")
+        int,
+        typer.Option(
+            "--limit",
+            "-n",
+            help="Show only this many of the newest changes. Default: all, or 5,000 in a timeline.",
+        ),
     ] = 0,
     values: Annotated[bool, typer.Option("--values", help="Do not truncate values.")] = False,
     stale: Stale = False,
@@ -170,7 +181,10 @@ def log(
                 "--follow cannot be used with --until, --namespace, --kind, --manager or --show"
             )
         history_follow.follow(key or "", at, since=span[0], limit=limit, full=values, stale=stale)
-    elif key is None or span != (None, None) or any(filters):
+        return
+    if key is not None and not prefix and not kind and change_log.is_object_name(key, at, stale):
+        filters, key = filters._replace(kinds=key), None
+    if key is None or span != (None, None) or any(filters):
         change_log.log(key, at, span, filters, prefix=prefix, limit=limit, full=values, stale=stale)
     else:
         key_log.log(key, at, prefix=prefix, limit=limit, full=values, stale=stale)

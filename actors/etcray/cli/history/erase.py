@@ -22,6 +22,7 @@ from etcray.protocol.erasing import EraseReply, EraseRequest, decode_erase_reply
 from etcray.protocol.history import SyncReply, encode
 from etcray.protocol.status import HistoryReport
 from etcray.support.quantities import show_key
+from etcray.support.times import parse_time
 from etcray_storage import urls
 
 
@@ -72,7 +73,7 @@ def make_request(key: str, prefix: bool, before: str | None) -> EraseRequest:
         return request
     try:
         if not before.isdecimal():
-            time_ms = int(datetime.fromisoformat(before).timestamp() * 1000)
+            time_ms = int(parse_time(before, datetime.now()).timestamp() * 1000)
             return msgspec.structs.replace(request, before_ms=time_ms)
         if 0 < int(before) < 2**63:
             return msgspec.structs.replace(request, before_revision=int(before))

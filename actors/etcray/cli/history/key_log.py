@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history.moments import Moment
-from etcray.cli.history.sql import QueryOptions, ask, warn_of_gaps
+from etcray.cli.history.sql import QueryOptions, ask
 from etcray.cli.output import print_json
 from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray.errors import OptionsError
@@ -20,6 +20,7 @@ from etcray.support.terminal import say
 from etcray_storage.field_changes import Field, compare
 from etcray_storage.kubernetes import MAGIC, object_json
 from etcray_storage.query.result_types import timeline_in
+from etcray_storage.query.views.change_log import no_revision
 
 ROWS_MAX: Final = 1_000_000
 VALUE_CHARACTERS: Final = 60
@@ -43,9 +44,10 @@ def log(key: str, at: ClientOptions, *, prefix: bool, limit: int, full: bool, st
     """Every change of a key, or of all keys with a prefix, the newest first."""
     condition, parameters = key_condition(os.fsencode(key), prefix=prefix)
     query = _LOG.format(condition=condition) + (f" LIMIT {limit}" if limit else "")
-    rows, revision = _rows(query, parameters, at, stale)
+    warnings: list[str] = []
+    rows, revision = _rows(query, parameters, at, stale, warnings)
     if at.json:
-        print_json({"revision": revision, "changes": [log_json(row) for row in rows]})
+        print_json({"revision": revision, "changes": [log_json(row) for row in rows], "warnings": warnings})
         return
     notes = {} if prefix or full else _kubernetes_notes(rows, at, stale)
     for row in rows:
@@ -59,13 +61,23 @@ def diff(
 ) -> None:
     """The keys that differ between two revisions or times."""
     condition, parameters = key_condition(os.fsencode(prefix), prefix=True)
-    first, last = (_revision(one, at, stale) for one in (since, until))
+    warnings: list[str] = []
+    first, last = (_revision(one, at, stale, warnings) for one in (since, until))
+    if until is None and first > last:
+        raise OptionsError(no_revision(first, last))
     if first < 1 or last < first:
         raise OptionsError(f"FROM must be at least revision 1, and TO not before it; got {first} and {last}")
-    rows, _ = _rows(_DIFF.format(first=first, last=last, condition=condition), parameters, at, stale)
+    rows, _ = _rows(
+        _DIFF.format(first=first, last=last, condition=condition), parameters, at, stale, warnings
+    )
     if at.json:
         print_json(
-            {"from_revision": first, "to_revision": last, "changes": [_diff_json(row) for row in rows]}
+            {
+                "from_revision": first,
+                "to_revision": last,
+                "changes": [_diff_json(row) for row in rows],
+                "warnings": warnings,
+            }
         )
         return
     for row in rows:
@@ -91,25 +103,31 @@ def key_condition(key: bytes, *, prefix: bool) -> tuple[str, list[Any]]:
 
 
 def _rows(
-    query: str, parameters: list[Any], at: ClientOptions, stale: bool
+    query: str, parameters: list[Any], at: ClientOptions, stale: bool, warnings: list[str]
 ) -> tuple[list[dict[str, Any]], int]:
+    """New warnings are printed, and added to `warnings`."""
     with at.client() as client:
         result = ask(client, query, parameters, QueryOptions(stale, ROWS_MAX, client.timeout))
-    warn_of_gaps(result)
     table = result.arrow()
     rows = table.to_pylist()
-    for one in timeline_in(table.schema.metadata).suspects:
-        if any(one.first <= row.get("mod_revision", 0) <= one.last for row in rows):
-            say(f"Warning: {one.reason}", sys.stderr)
+    clocks = (
+        one.reason
+        for one in timeline_in(table.schema.metadata).suspects
+        if any(one.first <= row.get("mod_revision", 0) <= one.last for row in rows)
+    )
+    for text in (result.warning, *clocks):
+        if text and text not in warnings:
+            warnings.append(text)
+            say(f"Warning: {text}", sys.stderr)
     return rows, result.revision
 
 
-def _revision(moment: Moment | None, at: ClientOptions, stale: bool) -> int:
+def _revision(moment: Moment | None, at: ClientOptions, stale: bool, warnings: list[str]) -> int:
     if moment is None:
-        return _rows("SELECT 1", [], at, stale)[1]
+        return _rows("SELECT 1", [], at, stale, warnings)[1]
     if isinstance(moment, int):
         return moment
-    return int(_rows("SELECT revision_at(?) AS revision", [moment], at, stale)[0][0]["revision"])
+    return int(_rows("SELECT revision_at(?) AS revision", [moment], at, stale, warnings)[0][0]["revision"])
 
 
 def _kubernetes_notes(rows: list[dict[str, Any]], at: ClientOptions, stale: bool) -> dict[int, str]:
@@ -178,7 +196,7 @@ def _as_kubectl_shows(value: bytes | None, revision: int | None, indent: int | N
 def log_line(row: dict[str, Any], *, with_key: bool, full: bool) -> str:
     parts = [
         f"{row['mod_revision']:>8}",
-        f"{row['committed_at'].isoformat(sep=' ', timespec='milliseconds')}",
+        f"{row['committed_at'].astimezone().isoformat(sep=' ', timespec='milliseconds')}",
     ]
     if row.get("time_source") in ("observed", "late"):
         parts.append("(observed)" if row["time_source"] == "observed" else "(observed late)")

@@ -34,6 +34,7 @@ from etcray_storage.history.erasing import (
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.query.views.change_log import no_revision
 
 FRESH_SECONDS: Final = 30.0
 """How long the history may take to catch up before an erasure."""
@@ -127,6 +128,8 @@ def erase_directory(request: EraseRequest, directory: Path, cluster_id: str) -> 
 
 
 def _erase(request: EraseRequest, store: HistoryStore, work: Callable[[], str]) -> EraseReply:
+    if (before := request.before_revision or 0) > store.position + 1:
+        return EraseReply(problem=f"nothing was erased: {no_revision(before, store.position)}")
     try:
         erasure = request_erasure(
             store,

@@ -28,7 +28,9 @@ from etcray_storage.query.syntax.sql_tokens import PARAMETER, tokenize
 from etcray_storage.query.views.schema import OF_REVISIONS, OF_STATES, ROOT_ONLY, TIME_COLUMNS
 
 _ROWS_PER_BATCH: Final = 2_048
-_NARROWED: Final = frozenset({"history", "history_with_previous", "history_of", "changes"})
+_NARROWED: Final = frozenset(
+    {"history", "history_with_previous", "history_of", "changes", "kubernetes_history"}
+)
 _OF_POSTGRES: Final = postgres_catalog.NAMES.union(PYTHON_FUNCTIONS)
 
 

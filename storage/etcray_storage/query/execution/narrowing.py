@@ -8,7 +8,7 @@ that find previous values. So small queries run first, over the newest parts and
 
 The statement itself then runs unchanged, over only the parts that hold these rows. The search reads as far
 back as the oldest previous value, and sees only what the user may read. Whatever does not fit these forms
-runs over all parts.
+runs over all parts. `changes.limited` does the search for `kubernetes_history`.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from typing import Final, NamedTuple, Protocol
 import pyarrow as pa
 import pyarrow.compute as compute
 
+from etcray_storage.query.changes.limited import CANDIDATES, CHEAP_COLUMNS, Limited, limited_pairs
+from etcray_storage.query.changes.sources import Sources
 from etcray_storage.query.engine import Parser
 from etcray_storage.query.messages import Run
 from etcray_storage.query.syntax.references import (
@@ -26,6 +28,8 @@ from etcray_storage.query.syntax.references import (
     Reference,
     arguments_of,
     column_of,
+    columns_in,
+    conditions_of,
     integer_of,
     is_varying,
     nodes_in,
@@ -36,6 +40,7 @@ WANTED_ROWS_MAX: Final = 10_000
 FEW_PARTS: Final = 4
 """With at most this many parts, reading all of them costs less than finding out which are needed."""
 _GROWTH: Final = 4
+_NO_LIMIT: Final = ("", False, 0)
 
 _WANTED: Final = """SELECT key, mod_revision AS main, version, op = 'delete' AS tombstone FROM {source}
     AND mod_revision BETWEEN {first} AND {last} LIMIT {rows}"""
@@ -48,10 +53,9 @@ PAIR_COLUMNS: Final = ("key", "main", "before_main")
 
 
 class Ask(Protocol):
-    def __call__(
-        self, parts: Sequence[str], sql: str, *, with_tail: bool, wanted: pa.Table | None = None
-    ) -> pa.Table:
-        """A query of `history` over these parts, and of the table `wanted`. Raises QueryFailedError."""
+    def __call__(self, parts: Sequence[str], sql: str, *, with_tail: bool, **tables: pa.Table) -> pa.Table:
+        """A query of `history` over these parts, and of the table `wanted`; or with `pairs`, a query of
+        `kubernetes_history`. Raises QueryFailedError."""
 
 
 class Narrowed(NamedTuple):
@@ -59,7 +63,7 @@ class Narrowed(NamedTuple):
     """The statement's reference, with the lower bound that a LIMIT implies."""
     parts: list[str]
     pairs: pa.Table | None = None
-    """All rows of `history_with_previous` that the statement can select, with `PAIR_COLUMNS`."""
+    """All changes that the statement can select, with `PAIR_COLUMNS`."""
 
 
 class Narrowing:
@@ -88,6 +92,34 @@ class Narrowing:
             return Narrowed(reference, run.parts[:end])
         return Narrowed(reference, run.parts[found[0] : end], found[1].select(PAIR_COLUMNS))
 
+    def of_kubernetes(self, sources: Sources) -> Narrowed | None:
+        """This replaces `narrowed` for `kubernetes_history`. Times are in the order of revisions unless a
+        clock was wrong."""
+        reference, select, run = self._reference, self._select, self._run
+        orders = {"mod_revision": "main"} | ({} if run.timeline.suspects else {"committed_at": "time_ms"})
+        column, is_descending, rows = _limit_of(select, run)
+        if column not in orders or not 0 < rows <= WANTED_ROWS_MAX or not self._is_repeatable():
+            return None
+        cheap = [one for one in conditions_of(select) if columns_in(one) <= CHEAP_COLUMNS]
+        condition = " AND ".join(f"({self._parser.expression(one)})" for one in cheap) or "true"
+
+        def choose(wanted: pa.Table) -> pa.ChunkedArray:
+            sql = (
+                f"SELECT DISTINCT number FROM {CANDIDATES} AS {self._alias()} WHERE is_unsure OR {condition}"
+            )
+            return self._ask((), sql, with_tail=False, wanted=wanted)[0].sort() if cheap else wanted["number"]
+
+        def check(parts: Sequence[str], pairs: pa.Table) -> pa.Table:
+            sql = f"SELECT key, mod_revision FROM {self._source(reference.table)}"
+            return self._ask(parts, sql, with_tail=True, pairs=pairs.select(PAIR_COLUMNS))
+
+        needs_managers = any("field_manager" in columns_in(one) for one in cheap)
+        order = rows, orders[column], is_descending
+        found = limited_pairs(
+            sources, Limited(*order, reference.first, reference.last, needs_managers, choose, check)
+        )
+        return None if found is None else Narrowed(reference, found[0], found[1].select(PAIR_COLUMNS))
+
     def _parts_of_changes(self) -> list[str]:
         """The parts that a call of `changes()` needs. All are needed if its range touches a gap, because a
         key's first change after a gap may hide that the key was deleted."""
@@ -108,8 +140,8 @@ class Narrowing:
 
     def _oldest_within_limit(self) -> int:
         """The result is 0 if the statement may need all rows."""
-        rows = _newest_rows_wanted(self._select, self._run)
-        if not rows or rows > WANTED_ROWS_MAX:
+        column, is_descending, rows = _limit_of(self._select, self._run)
+        if column != "mod_revision" or not is_descending or not 0 < rows <= WANTED_ROWS_MAX:
             return 0
         start, end = self._covering(self._reference.first, self._reference.last)
         with_tail = True
@@ -142,12 +174,17 @@ class Narrowing:
         pairs = pa.concat_tables([*done, found.filter(is_open)])
         return self._covering(min(first, compute.min(pairs["found"]).as_py() or first), last)[0], pairs
 
-    def _source(self) -> str:
-        """FROM and WHERE of the statement, without previous values. A condition on those fails to bind."""
+    def _alias(self) -> str:
+        alias = (self._select["from_table"]["alias"] or self._reference.table).replace('"', '""')
+        return f'"{alias}"'
+
+    def _source(self, view: str = "history") -> str:
+        """FROM and WHERE of the statement, over this view. A condition on other columns fails to bind."""
         table, condition = self._select["from_table"], self._select["where_clause"]
-        name = self._parser.expression(table["function"]) if "function" in table else "history"
-        alias = (table["alias"] or self._reference.table).replace('"', '""')
-        return f'{name} AS "{alias}" WHERE ({self._parser.expression(condition) if condition else "true"})'
+        name = self._parser.expression(table["function"]) if "function" in table else view
+        return (
+            f"{name} AS {self._alias()} WHERE ({self._parser.expression(condition) if condition else 'true'})"
+        )
 
     def _is_repeatable(self) -> bool:
         """Whether `_source` selects the same rows as the statement. A bound in time may move a little."""
@@ -166,22 +203,21 @@ def _backwards(start: int, end: int, size: int) -> Iterator[tuple[int, int]]:
         end, size = begin, size * _GROWTH
 
 
-def _newest_rows_wanted(select: Node, run: Run) -> int | None:
-    """Return LIMIT plus OFFSET, if each row of the table gives one row of the result, and the newest come
-    first."""
+def _limit_of(select: Node, run: Run) -> tuple[str, bool, int]:
+    """The first column of the order, whether it descends, and LIMIT plus OFFSET, if each row of the table
+    gives one row of the result."""
     if [one["type"] for one in select["modifiers"]] != ["ORDER_MODIFIER", "LIMIT_MODIFIER"]:
-        return None
+        return _NO_LIMIT
     (order, *_), limit = select["modifiers"][0]["orders"], select["modifiers"][1]
-    if order["type"] != "DESCENDING" or column_of(order["expression"], select) != "mod_revision":
-        return None
+    column = column_of(order["expression"], select)
+    if not column:
+        return _NO_LIMIT
     is_grouped = select["group_expressions"] or select["aggregate_handling"] != "STANDARD_HANDLING"
     if is_grouped or select["having"] or select["qualify"] or limit["limit_type"] != "ROW_COUNT":
-        return None
+        return _NO_LIMIT
     for node in nodes_in([select["select_list"], select["modifiers"]]):
         is_renamed = (
-            node.get("alias", "").lower() == "mod_revision"
-            or node.get("replace_list")
-            or node.get("rename_list")
+            node.get("alias", "").lower() == column or node.get("replace_list") or node.get("rename_list")
         )
         is_expanded = node.get("function_name", "").endswith(("unnest", "unlist", "_to_table", "subscripts"))
         if (
@@ -190,7 +226,9 @@ def _newest_rows_wanted(select: Node, run: Run) -> int | None:
             or node.get("class") == "WINDOW"
             or (node.get("columns") is True and node["alias"])
         ):
-            return None
+            return _NO_LIMIT
     count = integer_of(limit["limit"], run.query.parameters)
     offset = integer_of(limit["offset"], run.query.parameters) if limit["offset"] else 0
-    return None if count is None or offset is None or min(count, offset) < 0 else count + offset
+    if count is None or offset is None or min(count, offset) < 0:
+        return _NO_LIMIT
+    return column, order["type"] == "DESCENDING", count + offset

@@ -9,7 +9,7 @@ import hashlib
 import io
 import re
 import time
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final, cast
@@ -23,12 +23,15 @@ from etcray_storage.history import erasures
 from etcray_storage.history.rows import Gap
 from etcray_storage.limits import MIB
 from etcray_storage.lineage import NO_TIME_MS, UnknownTime
+from etcray_storage.query.changes.search import Request, Search
+from etcray_storage.query.changes.sources import Sources, TailDigests
 from etcray_storage.query.checking.allow_list import RefusedError
 from etcray_storage.query.checking.preparing import Prepared, prepare, used_parameters, with_types
 from etcray_storage.query.engine import (
     SCHEMA,
     Failure,
     Parser,
+    PythonFunction,
     QueryEngine,
     QueryFailedError,
     QueryParameters,
@@ -66,6 +69,7 @@ from etcray_storage.query.result_types import (
     WARNING,
 )
 from etcray_storage.query.syntax.references import Node, Reference
+from etcray_storage.query.views.change_log import SEARCH_FUNCTION
 from etcray_storage.query.views.schema import (
     LAST_TIME_MS,
     LATE_TIME,
@@ -113,6 +117,10 @@ class Sandbox:
         self._engine: QueryEngine | None = None
         """It is set while a query runs, so that another thread can call `interrupt`."""
         self._interrupted = False
+        self._deadline = 0.0
+        self._tail_epoch, self._tail_digests = -1, TailDigests()
+        self._search_failure: QueryFailedError | None = None
+        """DuckDB turns the exception of a Python function into text, so it is kept here."""
         self._described: dict[str, list[tuple[str, str]]] = {}
         """The columns of the tables that statements of the PostgreSQL port have named."""
 
@@ -120,6 +128,9 @@ class Sandbox:
         """Answer a query. `relations` are the tail and the side tables, as `schema` names them."""
         begun = time.monotonic()
         query = run.query
+        self._deadline, self._search_failure = begun + query.timeout_ms / 1000, None
+        if run.tail_epoch != self._tail_epoch:  # the old tail may have values that are erased now
+            self._tail_epoch, self._tail_digests = run.tail_epoch, TailDigests()
         if query.readable is not None and 0 < query.readable_through < run.position:
             run = msgspec.structs.replace(run, position=query.readable_through)
             if any(gap.first <= run.position <= gap.last for gap in run.gaps):
@@ -148,7 +159,7 @@ class Sandbox:
         except _TooMuchError as e:
             code, message = TOO_MANY_ROWS, str(e)
         except QueryFailedError as e:
-            code, message = self._explained(e, run)
+            code, message = self._explained(self._search_failure or e, run)
             wants_logs = PAYLOAD_MARK in message
         self._interrupted = False
         elapsed_ms = (time.monotonic() - begun) * 1000
@@ -178,6 +189,26 @@ class Sandbox:
         engine = self._engine
         if engine is not None:
             engine.interrupt()
+
+    def _check(self) -> None:
+        """Work in Python calls this regularly, because DuckDB cannot interrupt it."""
+        if self._interrupted or time.monotonic() > self._deadline:
+            raise QueryFailedError(Failure.INTERRUPTED, "the query was interrupted")
+
+    def _search(self, run: Run, tail: pa.Table, gap_times: Sequence[GapTime], request: str) -> str | None:
+        """The SQL function behind `change_log`. It returns a line of JSON for each row."""
+        try:
+            if run.query.withheld:
+                raise QueryFailedError(Failure.INVALID, WITHHELD_MARK)
+            sources = Sources(run, tail, self._tail_digests, self._check)
+            rows = Search(sources, gap_times, msgspec.json.decode(request, type=Request)).rows()
+            return b"\n".join(map(msgspec.json.encode, rows)).decode() or None
+        except (QueryFailedError, MemoryError) as error:
+            self._search_failure = QueryFailedError(failed(error).failure, str(error))
+            raise
+        except (pa.ArrowException, OSError) as error:  # `may_be_damage` knows these words
+            self._search_failure = QueryFailedError(Failure.INVALID, f"Failed to read file: {error}")
+            raise
 
     def _execute(
         self, run: Run, relations: Mapping[str, pa.Table], prepared: Prepared, begun: float
@@ -309,20 +340,21 @@ class Sandbox:
         if prepared.only_reader is None or run.query.only_columns or len(run.part_ranges) != len(run.parts):
             return None
 
-        def ask(
-            parts: Sequence[str], sql: str, *, with_tail: bool, wanted: pa.Table | None = None
-        ) -> pa.Table:
-            given = {**relations, "tail": relations["tail"].slice(0, None if with_tail else 0)}
-            if wanted is not None:
-                given["wanted"] = wanted
+        def ask(parts: Sequence[str], sql: str, *, with_tail: bool, **tables: pa.Table) -> pa.Table:
+            given = {**relations, **tables, "tail": relations["tail"].slice(0, None if with_tail else 0)}
             names = {"history", *(prepared.tables - {"history_with_previous", "changes"})}
+            names -= set() if "pairs" in tables else {"kubernetes_history"}
             return self._side_query(
                 msgspec.structs.replace(run, parts=list(parts)), given, prepared, names, sql
             )
 
         try:
-            return Narrowing(run, self._parser, ask, prepared.only_reader).narrowed()
-        except RefusedError:
+            narrowing = Narrowing(run, self._parser, ask, prepared.only_reader)
+            if prepared.only_reader.table != "kubernetes_history":
+                return narrowing.narrowed()
+            sources = Sources(run, relations["tail"], self._tail_digests, self._check)
+            return None if run.query.withheld else narrowing.of_kubernetes(sources)
+        except (RefusedError, pa.ArrowException, OSError, MemoryError):
             return None
         except QueryFailedError as error:
             if error.failure is Failure.INTERRUPTED:
@@ -348,13 +380,13 @@ class Sandbox:
             withheld=run.query.withheld,
             unknown_times=unknown_times,
             timeline=run.timeline,
-            gap_spans=gap_times,
         )
+        search = partial(self._search, run, relations["tail"], gap_times)
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)
-            return self._begin(run, relations, [*made, *more], [*run.parts, *run.request_files])
+            return self._begin(run, relations, [*made, *more], [*run.parts, *run.request_files], search)
         readable = self._readable(run, relations, tables)
-        return self._begin(run, readable, [*define((), gap_times=gap_times), *more], ())
+        return self._begin(run, readable, [*define((), gap_times=gap_times), *more], (), search)
 
     def _asked(self, engine: QueryEngine, run: Run, reference: Reference, limited_first: int) -> TableUse:
         """A bound that cannot be evaluated is ignored."""
@@ -384,6 +416,7 @@ class Sandbox:
         relations: Mapping[str, pa.Table | Dataset],
         made: Sequence[str],
         paths: Sequence[str],
+        search: Callable[[str], str | None] | None = None,
     ) -> QueryEngine:
         """An instance that `interrupt` reaches, with those of the relations that it needs."""
         query = run.query
@@ -395,7 +428,7 @@ class Sandbox:
             run.memory_mib,
             query.timeout_ms,
             query.time_zone,
-            _FUNCTIONS,
+            _functions(search),
             resources=Resources(run.threads, run.spill_directory, run.spill_bytes),
         )
         self._engine = engine
@@ -470,6 +503,14 @@ class Sandbox:
         return INVALID, message if query.postgres is None else postgres_statements.explained(message)
 
 
+def _functions(search: Callable[[str], str | None] | None) -> dict[str, PythonFunction]:
+    """An instance that only plans has no `search`."""
+    return {
+        **_FUNCTIONS,
+        SEARCH_FUNCTION: (lambda request: search(request) if search else None, ("VARCHAR",)),
+    }
+
+
 def _needed(
     relations: Mapping[str, pa.Table | Dataset], made: Sequence[str]
 ) -> dict[str, pa.Table | Dataset]:
@@ -490,7 +531,7 @@ def _planner(
         run.memory_mib,
         query.timeout_ms,
         query.time_zone,
-        _FUNCTIONS,
+        _functions(None),
         without_rows=True,
     )
 

@@ -5,55 +5,28 @@ Decoding takes most of a query's time, so the view finds the wanted keys first. 
 part of its key, and a condition on it needs no values at all. Kind and namespace come from the beginning of
 one value for each key. Only the rows that remain are decoded.
 
-Kubernetes does not record who made a change, only who owns each field (`metadata.managedFields`). The field
-manager of a change is inferred, by the first rule that applies:
-
-1. The entry that is new, has another time, or has gained fields. Entries that only lost fields are those of
-   earlier owners.
-2. If no entry changed, the only manager that owns a changed field. Times are in whole seconds, and entries of
-   the subresource `scale` have none, so a manager that writes the same fields again may leave its entry as it
-   was.
-3. Otherwise it is unknown.
-
-If the previous value is not known, a single entry with the newest time is taken.
+The field manager is inferred by the rules of `kubernetes.managers`.
 """
 
 from __future__ import annotations
 
 import json
-import re
-from functools import cache
 from typing import Final
 
-from etcray_storage.kubernetes.table import table
+from etcray_storage.kubernetes.kinds import KEY, kinds_by_resource
+from etcray_storage.kubernetes.managers import DELETION_FIELDS
 
 NAME: Final = "regexp_extract(key_text, '[^/]*$')"
-
-_KEY: Final = r"/(?:registry|kubernetes\.io)/(?:[^/]*\.[^/]*/)?(services/[^/]+|[^/]+)/(?:([^/]+)/)?[^/]+$"
-"""The API server's keys: its prefix, the group of a custom resource, the resource, a namespace, the name."""
-
-_IRREGULAR: Final = {
-    "services/specs": "Service", "services/endpoints": "Endpoints", "minions": "Node",
-    "controllers": "ReplicationController", "ingress": "Ingress",
-}  # fmt: skip
-
-
-@cache
-def _kinds_by_resource() -> str:
-    kinds = dict(_IRREGULAR)
-    for kind in table().kinds:
-        plural = re.sub("(?<=[^aeiou])y$", "ie", re.sub("s$", "se", kind.lower())) + "s"
-        kinds[plural] = kind
-    return json.dumps(kinds, sort_keys=True)
 
 
 def objects(rows: str = "store.rows") -> str:
     """A query for the keys among `rows` that hold Kubernetes objects, with kind and namespace. If the newest
     value cannot be decoded, as when it is redacted or encrypted, they are taken from the key."""
     of_key = f"""CASE WHEN NOT regexp_matches(key_text, '/(registry|kubernetes\\.io)/[^/]*\\.')
-        THEN '{_kinds_by_resource()}'::JSON->>('$."' || regexp_extract(key_text, '{_KEY}', 1) || '"') END"""
+        THEN '{json.dumps(kinds_by_resource())}'::JSON
+            ->>('$."' || regexp_extract(key_text, '{KEY}', 2) || '"') END"""
     return f"""SELECT key, key_text, coalesce(any_value(head[2]), try({of_key})) AS kind,
-        CASE WHEN any_value(head[2]) IS NULL THEN nullif(regexp_extract(key_text, '{_KEY}', 2), '')
+        CASE WHEN any_value(head[2]) IS NULL THEN nullif(regexp_extract(key_text, '{KEY}', 3), '')
             ELSE any_value(head[3]) END AS namespace
     FROM (SELECT key, key_text, starts_with(hex(value[:4]), '6B387300') AS is_protobuf,
               json_extract_string(store.identity_json(value, decoded),
@@ -63,7 +36,7 @@ def objects(rows: str = "store.rows") -> str:
               USING (key, key_text, main))
     GROUP BY key, key_text
     HAVING bool_or(head[1] IS NOT NULL AND head[2] IS NOT NULL AND (is_protobuf OR head[4] = {NAME})
-        OR head IS NULL AND regexp_matches(key_text, '{_KEY}'))"""
+        OR head IS NULL AND regexp_matches(key_text, '{KEY}'))"""
 
 
 _ENTRIES: Final = """coalesce(json_transform({}->'$.metadata.managedFields', '[{{"manager": "VARCHAR",
@@ -71,20 +44,22 @@ _ENTRIES: Final = """coalesce(json_transform({}->'$.metadata.managedFields', '[{
 
 _WRITERS: Final = """list_filter(entries, lambda e: len(list_filter(previous_entries, lambda p:
     (p.manager, p.operation, p.subresource, p.time) IS NOT DISTINCT FROM
-    (e.manager, e.operation, e.subresource, e.time) AND json_contains(p.fieldsV1, e.fieldsV1))) = 0)"""
+    (e.manager, e.operation, e.subresource, e.time)
+    AND (e.fieldsV1 IS NOT DISTINCT FROM p.fieldsV1 OR strlen(e.fieldsV1) < strlen(p.fieldsV1)))) = 0)"""
 
-_NEWEST: Final = """list_filter(entries, lambda e: len(entries) = 1
+_NEWEST: Final = """list_filter(entries, lambda e: e.time IS NULL
     OR e.time = list_max(list_transform(entries, lambda other: other.time)))"""
 
 _PATHS: Final = """list_filter(changed_paths(previous_object, object), lambda path:
     path <> '$.metadata.resourceVersion' AND NOT starts_with(path, '$.metadata.managedFields'))"""
 
-# $.spec.ports[0].name is looked up as $."f:spec"."f:ports": owners name the items of a list by their keys.
-_OWNED_PATH: Final = r"""regexp_replace(regexp_extract(path, '^\$(\."(?:[^"\\]|\\.)*"|\.\w+)*'),
-    '\.(?:"((?:[^"\\]|\\.)*)"|(\w+))', '."f:\1\2"', 'g')"""
+# $.spec.replicas is looked up as $."f:spec"."f:replicas". A path into a list finds nothing.
+_OWNED_PATH: Final = r"""regexp_replace(path, '\.(?:"((?:[^"\\]|\\.)*)"|(\w+))', '."f:\1\2"', 'g')"""
 
 _OWNERS: Final = f"""flatten(list_transform({_PATHS}, lambda path:
-    list_filter(entries, lambda e: try(json_exists(e.fieldsV1, {_OWNED_PATH})))))"""
+    list_filter({_NEWEST}, lambda e: try(json_exists(e.fieldsV1, {_OWNED_PATH})))))"""
+
+_DELETION: Final = f"json_extract_string({{}}, {[f'$.metadata.{name}' for name in DELETION_FIELDS]})"
 
 
 def _only_manager(entries: str) -> str:
@@ -92,13 +67,15 @@ def _only_manager(entries: str) -> str:
         lambda owners: CASE WHEN len(owners) = 1 THEN owners[1] END)[1]"""
 
 
-ENTRIES: Final = f"""{_ENTRIES.format("object")} AS entries,
+_BOTH_ENTRIES: Final = f"""{_ENTRIES.format("object")} AS entries,
     {_ENTRIES.format("previous_object")} AS previous_entries"""
 """This SQL computes two columns from the columns `object` and `previous_object`."""
 
-FIELD_MANAGER: Final = f"""CASE WHEN previous_object IS NULL THEN {_only_manager(_NEWEST)}
-    WHEN entries = previous_entries THEN {_only_manager(_OWNERS)} ELSE {_only_manager(_WRITERS)} END"""
-"""An expression over these four columns."""
+_FIELD_MANAGER: Final = f"""CASE WHEN previous_object IS NULL AND version <> 1 THEN NULL
+    WHEN entries IS DISTINCT FROM previous_entries THEN {_only_manager(_WRITERS)}
+    WHEN {_DELETION.format("object")} IS NOT DISTINCT FROM {_DELETION.format("previous_object")}
+    THEN {_only_manager(_OWNERS)} END"""
+"""An expression over these four columns and `version`."""
 
 
 def kubernetes_history(changes: str) -> str:
@@ -106,9 +83,9 @@ def kubernetes_history(changes: str) -> str:
     return f"""CREATE VIEW kubernetes_history AS
     SELECT key, key_text, coalesce(object, previous_object)->>'$.apiVersion' AS api_version, kind, namespace,
         name, coalesce(object, previous_object)->>'$.metadata.uid' AS uid, op, mod_revision, version,
-        committed_at, {FIELD_MANAGER} AS field_manager,
+        committed_at, {_FIELD_MANAGER} AS field_manager,
         {_PATHS} AS changed_paths, object, previous_object, lease_expired, time_source
-    FROM (SELECT *, {ENTRIES}
+    FROM (SELECT *, {_BOTH_ENTRIES}
           FROM (SELECT key, key_text, kind, namespace, {NAME} AS name, op, mod_revision, version,
                     committed_at, value_json AS object, previous_value_json AS previous_object, lease_expired,
                     time_source

@@ -26,7 +26,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence, Set
 from typing import Final, NamedTuple
 
-from etcray_storage.field_changes import fields_json
 from etcray_storage.history.parts import KEY_TEXT, quoted_list
 from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, Gap
 from etcray_storage.kubernetes import MAGIC, identity_json, object_json
@@ -110,14 +109,12 @@ OF_MEMBERS: Final = frozenset({"leases", "members"})
 PYTHON_FUNCTIONS: Final[dict[str, tuple[Callable[..., str | None], Sequence[str]]]] = {
     "decode_kubernetes": (object_json, ("BLOB", "BIGINT")),
     "identify_kubernetes": (identity_json, ("BLOB",)),
-    "compare_values": (fields_json, ("BLOB", "BLOB", "BOOLEAN", "BOOLEAN")),
 }
 """What the statements call, with the types of the parameters. Users' SQL cannot call them."""
 
 _NEEDS: Final = {
     "leases": {"kv"},
     "kubernetes_history": {"changed_paths", "store.differences", "store.identity"},
-    "change_log": {"changed_paths", "store.differences", "store.identity", "store.change_log"},
     "changed_paths": {"store.differences"},
     "json_changes": {"store.differences"},
 }
@@ -193,7 +190,6 @@ def statements(
     has_pairs: bool = False,
     withheld: str = "",
     timeline: Timeline = _NO_TIMELINE,
-    gap_spans: Sequence[GapTime] = (),
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -202,8 +198,8 @@ def statements(
     `gap_times` is given for a user who may not read all rows: then `store.sealed` replaces the files.
     `exported` is a FROM clause with `EXPORT_COLUMNS`: it replaces files and tail, and needs no Python.
     A state in one of the `unknown_times` raises an error with its text. With `has_pairs`,
-    `history_with_previous` has only the changes that the relation `store.pairs` lists: see `narrowing`.
-    `gap_spans` is needed for `change_log`."""
+    `history_with_previous` and `kubernetes_history` have only the changes that the relation `store.pairs`
+    lists: see `narrowing`."""
     identity = "decoded" if exported else "identify_kubernetes(value)"
     with_previous = _LISTED_WITH_PREVIOUS if has_pairs else _with_previous()
     made = {
@@ -213,6 +209,7 @@ def statements(
         "revision_at": f"""CREATE MACRO revision_at("timestamp")
             AS {_revision_at('"timestamp"::TIMESTAMPTZ')}""",
         "changes": _CHANGES,
+        "change_log": change_log.MACRO,
         "history_of": _HISTORY_OF,
         "prefixes": _PREFIXES,
         "lifetimes": _LIFETIMES,
@@ -225,10 +222,12 @@ def statements(
         "requests": _requests(request_files),
     }
     if "kubernetes_history" in names:
-        made["kubernetes_history"] = kubernetes_history(_with_previous(objects()))
-    if "change_log" in names:
-        made["store.change_log"] = change_log.inner_macro(gap_spans, timeline, _HISTORY_COLUMNS)
-        made["change_log"] = change_log.MACRO
+        listed = objects("(FROM store.rows SEMI JOIN store.pairs USING (key))")
+        made["kubernetes_history"] = kubernetes_history(
+            f"FROM ({with_previous}) JOIN ({listed}) USING (key, key_text)"
+            if has_pairs
+            else _with_previous(objects())
+        )
     wanted = set(names).union(*(_NEEDS.get(name, ()) for name in names))
     chosen = [statement for name, statement in made.items() if name in wanted]
     if any("store.value_json" in statement for statement in chosen):

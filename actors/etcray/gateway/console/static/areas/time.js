@@ -9,25 +9,27 @@ import { levelsNow } from "../shared/store.js";
 import { Tree } from "../shared/tree.js";
 import { follow } from "../shared/watches.js";
 import { Changes } from "./time/changes.js";
-import { Moment, showWrites } from "./time/moment.js";
+import { fixed, Moment, Writes } from "./time/moment.js";
 import { BARS, doubtOf, levelsAt, pointOf, readExtent } from "./time/past.js";
 import { showVersions } from "./time/versions.js";
 
 /** @import { Moved } from "../main.js" */
 /** @import { Extent } from "./time/past.js" */
 
-/** By default, changes are shown for this many revisions before the selected one. */
-const REVISIONS_SHOWN = 1000;
+/** By default, changes are shown for this long before the selected moment. */
+const SHOWN_MS = 3_600_000;
 
 /**
  * The URL's `since` and `at` are each a revision or a time. Without `at`, the area shows the present and follows it.
+ * `zoom` has the two times between which the histogram is drawn. With `tree`, a narrow window shows the keys.
  * @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved}
  */
 export function open(place, signal) {
   /** @type {Extent} */
-  let extent = { first: 1, last: 1, begins: 0, ends: 0, bars: [] };
+  let extent = { first: 1, last: 1, oldest: 0, newest: 0, begins: 0, ends: 0, bars: [] };
   let address = new URLSearchParams();
   let shown = "";
+  let zoomed = "";
   let leaving = new AbortController();
   let revision = 1;
   let range = { since: "0", at: "1" };
@@ -36,36 +38,48 @@ export function open(place, signal) {
   const choose = (/** @type {string | number | null} */ value) => go({ at: value, new: null });
   const from = new Moment("since", "From", (value) => go({ since: value, old: null }), { label: "First", border: 0, value: 0 });
   const to = new Moment("at", "To", choose, { label: "Now", border: BARS, value: null });
-  const changes = new Changes(() => new URL(addressOf("time", { ...Object.fromEntries(address), ...range }), location.href).href);
+  const changes = new Changes(() => new URL(addressOf("time", { ...Object.fromEntries(address), ...range, ...(zoomed && { zoom: zoomed.split(",").map(fixed).join() }) }), location.href).href, signal);
   const doubt = element("p", { class: "notice warn", hidden: true });
-  const writes = element("div", { class: "moment writes" });
+  const writes = new Writes(choose);
   const [now, past] = [levelsNow(signal), levelsAt(at, signal)];
   const tree = new Tree(
     // Ask the members for the present: they can count keys without scanning them.
     (prefix, start, limit) => (at() === extent.last ? now : past)(prefix, start, limit),
     (child) => {
       const name = toParameter(child.name);
-      go({ ...(child.is_prefix ? { prefix: name, key: null } : { key: name, prefix: null }), old: null, new: null });
+      go({ ...(child.is_prefix ? { prefix: name, key: null } : { key: name, prefix: null }), tree: child.is_prefix ? address.get("tree") : null, old: null, new: null });
     },
     "Keys at that moment",
   );
   const detail = element("section", { class: "detail", "aria-label": "Changes" });
-  const list = element("section", { class: "list" }, doubt, tree.head, tree.element);
-  const panes = element("div", { class: "panes" }, list, detail);
-  place.append(element("section", { class: "moments", "aria-label": "Range of time" }, writes, from.element, to.element), panes);
+  const back = element("button", { type: "button", class: "back link", onclick: () => go({ tree: null }) }, "← back to the changes");
+  const list = element("section", { class: "list" }, back, doubt, tree.head, tree.element);
+  const panes = element("div", { class: "panes has-choice" }, list, detail);
+  place.append(element("section", { class: "moments", "aria-label": "Range of time" }, writes.element, from.element, to.element), panes);
+
+  /** @param {AbortSignal} until */
+  async function read(until) {
+    const zoom = address.get("zoom") ?? "";
+    const [begins = null, ends = null] = zoom.split(",").map((one) => Date.parse(fixed(one) ?? "") || null);
+    [extent, zoomed] = [await readExtent([begins, ends], until), zoom];
+  }
 
   /** Render what the URL selects, if that has changed. */
   async function show() {
     const [asked, until] = [address, AbortSignal.any([signal, leaving.signal])];
     const [key, prefix] = [asked.get("key"), asked.get("prefix")];
-    const last = await pointOf(asked.get("at") ?? String(extent.last), extent, until);
-    const since = asked.get("since") ?? String(last.revision - REVISIONS_SHOWN > extent.first ? last.revision - REVISIONS_SHOWN : 0);
+    if (zoomed !== (asked.get("zoom") ?? "")) {
+      await read(until);
+    }
+    const end = fixed(asked.get("at"));
+    const last = await pointOf(end ?? String(extent.last), extent, until);
+    const since = fixed(asked.get("since")) ?? (last.ms - SHOWN_MS > extent.oldest ? new Date(last.ms - SHOWN_MS).toISOString() : "0");
     const first = await pointOf(since, extent, until);
-    [revision, range] = [last.revision, { since, at: asked.get("at") ?? String(last.revision) }];
+    [revision, range] = [last.revision, { since, at: end ?? String(last.revision) }];
     from.show(extent, first);
     to.show(extent, last);
-    showWrites(writes, extent, [key === null ? first.ms : extent.begins, last.ms], choose);
-    panes.classList.toggle("has-choice", key !== null || prefix !== null || asked.has("since"));
+    writes.show(extent, [key === null ? first.ms : extent.begins, end === null ? extent.ends : last.ms]);
+    panes.classList.toggle("has-choice", !asked.has("tree"));
     from.element.hidden = key !== null; // its versions are compared in their list
     const wanted = `${revision} ${asked}`;
     if (wanted === shown) {
@@ -79,7 +93,7 @@ export function open(place, signal) {
       key === null
         ? changes.show(asked, fromParameter(prefix ?? ""), since, range.at, until)
         : showVersions(detail, fromParameter(key), asked, revision, until),
-      showTree(key ?? prefix, asked.get("at"), until),
+      showTree(key ?? prefix, end, until),
     ]);
   }
 
@@ -100,7 +114,7 @@ export function open(place, signal) {
   const failed = (error) => signal.aborted || isAbort(error) || fill(panes, showError(error));
   let [isRead, isStarted] = [false, false];
   const refresh = async () => {
-    extent = await readExtent(signal);
+    await read(signal);
     isRead = true;
     await show().catch((error) => isAbort(error) || Promise.reject(error));
     return extent.last;

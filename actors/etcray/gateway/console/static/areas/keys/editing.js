@@ -3,7 +3,7 @@
  */
 import { fromBytes, fromParameter, fromText, nameOf, toBytes, toParameter, toText } from "../../shared/bytes.js";
 import { dialog, tell, textOf } from "../../shared/components.js";
-import { showDifference } from "../../shared/diff.js";
+import { showDifference } from "../../shared/comparison.js";
 import { element, fill, go } from "../../shared/dom.js";
 import { ChangedError, grantLease, remove, write } from "../../shared/store.js";
 
@@ -98,16 +98,16 @@ export async function editValue(pair) {
 export async function saveValue(pair, value, title = `Save ${nameOf(pair.key)}`) {
   let known = pair;
   const comparison = element("div", { class: "comparison" });
-  const compare = () =>
-    fill(comparison, showDifference(shownAs(known.value), shownAs(value), [`now, revision ${known.mod_revision}`, "new"]));
-  compare();
+  const compare = async () =>
+    fill(comparison, await showDifference(shownAs(known.value), shownAs(value), [`now, revision ${known.mod_revision}`, "new"]));
+  await compare();
   const run = async () => {
     try {
       await write(known.key, value, known.mod_revision);
     } catch (error) {
       if (error instanceof ChangedError) {
         known = error.pair ?? { ...known, value: "", mod_revision: 0 };
-        compare();
+        await compare();
         throw new Error("The key was modified concurrently. This compares your edit with its current value.");
       }
       throw error;

@@ -2,15 +2,19 @@
  * The changes in a range of time, oldest first: the rows of `change_log`, and a form for its filters.
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
-import { backLink, breakable, button, copy, showError } from "../../shared/components.js";
+import { breakable, button, copy, showError } from "../../shared/components.js";
 import { addressOf, element, fill, go } from "../../shared/dom.js";
 import { count, several, time } from "../../shared/format.js";
-import { changeLog } from "./past.js";
+import { fold } from "./folding.js";
+import { changeLog, searchChanges } from "./past.js";
 
 /** @import { Base64 } from "../../shared/bytes.js" */
+/** @import { Group } from "./folding.js" */
 /** @import { Entry, Field } from "./past.js" */
 
 const CHANGES_MAX = 500;
+/** The suggestions are read again if they are older than this. */
+const NAMES_AGE_MS_MAX = 60_000;
 /** With their placeholders. */
 const FILTERS = { namespace: "all", kind: "all, or !Pod", manager: "all" };
 const CATEGORIES = { events: "Events", leases: "Leases", status: "Status", initial: "Initial keys" };
@@ -21,7 +25,9 @@ export class Changes {
   #list = element("div", { class: "entries", tabindex: "0", role: "region", "aria-label": "Changes in time order" });
   #inputs = Object.entries(FILTERS).map(([name, placeholder]) => {
     const title = "Names, separated by commas. A name after ! is excluded.";
-    const input = element("input", { type: "search", name, placeholder, title, spellcheck: "false" });
+    const input = element("input", { type: "search", name, placeholder, title, spellcheck: "false", autocomplete: "off", list: `names-${name}` });
+    input.addEventListener("focus", () => this.#suggest(input));
+    input.addEventListener("input", () => this.#suggest(input));
     input.addEventListener("change", () => go({ [name]: input.value.trim() || null }));
     return input;
   });
@@ -34,19 +40,36 @@ export class Changes {
   /** @type {string | null} */
   #address = null;
   #rows = "";
+  /** The revisions whose folded changes are open. @type {Set<number>} */
+  #opened = new Set();
+  /** @type {{ ms: number, entries: Promise<Entry[]> } | null} */
+  #names = null;
+  #signal;
 
-  /** @param {() => string} link The address of what is shown, which later changes do not alter. */
-  constructor(link) {
+  /** @param {() => string} link The address of what is shown, which later changes do not alter. @param {AbortSignal} signal */
+  constructor(link, signal) {
+    this.#signal = signal;
     const share = button("Copy link", () => copy(link()));
     this.element = element(
       "div",
       { class: "change-log" },
-      backLink(),
+      element("button", { type: "button", class: "back link", onclick: () => go({ tree: 1 }) }, "Choose a key or prefix"),
+      this.#inputs.map(({ name }) => element("datalist", { id: `names-${name}` })),
       element("div", { class: "buttons filters" }, this.#title, this.#inputs.map((input) => element("label", {}, `${input.name} `, input)), share),
       element("div", { class: "buttons categories" }, element("span", { class: "quiet" }, "Also show"), this.#boxes.map((one) => one.label)),
       this.#summary,
       this.#list,
     );
+  }
+
+  /** Offers the history's names for the last item of a filter. If they cannot be read, there are none. @param {HTMLInputElement} input */
+  async #suggest(input) {
+    if (!this.#names || Date.now() - this.#names.ms > NAMES_AGE_MS_MAX) {
+      this.#names = { ms: Date.now(), entries: changeLog({ names: true }, this.#signal).then(({ entries }) => entries, () => []) };
+    }
+    const names = (await this.#names.entries).filter(({ category }) => category === input.name);
+    const typed = input.value.replace(/[^,!\s]*$/, "");
+    input.list?.replaceChildren(...names.map(({ name }) => element("option", { value: typed + name })));
   }
 
   /** @returns {string[]} */
@@ -70,9 +93,11 @@ export class Changes {
     const [namespaces, kinds, managers, show] = [...Object.keys(FILTERS), "show"].map((name) => address.get(name));
     try {
       const filters = { since, until, prefix: { base64: prefix }, namespaces, kinds, managers, show, newest: CHANGES_MAX };
-      const { entries, warning } = await changeLog(filters, signal);
-      this.#showCounts(entries, warning);
-      this.#showEntries(entries.filter(({ entry }) => entry !== "hidden"), isNew && !address.has("since"), isNew);
+      const tell = (/** @type {number} */ revision, /** @type {number} */ found) =>
+        isNew && fill(this.#summary, element("p", { role: "status" }, `Searched back to revision ${count(revision)}: ${several(found, "change")} so far…`));
+      const { entries, hidden, warnings } = await searchChanges(filters, tell, signal);
+      this.#showCounts(entries.filter(({ entry }) => entry === "change"), hidden, warnings, since);
+      this.#showEntries(entries, isNew && !address.has("since"), isNew);
     } catch (error) {
       if (!signal.aborted) {
         this.#rows = "";
@@ -101,20 +126,48 @@ export class Changes {
     this.#list.ariaBusy = "true";
   }
 
-  /** @param {Entry[]} entries @param {string} warning */
-  #showCounts(entries, warning) {
+  /** @param {Entry[]} changes @param {Entry[]} counts @param {string[]} warnings @param {string | null} since */
+  #showCounts(changes, counts, warnings, since) {
     for (const { box, hidden, label } of this.#boxes) {
-      const found = entries.find(({ category }) => category === box.name);
+      const found = counts.find(({ category }) => category === box.name);
       hidden.textContent = found ? `(${count(found.changes)} hidden)` : "";
       label.title = found?.note ?? "";
     }
-    const others = entries.filter(({ entry, category }) => entry === "hidden" && !(category in CATEGORIES));
-    const total = entries.filter(({ entry }) => entry === "change").length;
+    const others = counts.filter(({ category }) => !(category in CATEGORIES)).flatMap((one) => [
+      ` Not shown: ${several(one.changes, "change")}${one.note?.replace(/^\S+/, "")}. `,
+      one.category === "earlier" &&
+        one.mod_revision < changes[changes.length - 1].mod_revision &&
+        button("Earlier changes", () => go({ since, at: one.mod_revision })),
+    ]);
     fill(
       this.#summary,
-      element("p", {}, total ? `${several(total, "change")}, oldest first.` : "No changes.", others.map((one) => ` Not shown: ${count(one.changes)} ${one.note}.`)),
-      warning && element("p", { class: "notice warn" }, warning),
+      element("p", {}, changes.length ? `${several(changes.length, "change")}, oldest first.` : "No changes.", others),
+      warnings.map((warning) => element("p", { class: "notice warn" }, warning)),
     );
+  }
+
+  /** A change, and a button that opens those that are folded under it. @param {Group} group */
+  #showGroup({ row, folded }) {
+    if (!folded.length) {
+      return [showEntry(row)];
+    }
+    const bodies = folded.map((one) => showEntry(one));
+    const labels = folded.map(({ full_kind, action }) => `${full_kind} ${{ created: "creation", changed: "change" }[action] ?? "deletion"}`);
+    const counts = [...new Set(labels)].map((label) => several(labels.filter((one) => one === label).length, label));
+    const toggle = element("button", { type: "button", class: "link fold" }, `followed by ${counts.join(", ")}`);
+    const render = () => {
+      const isOpen = this.#opened.has(row.mod_revision);
+      toggle.ariaExpanded = String(isOpen);
+      bodies.forEach((body) => Object.assign(body, { hidden: !isOpen, className: "folded" }));
+    };
+    toggle.addEventListener("click", () => {
+      if (!this.#opened.delete(row.mod_revision)) {
+        this.#opened.add(row.mod_revision);
+      }
+      render();
+    });
+    render();
+    return [showEntry(row, toggle), ...bodies];
   }
 
   /** Unchanged rows are left alone, so that a selection lasts. @param {Entry[]} entries @param {boolean} toEnd @param {boolean} isNew */
@@ -125,7 +178,7 @@ export class Changes {
     if (rows !== this.#rows) {
       this.#rows = rows;
       const heads = ["Time", "Change", "Object or key", "By"].map((name) => element("th", { scope: "col" }, name));
-      fill(list, entries.length > 0 && element("table", { class: "changes" }, element("thead", {}, element("tr", {}, heads)), entries.map(showEntry)));
+      fill(list, entries.length > 0 && element("table", { class: "changes" }, element("thead", {}, element("tr", {}, heads)), fold(entries).flatMap((group) => this.#showGroup(group))));
     }
     if (isNew || wasAtEnd) {
       list.scrollTop = toEnd || !isNew ? list.scrollHeight : 0;
@@ -133,8 +186,8 @@ export class Changes {
   }
 }
 
-/** @param {Entry} row */
-function showEntry(row) {
+/** @param {Entry} row @param {HTMLElement} [toggle] */
+function showEntry(row, toggle) {
   if (row.entry !== "change") {
     const note = element("p", { class: "notice warn" }, element("b", {}, `${row.entry}: `), row.note);
     return element("tbody", { class: "mark" }, element("tr", {}, element("td", { colspan: 4 }, note)));
@@ -142,9 +195,9 @@ function showEntry(row) {
   const filter = (/** @type {string} */ name, /** @type {string} */ value) =>
     element("button", { type: "button", class: "filter", title: `Only this ${name}`, onclick: () => go({ [name]: value }) }, value);
   const href = addressOf("time", { key: toParameter(row.key), new: row.mod_revision, at: row.mod_revision });
-  const link = element("a", { href, class: "mono", title: nameOf(row.key) }, breakable(row.kind ? row.name : nameOf(row.key)));
-  const what = row.kind ? [filter("kind", row.kind), " ", row.namespace && [filter("namespace", row.namespace), "/"]].flat() : [];
-  const details = [...row.fields.map(showField), row.note && element("div", { class: "quiet" }, row.note)].filter(Boolean);
+  const link = element("a", { href, class: "mono", title: nameOf(row.key) }, breakable(row.full_kind ? row.name : nameOf(row.key)));
+  const what = row.full_kind ? [filter("kind", row.full_kind), " ", row.namespace && [filter("namespace", row.namespace), "/"]].flat() : [];
+  const details = [...row.fields.map(showField), row.note && element("div", { class: "quiet" }, row.note), toggle].filter(Boolean);
   return element(
     "tbody",
     {},
@@ -154,7 +207,7 @@ function showEntry(row) {
       element("td", { title: `revision ${count(row.mod_revision)}` }, time(row.committed_at), showLate(row.time_source)),
       element("td", {}, element("span", { class: `change ${row.action}` }, row.action)),
       element("td", { class: "what" }, what, link),
-      element("td", {}, row.manager ? filter("manager", row.manager) : row.kind && element("span", { class: "quiet" }, "unknown")),
+      element("td", {}, row.manager ? filter("manager", row.manager) : row.full_kind && element("span", { class: "quiet" }, "unknown")),
     ),
     details.length > 0 && element("tr", { class: "fields" }, element("td", { colspan: 2 }), element("td", { colspan: 2 }, details)),
   );

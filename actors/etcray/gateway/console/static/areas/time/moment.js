@@ -4,20 +4,28 @@
  * A slider's steps are the borders between the histogram's bars, so both have the same axis of time.
  */
 import { button } from "../../shared/components.js";
-import { element, fill } from "../../shared/dom.js";
+import { element, fill, go } from "../../shared/dom.js";
 import { count, time } from "../../shared/format.js";
 import { BARS } from "./past.js";
 
 /** @import { Extent, Point } from "./past.js" */
 
 const MINUTE_MS = 60_000;
+const UNITS_MS = { m: MINUTE_MS, h: 60 * MINUTE_MS, d: 1440 * MINUTE_MS };
+const RECENT = { "Last 15 minutes": "now-15m", "Last hour": "now-1h", "Last day": "now-1d" };
+
+/** Turns `now` or an age such as `now-15m` into a time, and leaves anything else as it is. @param {string | null} moment */
+export function fixed(moment) {
+  const [found, number = 0, unit = "m"] = moment?.match(/^now(?:-(\d{1,6})([mhd]))?$/) ?? [];
+  return found ? new Date(Date.now() - Number(number) * UNITS_MS[/** @type {"m"} */ (unit)]).toISOString() : moment;
+}
 
 export class Moment {
   #slider = element("input", { type: "range", min: 0, max: BARS, step: 1 });
   #number = element("input", { type: "number", min: 1, step: 1 });
   #clock = element("input", { type: "datetime-local", step: 1 });
   /** @type {Extent} */
-  #extent = { first: 1, last: 1, begins: 0, ends: 0, bars: [] };
+  #extent = { first: 1, last: 1, oldest: 0, newest: 0, begins: 0, ends: 0, bars: [] };
   /** @type {Point} */
   #point = { revision: 1, ms: 0 };
   #isDragged = false;
@@ -38,7 +46,7 @@ export class Moment {
     this.#slider.addEventListener("change", () => {
       this.#isDragged = false;
       const border = Number(this.#slider.value);
-      choose(border === extreme.border ? extreme.value : new Date(timeAt(this.#extent, border)).toISOString());
+      choose(border === extreme.border && !this.#isZoomed() ? extreme.value : new Date(timeAt(this.#extent, border)).toISOString());
     });
     this.#number.addEventListener("change", () => {
       const revision = Math.min(Math.max(Math.round(Number(this.#number.value)), 1), this.#extent.last);
@@ -58,6 +66,10 @@ export class Moment {
       element("label", {}, element("span", {}, "revision "), this.#number),
       button(extreme.label, () => choose(extreme.value)),
     );
+  }
+
+  #isZoomed() {
+    return this.#extent.begins !== this.#extent.oldest || this.#extent.ends !== this.#extent.newest;
   }
 
   /** @param {Extent} extent @param {Point} point */
@@ -93,27 +105,78 @@ function borderAt(extent, ms) {
   return Math.round(((ms - extent.begins) * BARS) / Math.max(1, extent.ends - extent.begins));
 }
 
-/**
- * A histogram of writes over time. A click selects the end of that bar.
- * @param {HTMLElement} place
- * @param {Extent} extent
- * @param {[number, number]} marked The times between which the bars are marked.
- * @param {(time: string) => void} choose
- */
-export function showWrites(place, extent, marked, choose) {
-  const most = Math.max(1, ...extent.bars);
-  const [from, to] = marked.map((ms) => borderAt(extent, ms));
-  const bars = extent.bars.map((writes, at) => {
-    const inside = element("div");
-    inside.style.height = writes ? `${Math.max(8, 100 * Math.sqrt(writes / most))}%` : "0";
-    const title = `${count(writes)} writes from ${new Date(timeAt(extent, at)).toLocaleString("sv")} on`;
-    const onclick = () => choose(new Date(timeAt(extent, at + 1)).toISOString());
-    return element("div", { title, class: at >= from && at < to && "in", onclick }, inside);
-  });
-  fill(
-    place,
-    element("div", {}, "Writes"),
-    element("div", { class: "write-bars", "aria-hidden": "true" }, bars),
-    element("div", { class: "span quiet" }, time(new Date(extent.begins)), " to ", time(new Date(extent.ends))),
-  );
+/** A histogram of writes over time. A click selects the end of a bar, and a drag selects its bars and zooms in on them. */
+export class Writes {
+  #bars = element("div", { class: "write-bars", "aria-hidden": "true" });
+  #span = element("div", { class: "quiet" });
+  /** @type {Extent | null} */
+  #extent = null;
+  /** The bar at which a drag began. @type {number | null} */
+  #anchor = null;
+
+  /** @param {(time: string) => void} choose */
+  constructor(choose) {
+    const select = (/** @type {string} */ since, /** @type {string | null} */ at, /** @type {string | null} */ zoom) =>
+      go({ since, at, zoom, old: null, new: null });
+    this.#bars.addEventListener("pointerdown", (event) => {
+      if (event.button === 0) {
+        this.#anchor = this.#barAt(event);
+        this.#bars.setPointerCapture(event.pointerId);
+      }
+    });
+    this.#bars.addEventListener("pointermove", (event) => this.#anchor !== null && this.#mark(this.#dragged(event), "dragged"));
+    this.#bars.addEventListener("pointerup", (event) => {
+      const extent = this.#extent;
+      if (extent && this.#anchor !== null) {
+        const [since, at] = this.#dragged(event).map((border) => new Date(timeAt(extent, border)).toISOString());
+        if (this.#anchor === this.#barAt(event)) {
+          choose(at);
+        } else {
+          select(since, at, `${since},${at}`);
+        }
+      }
+    });
+    this.#bars.addEventListener("lostpointercapture", () => {
+      this.#anchor = null;
+      this.#mark([0, 0], "dragged");
+    });
+    const recent = Object.entries(RECENT).map(([text, since]) => button(text, () => select(since, null, `${since},now`)));
+    const ranges = element("div", { class: "buttons" }, recent, button("All", () => select("0", null, null)));
+    this.element = element("div", { class: "moment writes" }, element("div", {}, "Writes"), this.#bars, element("div", { class: "span" }, ranges, this.#span));
+  }
+
+  /** @param {Extent} extent @param {[number, number]} marked The times between which the bars are marked. */
+  show(extent, marked) {
+    if (this.#anchor !== null) {
+      return;
+    }
+    this.#extent = extent;
+    const most = Math.max(1, ...extent.bars);
+    const bars = extent.bars.map((writes, at) => {
+      const inside = element("div");
+      inside.style.height = writes ? `${Math.max(8, 100 * Math.sqrt(writes / most))}%` : "0";
+      return element("div", { title: `${count(writes)} writes from ${new Date(timeAt(extent, at)).toLocaleString("sv")} on. Drag to zoom.` }, inside);
+    });
+    fill(this.#bars, bars);
+    this.#mark(marked.map((ms) => borderAt(extent, ms)), "in");
+    const zone = Intl.DateTimeFormat().resolvedOptions().timeZone ?? "UTC";
+    fill(this.#span, time(new Date(extent.begins)), " to ", time(new Date(extent.ends)), `; times are in ${zone}`);
+  }
+
+  /** @param {number[]} borders @param {string} name */
+  #mark([from, to], name) {
+    [...this.#bars.children].forEach((bar, at) => bar.classList.toggle(name, at >= from && at < to));
+  }
+
+  /** @param {PointerEvent} event */
+  #barAt(event) {
+    const { left, width } = this.#bars.getBoundingClientRect();
+    return Math.min(Math.max(Math.floor(((event.clientX - left) * BARS) / width), 0), BARS - 1);
+  }
+
+  /** The borders of the bars that a drag covers. @param {PointerEvent} event */
+  #dragged(event) {
+    const ends = [this.#anchor ?? 0, this.#barAt(event)];
+    return [Math.min(...ends), Math.max(...ends) + 1];
+  }
 }

@@ -15,24 +15,28 @@ const SLASH = 0x2f;
  * @typedef {object} Extent
  * @property {number} first The oldest revision whose state is known.
  * @property {number} last
- * @property {number} begins The time of the oldest retained change, in milliseconds since 1970.
+ * @property {number} oldest The time of the oldest retained change, in milliseconds since 1970.
+ * @property {number} newest
+ * @property {number} begins The time at which the histogram begins.
  * @property {number} ends
  * @property {number[]} bars The number of writes in each of `BARS` equal spans of time.
  */
 
-/** @param {AbortSignal} signal @returns {Promise<Extent>} */
-export async function readExtent(signal) {
+/** @param {(number | null)[]} zoom The times of the histogram's ends; null for those of the history. @param {AbortSignal} signal @returns {Promise<Extent>} */
+export async function readExtent(zoom, signal) {
   const query = `
     WITH changes AS (SELECT mod_revision AS revision, epoch_ms(committed_at) AS ms FROM history),
-      whole AS (SELECT min(ms) AS begins, max(ms) AS ends, max(revision) AS last FROM changes)
-    SELECT least(floor((ms - begins) * ${BARS} / greatest(ends - begins, 1)), ${BARS - 1})::INTEGER AS bar,
-      count(*) AS writes, any_value(begins), any_value(ends), any_value(last),
+      whole AS (SELECT min(ms) AS oldest, max(ms) AS newest, max(revision) AS last,
+        coalesce($1::BIGINT, oldest) AS begins, coalesce($2::BIGINT, newest) AS ends FROM changes)
+    SELECT CASE WHEN ms BETWEEN begins AND ends
+        THEN least(floor((ms - begins) * ${BARS} / greatest(ends - begins, 1)), ${BARS - 1})::INTEGER END AS bar,
+      count(*) AS writes, any_value(oldest), any_value(newest), any_value(begins), any_value(ends), any_value(last),
       (SELECT coalesce(max(last_revision) + 1, 1) FROM gaps WHERE first_revision <= 2)
     FROM changes, whole GROUP BY bar ORDER BY bar`;
-  const { rows } = await sql(query, [], { signal });
-  const [, , begins = 0, ends = 0, last = 1, first = 1] = rows[0] ?? [];
+  const { rows } = await sql(query, zoom, { signal });
+  const [, , oldest = 0, newest = 0, begins = 0, ends = 0, last = 1, first = 1] = rows[0] ?? [];
   const found = new Map(rows.map(([bar, writes]) => [bar, writes]));
-  return { first, last, begins, ends, bars: Array.from({ length: BARS }, (_, bar) => found.get(bar) ?? 0) };
+  return { first, last, oldest, newest, begins, ends, bars: Array.from({ length: BARS }, (_, bar) => found.get(bar) ?? 0) };
 }
 
 /** @typedef {{ revision: number, ms: number }} Point */
@@ -51,10 +55,10 @@ export async function pointOf(moment, extent, signal) {
   }
   const revision = Math.min(Math.max(Number(moment), 1), extent.last);
   if (revision === 1 || revision === extent.last) {
-    return { revision, ms: revision === 1 ? extent.begins : extent.ends };
+    return { revision, ms: revision === 1 ? extent.oldest : extent.newest };
   }
   const query = "SELECT epoch_ms(committed_at) FROM history WHERE mod_revision <= ? ORDER BY mod_revision DESC LIMIT 1";
-  return { revision, ms: (await sql(query, [revision], { signal })).rows[0]?.[0] ?? extent.begins };
+  return { revision, ms: (await sql(query, [revision], { signal })).rows[0]?.[0] ?? extent.oldest };
 }
 
 /** What is wrong with the state at a revision or time: it is unknown, or has a warning. @param {string} moment @param {Extent} extent @param {AbortSignal} signal */
@@ -133,13 +137,15 @@ export async function valueAt(key, revision, signal) {
 /** @typedef {{ path: string, change: string, old: string | null, new: string | null, lines: string[] | null }} Field */
 /**
  * @typedef {object} Entry A row of `change_log`. Which columns are null depends on `entry`.
- * @property {"change" | "gap" | "late" | "clock" | "hidden"} entry
+ * @property {"change" | "gap" | "late" | "clock" | "hidden" | "more" | "unknown" | "warning" | "name"} entry
  * @property {number} mod_revision
  * @property {string} committed_at
  * @property {string} time_source
  * @property {Base64} key
  * @property {string} action
- * @property {string | null} kind
+ * @property {string | null} full_kind
+ * @property {string | null} uid
+ * @property {string | null} owner_uid
  * @property {string | null} namespace
  * @property {string} name
  * @property {string | null} manager
@@ -155,6 +161,42 @@ export async function changeLog(filters, signal) {
   const { columns, rows, warning } = await sql(`FROM change_log(${named.join(", ")})`, filters, { signal });
   const entries = rows.map((row) => /** @type {Entry} */ (Object.fromEntries(columns.map(({ name }, at) => [name, row[at]]))));
   return { entries, warning };
+}
+
+/**
+ * Runs `change_log` in steps, each further back in the range, and joins their rows.
+ * @param {Record<string, any>} filters
+ * @param {(revision: number, changes: number) => void} tell Called between two steps, with how far they came.
+ * @param {AbortSignal} signal
+ */
+export async function searchChanges(filters, tell, signal) {
+  /** @type {Entry[]} */
+  const changes = [];
+  /** @type {Map<string | null, Entry>[]} */
+  const [marks, hidden] = [new Map(), new Map()];
+  const warnings = [];
+  for (let resume = /** @type {string | null} */ (""); resume !== null; ) {
+    const { entries, warning } = await changeLog({ ...filters, resume }, signal);
+    warnings.push(resume ? "" : warning);
+    changes.unshift(...entries.filter(({ entry }) => entry === "change"));
+    resume = null;
+    for (const row of entries) {
+      if (row.entry === "more") {
+        resume = row.note;
+        tell(row.mod_revision, changes.length);
+      } else if (row.entry === "hidden") {
+        const known = hidden.get(row.category) ?? { ...row, changes: 0 };
+        hidden.set(row.category, { ...known, changes: known.changes + row.changes });
+      } else if (row.entry === "unknown" || row.entry === "warning") {
+        warnings.push(row.note ?? "");
+      } else if (row.entry !== "change" && (row.mod_revision || !marks.has(row.note))) {
+        marks.set(row.note, row);
+      }
+    }
+  }
+  const placeOf = (/** @type {Entry} */ row) => row.mod_revision ?? Number.MAX_SAFE_INTEGER;
+  const entries = [...marks.values(), ...changes].sort((one, other) => placeOf(one) - placeOf(other));
+  return { entries, hidden: [...hidden.values()], warnings: warnings.filter(Boolean) };
 }
 
 /** @typedef {{ revision: number, version: number, hasValue: boolean, change: Entry }} Version */

@@ -2,8 +2,8 @@
  * The versions of a key: their list, a comparison of two, and restoring one.
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
-import { backLink, breakable, button, showError } from "../../shared/components.js";
-import { showDifference } from "../../shared/diff.js";
+import { breakable, button, showError } from "../../shared/components.js";
+import { showDifference } from "../../shared/comparison.js";
 import { addressOf, element, fill, go } from "../../shared/dom.js";
 import { count, several, time } from "../../shared/format.js";
 import { mayWrite } from "../../shared/permissions.js";
@@ -29,7 +29,7 @@ const FIELDS_MAX = 3;
 export async function showVersions(place, key, address, until, signal) {
   const content = element("div", { class: "content" });
   const now = element("a", { href: addressOf("keys", { key: toParameter(key) }) }, "See it as it is now");
-  const frame = () => fill(place, backLink(), element("h2", { class: "mono" }, breakable(nameOf(key))), element("p", {}, now), content);
+  const frame = () => fill(place, element("button", { type: "button", class: "back link", onclick: () => go({ key: null, old: null, new: null }) }, "← back to the changes"), element("h2", { class: "mono" }, breakable(nameOf(key))), element("p", {}, now), content);
   try {
     const [newest] = await revisionsOf(key, until, 1, signal);
     content.dataset.shows = `${newest?.revision} ${address}`;
@@ -124,7 +124,7 @@ async function compare(place, key, earlier, later, signal) {
   const titles = [earlier, later].map((revision, side) =>
     [before, after][side] === null ? `revision ${count(revision)}: no such key` : `revision ${count(revision)}`,
   );
-  fill(place, showDifference(oldText, newText, [titles[0], titles[1]]));
+  fill(place, await showDifference(oldText, newText, [titles[0], titles[1]], signal));
 }
 
 /** A value in its most readable format, with structures spread over lines. @param {{ value: Base64 | null, revision: number } | null} found @param {AbortSignal} signal */
