@@ -258,3 +258,19 @@ def test_a_leader_that_stops_hands_over_first(tmp_path: Path, monkeypatch: pytes
         first = cluster.leader().spec.id
         cluster.stop(first)
         assert cluster.put(SESSION, 1, b"key", b"value").member != first
+
+
+@pytest.mark.slow
+def test_a_trickle_of_writes_leaves_a_bounded_number_of_log_files(tmp_path, monkeypatch):
+    monkeypatch.setattr("etcray.member.storage.LOG_CATCH_UP_FILES", 4)
+    with LocalCluster(tmp_path, 1) as cluster:
+        cluster.open_session(SESSION)
+        storage = cluster.leader()._require_open().storage
+        log = storage.log
+        log.journal_seconds = 0
+        for sequence in range(1, 9):
+            cluster.put(SESSION, sequence, b"key", b"value")
+            wait_for(lambda: log.first_in_newest(1) > log.last_index or None, "a new journal")
+            storage.flush()
+            assert len({path.stem for path in log.directory.glob("log-*")}) <= 4
+        assert log.first_index < log.last_index

@@ -143,7 +143,7 @@ MUTANTS = (
         "S3",
         (
             Edit(
-                "PreallocatedFile.recycle",
+                "PreallocatedFiles.recycle",
                 "                self._zero(journal, 0, HEAD_BYTES)\n",
                 "",
             ),

@@ -177,6 +177,10 @@ class Log:
             raise CompactedError(index, self._base_index)
         assert index <= self.last_index, f"entry {index} is beyond the last, {self.last_index}"
 
+    def first_in_newest(self, files: int) -> Index:
+        """The simulated log is one file."""
+        return Index(self.base_index + 1)
+
     def first_within(self, bytes_max: int) -> Index:
         first = self.last_index + 1
         for entry in reversed(self._durable.entries):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from pathlib import Path
 
@@ -9,7 +10,7 @@ from etcray_storage.engine import Engine
 from etcray_storage.log import Log, Record
 from etcray_storage.log.columns import EntryRow
 from etcray_storage.log.journal import Journal
-from etcray_storage.log.preallocation import PreallocatedFile
+from etcray_storage.log.preallocation import PreallocatedFiles
 from etcray_storage.log.record import encode_row
 from etcray_storage.log.segment import ROWS_PER_TABLE, segment_path
 from etcray_storage.log.table import read_piece
@@ -33,6 +34,14 @@ def fill(log: Log, count: int, data: bytes = b"data") -> None:
     """One entry a row, after those that are there."""
     for _ in range(count):
         log.append(record(log.last_index + 1, data=data))
+
+
+def convert_closed(log: Log) -> None:
+    """`maintain`, when every journal but the newest is old."""
+    for file in list(log._files.values())[:-1]:
+        if isinstance(file, Journal):
+            file.used_since = -math.inf
+    log.maintain()
 
 
 def all_entries(log: Log) -> list[Entry]:
@@ -76,7 +85,7 @@ def as_written_earlier(directory: Path, tables: int) -> None:
     number = int(path.stem[4:])
     journal = Journal.open(directory, number, is_synced=False)
     rows = list(journal.scan())
-    journal.drop(PreallocatedFile(directory, 0))
+    journal.drop(PreallocatedFiles(directory, 0))
     engine = Engine.open(None, checkpoint_on_close=False)
     for each in (number, number + 1):
         engine.attach(segment_path(directory, each), "earlier")

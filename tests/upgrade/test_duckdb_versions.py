@@ -16,7 +16,7 @@ import pytest
 
 from etcray_storage.log import Log
 from etcray_storage.mvcc.tables.tables import Tables
-from tests.storage.log_workload import all_entries, fill, small
+from tests.storage.log_workload import all_entries, convert_closed, fill, small
 from tests.storage.tables_model import puts, read_history
 
 OTHER = os.environ.get("ETCRAY_OTHER_DUCKDB", "")
@@ -33,7 +33,7 @@ def go_on(directory: Path, turn: int) -> None:
         tables.stage(puts(index, tables.revision + 1, ROWS // 2))
         tables.write()
         fill(log, ROWS // 2)
-        log.maintain()
+        convert_closed(log)
         if part == 0:
             tables.maintain(force=True)
     log.close()

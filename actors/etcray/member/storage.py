@@ -44,8 +44,9 @@ DISK_POLL_SECONDS: Final = 1.0
 
 LOG_CATCH_UP_ENTRIES: Final = 5_000
 LOG_CATCH_UP_BYTES: Final = 128 * MIB
-"""The log keeps flushed entries up to the entry limit and this byte limit, so that a peer that was briefly
-away needs no snapshot."""
+LOG_CATCH_UP_FILES: Final = 64
+"""The log keeps flushed entries up to these limits, so that a peer that was briefly away needs no snapshot.
+A trickle of writes makes a file a minute, and a start opens them all."""
 
 FLUSH_BYTES: Final = 24 * MIB
 """A flush is due at this many unflushed bytes of rows or log, so that large values fill neither the memory
@@ -161,11 +162,13 @@ class MemberStorage:
         """The index up to which the log may be trimmed: the flushed index, less the entries that lagging
         peers may need. After a defragmentation, entries that all peers have are dropped too, since they may
         hold erased values."""
-        by_bytes = self.log.first_within(LOG_CATCH_UP_BYTES) - 1
+        by_size = (
+            max(self.log.first_within(LOG_CATCH_UP_BYTES), self.log.first_in_newest(LOG_CATCH_UP_FILES)) - 1
+        )
         retired = self.log.retired_through
         if retired > self.log.base_index:
             retired = min([retired, *(peer.match_index for peer in self._driver.status().peers)])
-        through = Index(min(stored, max(stored - LOG_CATCH_UP_ENTRIES, by_bytes, retired)))
+        through = Index(min(stored, max(stored - LOG_CATCH_UP_ENTRIES, by_size, retired)))
         if self.free_bytes < DISK_FREE_ENOUGH_BYTES:
             return through
         # A longer log than this costs more than another snapshot.

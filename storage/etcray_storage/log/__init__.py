@@ -16,10 +16,10 @@ Design
 ------
 The log is stored in DuckDB files (`segment`), one table row per entry (`columns`). In front of them is a
 write-ahead buffer, so that no acknowledgement waits for DuckDB: a record is appended to a plain file
-(`journal`) with one synced write, into preallocated blocks (`preallocation`). At a size, row or age limit the
-log starts a new journal, and the next `maintain` converts the old one to a segment (`segment_writer`),
-whatever the load. Recovery and lagging followers read the segments; `table` reads the whole log for
-`raft_log()`.
+(`journal`) with one synced write, into preallocated blocks (`preallocation`). An entry that stays in the log
+for a minute is in a segment, whatever the load: `maintain` converts journals by age (`segment_writer`). One
+that is compacted earlier, because it is in the member's tables, is never converted. Recovery, lagging
+followers and `raft_log()` (`table`) read both kinds of files.
 
 Rows are immutable; a conflicting suffix is replaced by a row that begins within it. Compaction removes whole
 files. README.md in this directory describes the formats and how the log is reset after a snapshot.

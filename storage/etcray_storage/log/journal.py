@@ -1,8 +1,7 @@
-# etcray: compiled
 """The write-ahead buffer of the log: a plain file that rows are appended to.
 
 A row is stored as its length (4 bytes, network order) and its encoding (`record`). One synced write makes it
-durable, for a fraction of the CPU of a DuckDB commit. A closed journal is converted to a `segment`.
+durable, for a fraction of the CPU of a DuckDB commit. A journal that stays is converted to a `segment`.
 
 A file may be longer than its rows: see `preallocation`. A crash during a write leaves a partial row at the
 end, which the checksum chain detects. The high-water mark tells whether an acknowledged row is missing.
@@ -24,7 +23,7 @@ import msgspec
 
 from etcray_storage.engine import translated
 from etcray_storage.files.syncing import write_at
-from etcray_storage.log.preallocation import PreallocatedFile
+from etcray_storage.log.preallocation import PreallocatedFiles
 from etcray_storage.log.record import (
     ROW_BYTES_MIN,
     Checksum,
@@ -48,6 +47,8 @@ class Journal:
         self.path = journal_path(directory, number)
         self.bytes = 0
         """The total size of the payloads."""
+        self.used_since: float | None = None
+        """When the log's maintenance first saw it closed or with a record, by the monotonic clock."""
         self._descriptor = descriptor
         self._starts = array("q", [0])
         """Where each row begins, and where the next one will."""
@@ -56,7 +57,7 @@ class Journal:
 
     @classmethod
     def create(
-        cls, directory: Path, number: int, preallocated: PreallocatedFile, *, is_synced: bool
+        cls, directory: Path, number: int, preallocated: PreallocatedFiles, *, is_synced: bool
     ) -> Journal:
         """The caller syncs the directory once there is a row: until then the file may be lost."""
         path = journal_path(directory, number)
@@ -154,7 +155,7 @@ class Journal:
     def close(self) -> None:
         os.close(self._descriptor)
 
-    def drop(self, preallocated: PreallocatedFile) -> None:
+    def drop(self, preallocated: PreallocatedFiles) -> None:
         """Close it, and reuse or remove its file. The caller syncs the directory."""
         self.close()
         preallocated.recycle(self.path)

@@ -1,4 +1,3 @@
-# etcray: compiled
 """The log of one member: appends, reads, compaction, reset.
 
 Lock order: `_append_lock` (writing rows), `_files_lock` (converting and removing files), `_read_lock`
@@ -22,7 +21,7 @@ from etcray_storage.files.syncing import sync_directory
 from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.positions import Place, entries_at
-from etcray_storage.log.preallocation import PreallocatedFile
+from etcray_storage.log.preallocation import PreallocatedFiles
 from etcray_storage.log.record import (
     FORMAT,
     Checksum,
@@ -50,7 +49,9 @@ from etcray_storage.log.verification import Verifier
 from etcray_storage.types import Entry, HardState, Index, Term
 
 LOG_PREALLOCATE_ROWS: Final = 64
-"""Once a journal has this many rows, the next one is preallocated."""
+LOG_PREALLOCATE_ROW_BYTES: Final = 32 * limits.KIB
+"""Once a journal has this many rows, of at most this size on average, the next one is preallocated. For
+larger rows, writing every block twice would cost more than it saves."""
 
 
 class CompactedError(Exception):
@@ -58,6 +59,10 @@ class CompactedError(Exception):
 
     def __str__(self) -> str:
         return f"entry {self.args[0]} is compacted, the log begins after {self.args[1]}"
+
+
+def _has_small_rows(journal: Journal) -> bool:
+    return journal.bytes <= (journal.rows - 1) * LOG_PREALLOCATE_ROW_BYTES  # the first row is the header
 
 
 class Log:
@@ -105,11 +110,9 @@ class Log:
         """All journals and segments, by ascending number. The last one is the journal that is written to."""
         self._maintained = recovered.sequence
         """The newest row at the last `maintain`."""
-        self._first_record = (0, 0.0)
-        """A journal's number, and when `maintain` first saw a record in it."""
         self.is_new = not self._files
         """The log was created by this `open`, so it holds no votes or entries."""
-        self._preallocated = PreallocatedFile(directory, segment_bytes if is_synced else 0)
+        self._preallocated = PreallocatedFiles(directory, segment_bytes if is_synced else 0)
         if recovered.empty is not None:
             self._drop(recovered.empty)
         newest = recovered.files[-1] if recovered.files else None
@@ -197,6 +200,11 @@ class Log:
         with self._lock:
             return self._positions.first_within(bytes_max)
 
+    def first_in_newest(self, files: int) -> Index:
+        """The first index in the newest `files` files; `last_index` + 1 if they hold no entry."""
+        with self._lock:
+            return self._positions.first_in(self._journal.number - files + 1)
+
     def entries(self, first: Index, last: Index, bytes_max: int) -> list[Entry]:
         """Entries from `first` to at most `last`: one or more, up to `bytes_max`. Raises CompactedError.
         If a conflict replaces entries meanwhile, returns only those read before it, which may be none."""
@@ -260,7 +268,7 @@ class Log:
             check_record(record, self._hard_state, self.base_index, self.last_index)
             journal = self._journal
             is_full = journal.rows >= self._segment_rows or journal.bytes >= self._segment_bytes
-            if is_full or (journal.is_outgrown and self._preallocated.is_ready):
+            if is_full or (journal.is_outgrown and self._preallocated.is_ready and _has_small_rows(journal)):
                 journal = self._rotate()
             first = entries[0].index if entries else Index(self.last_index + 1)
             last = entries[-1].index if entries else self.last_index
@@ -302,20 +310,19 @@ class Log:
             self.retired_through = self.last_index
 
     def maintain(self) -> None:
-        """Background work: sync the high-water mark, preallocate the next journal, close a journal that is
-        too old, and convert closed journals to segments. Call it from one thread, every 100 ms while the log
-        grows. Raises StorageFullError: the journal stays, and a later call tries again."""
+        """Background work: sync the high-water mark, preallocate the next journal, and convert old journals
+        to segments. Call it from one thread, every 100 ms while the log grows. Raises StorageFullError: the
+        journal stays, and a later call tries again."""
         self._check_usable()
         self._sync_mark()
-        if self._journal.rows >= LOG_PREALLOCATE_ROWS and self._has_space(self._segment_bytes):
-            with self._poisoning():
-                self._preallocated.grow()
-        self._rotate_if_old()
+        self._preallocate()
         converted = 0
-        for number in self._closed_journals():
+        for journal in self._old_journals():
+            if not self._has_space(2 * journal.bytes):
+                continue
+            self._close_journal(journal)
             with self._files_lock, suppress(StorageBusyError):  # another process has the segment open
-                journal = self._files.get(number)
-                if isinstance(journal, Journal) and self._has_space(2 * journal.bytes):
+                if self._files.get(journal.number) is journal:
                     self._make_segment(journal)
                     converted += journal.bytes
             if converted >= LOG_CONVERT_BYTES_MAX:
@@ -325,18 +332,29 @@ class Log:
                 self._segment_writer.release_if_unused()
         self._maintained = self._end[0]
 
-    def _closed_journals(self) -> list[int]:
-        with self._lock:
-            return [file.number for file in self._files.values() if isinstance(file, Journal)][:-1]
+    def _preallocate(self) -> None:
+        journal = self._journal
+        is_useful = journal.rows >= LOG_PREALLOCATE_ROWS and _has_small_rows(journal)
+        if is_useful and not self._preallocated.is_ready and self._has_space(self._segment_bytes):
+            with self._poisoning():
+                self._preallocated.grow()
 
-    def _rotate_if_old(self) -> None:
-        journal, now = self._journal, time.monotonic()
-        if journal.rows <= 1:
-            return
-        if self._first_record[0] != journal.number:
-            self._first_record = (journal.number, now)
-        seconds = self.journal_seconds * (1 << min(len(self._files) - 1, 32))
-        if now - self._first_record[1] >= seconds and self._has_space(2 * journal.bytes):
+    def _old_journals(self) -> list[Journal]:
+        now = time.monotonic()
+        with self._lock:
+            journals = [file for file in self._files.values() if isinstance(file, Journal)]
+        if journals[-1].rows <= 1:  # only its header
+            journals.pop()
+        old: list[Journal] = []
+        for journal in journals:
+            if journal.used_since is None:
+                journal.used_since = now
+            if now - journal.used_since >= self.journal_seconds:
+                old.append(journal)
+        return old
+
+    def _close_journal(self, journal: Journal) -> None:
+        if self._journal is journal:  # otherwise there is no reason to wait for an append
             with self._append_lock:
                 self._check_usable()
                 if self._journal is journal:
@@ -384,6 +402,7 @@ class Log:
             try:
                 if self._failure is None:
                     self._mark_file.advance(*self._end, self._positions.last_index, self._positions.last_term)
+                    self._preallocated.discard(self._journal.path)
                 self._segment_writer.release()
                 self._database.close()
                 for file in self._files.values():

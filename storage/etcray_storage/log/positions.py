@@ -1,4 +1,3 @@
-# etcray: compiled
 """The in-memory index of the log's entries.
 
 Rows that replace a conflicting suffix are appended like all others, so several rows may hold the same index:
@@ -125,7 +124,13 @@ class Positions:
     def first_within(self, bytes_max: int) -> Index:
         """The first index from which the rows take at most `bytes_max`; past the end if the last row is
         larger."""
-        at = bisect_left(self._row_offsets, self._end_offset() - bytes_max)
+        return self._first_of_row(bisect_left(self._row_offsets, self._end_offset() - bytes_max))
+
+    def first_in(self, segment: int) -> Index:
+        """The first index in this segment or a later one; past the end if there is none."""
+        return self._first_of_row(bisect_left(self._row_places, (segment, 0, 0)))
+
+    def _first_of_row(self, at: int) -> Index:
         if at == len(self._row_firsts):
             return Index(self.last_index + 1)
         return max(self._row_firsts[at], Index(self.base_index + 1))

@@ -35,14 +35,14 @@ LOG_MEMORY_MIB: Final = 512
 """DuckDB's memory limit for reading a log; enough for a dozen unfinished segments of an earlier release."""
 
 LOG_SEGMENT_BYTES: Final = 16 * MIB
-"""A journal is closed, and converted to a segment, once its payloads reach this size."""
+"""A journal is closed once its payloads reach this size."""
 
 LOG_SEGMENT_ROWS: Final = 4_096
 """A journal is also closed at this many rows."""
 
-LOG_JOURNAL_SECONDS: Final = 10.0
-"""A journal is also closed when its first record is this old. The time doubles with each segment in the log,
-so that a trickle of writes does not leave thousands of small files."""
+LOG_JOURNAL_SECONDS: Final = 50.0
+"""A journal is converted to a segment when its first record is this old, which leaves ten seconds to finish
+within a minute. Under load, compaction removes most journals earlier, and saves their conversion."""
 
 LOG_CONVERT_BYTES_MAX: Final = 64 * MIB
 """One call of `Log.maintain` stops converting journals after this much: its thread has other work."""

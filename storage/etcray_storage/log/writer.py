@@ -1,4 +1,3 @@
-# etcray: compiled
 """Group commit for the log: writes records one at a time, in order of submission.
 
 Records are queued first. A submitting thread that would only wait for them writes them itself (`write`),

@@ -23,7 +23,7 @@ from etcray_storage.log import CompactedError, Log, Record
 from etcray_storage.log import log as log_module
 from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.log.journal import Journal
-from etcray_storage.log.preallocation import PreallocatedFile
+from etcray_storage.log.preallocation import PreallocatedFiles
 from etcray_storage.log.record import Checksum, Sequence
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.storage.log_workload import (
@@ -31,6 +31,7 @@ from tests.storage.log_workload import (
     all_entries,
     as_written_earlier,
     break_journal,
+    convert_closed,
     entry,
     fill,
     log_files,
@@ -162,7 +163,7 @@ def test_log_of_an_earlier_version_goes_on_in_a_journal(tables: int, tmp_path: P
         assert log.hard_state == hard_state
         assert log.last_index == first - 1
         fill(log, 10)
-        log.maintain()
+        convert_closed(log)
         expected = [entry(index) for index in range(1, first + 10)]
         assert all_entries(log) == expected
         for start in range(1, first + 5, 13):
@@ -229,10 +230,10 @@ def test_maintenance_makes_a_segment_of_each_closed_journal(tmp_path: Path) -> N
     log = small(directory)
     fill(log, 10)
     assert [Path(name).suffix for name in log_files(directory)] == [".journal"] * 4
-    log.maintain()
+    convert_closed(log)
     files = log_files(directory)
     assert [Path(name).suffix for name in files] == [".duckdb"] * 3 + [".journal"]
-    log.maintain()
+    convert_closed(log)
     assert log_files(directory) == files
     assert [e.index for e in all_entries(log)] == list(range(1, 11))
     log.close()
@@ -267,7 +268,7 @@ def test_reads_from_other_threads_agree_while_the_log_grows_and_is_compacted(tmp
     def maintain() -> None:
         while not stop.wait(0.001):
             try:
-                log.maintain()
+                convert_closed(log)
                 log.compact(Index(max(log.last_index - 6, log.base_index)))
             except BaseException as e:
                 failures.append(e)
@@ -421,7 +422,7 @@ def test_mark_is_durable_before_segments_are_removed(tmp_path: Path, monkeypatch
     calls: list[str] = []
     drop, sync = Journal.drop, os.fdatasync
 
-    def noted_drop(self: Journal, preallocated: PreallocatedFile) -> None:
+    def noted_drop(self: Journal, preallocated: PreallocatedFiles) -> None:
         calls.append("removed")
         drop(self, preallocated)
 

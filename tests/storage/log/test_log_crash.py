@@ -19,7 +19,7 @@ from etcray_storage.log import log as log_module
 from etcray_storage.log import segment_writer
 from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.types import HardState, Index, MemberId, Term
-from tests.storage.log_workload import all_entries, entry, fill, log_files, record, small
+from tests.storage.log_workload import all_entries, convert_closed, entry, fill, log_files, record, small
 
 
 def _copy(source: Path, target: Path) -> Path:
@@ -52,7 +52,7 @@ def _filled(directory: Path, count: int = 11) -> Path:
     """A closed log of several files: the older ones segments, the last one a journal."""
     log = small(directory)
     fill(log, count - 2)
-    log.maintain()
+    convert_closed(log)
     fill(log, 2)
     log.close()
     return directory
@@ -64,7 +64,7 @@ def test_copy_at_any_moment_has_all_that_was_acknowledged(tmp_path: Path) -> Non
     for index in range(1, 26):
         log.append(record(index))
         if index % 5 == 0:
-            log.maintain()
+            convert_closed(log)
         if index == 15:
             log.compact(Index(9))
         assert _outcome(_copy(tmp_path / "log", tmp_path / "copy"), index) == "whole"
@@ -126,7 +126,7 @@ def test_crash_between_any_two_steps_leaves_before_or_after(
             case "reset":
                 log.reset(Index(50), Term(1), log.hard_state)
             case "maintain":
-                log.maintain()
+                convert_closed(log)
             case "age":
                 log.journal_seconds = 0
                 log.maintain()
@@ -230,7 +230,7 @@ def test_row_of_another_log_in_its_place_is_refused(tmp_path: Path) -> None:
     for name, data in (("other", b"else"), ("log", b"data")):
         log = small(tmp_path / name)
         fill(log, 9, data)
-        log.maintain()
+        convert_closed(log)
         log.close()
     other = Engine.open(tmp_path / "other" / "log-000000000001.duckdb")
     ((checksum,),) = other.query("SELECT checksum FROM writes WHERE sequence = 3")
@@ -393,7 +393,7 @@ def _in_small_filesystem(code: str, directory: Path, size: str) -> subprocess.Co
 _FULL_DISK = """
 import os, pathlib
 from etcray_storage.errors import StorageFullError
-from tests.storage.log_workload import all_entries, entry, fill, log_files, record
+from tests.storage.log_workload import all_entries, convert_closed, entry, fill, log_files, record
 from etcray_storage.log import Log
 root = pathlib.Path(os.environ["ROOT"]); ballast = root / "ballast"
 open_log = lambda: Log.open(root / "log", segment_rows=ROWS, cache_bytes=0)
@@ -411,7 +411,7 @@ for free in (0, 4096, 12288, 20480, 65536):
             assert (log.last_index, log.hard_state) == (last, state)
             assert len(log.entries(1, last, 1 << 40)) == last
             break
-    log.maintain()
+    convert_closed(log)
     ballast.unlink()
     expected = log.entries(1, log.last_index, 1 << 40)
     log.append(record(log.last_index + 1)); expected.append(entry(log.last_index))

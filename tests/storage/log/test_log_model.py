@@ -15,7 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, CompactedError, Log, Record
 from etcray_storage.log.columns import entry_row
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
-from tests.storage.log_workload import all_rows
+from tests.storage.log_workload import all_rows, convert_closed
 
 _SEGMENT_BYTES = 400
 _SEGMENT_ROWS = 6
@@ -87,7 +87,7 @@ class LogMachine(RuleBasedStateMachine):
     def maintain(self, is_old: bool, segment_format: int) -> None:
         self.log.journal_seconds = 0 if is_old else math.inf
         self.log.segment_format = segment_format
-        self.log.maintain()
+        convert_closed(self.log)
         assert len(list(self.log.directory.glob("*.journal"))) == 1
 
     @rule(with_payload=st.booleans())

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from etcray_storage.log import Log, log
-from etcray_storage.log.preallocation import HEAD_BYTES, STEP_BYTES, PreallocatedFile
+from etcray_storage.log.preallocation import HEAD_BYTES, STEP_BYTES, PreallocatedFiles
 from etcray_storage.types import Index
-from tests.storage.log_workload import all_entries, fill
+from tests.storage.log_workload import all_entries, convert_closed, fill
 
 SEGMENT_BYTES = 20_000
 
@@ -31,7 +31,7 @@ def journals(directory: Path) -> list[int]:
 
 
 def test_a_file_is_preallocated_in_steps_of_zeros(tmp_path: Path) -> None:
-    preallocated = PreallocatedFile(tmp_path, STEP_BYTES + 1)
+    preallocated = PreallocatedFiles(tmp_path, STEP_BYTES + 1)
     preallocated.grow()
     assert not preallocated.is_ready
     assert preallocated.take(tmp_path / "a") == 0
@@ -42,14 +42,32 @@ def test_a_file_is_preallocated_in_steps_of_zeros(tmp_path: Path) -> None:
 
 
 def test_an_old_journal_is_reused_once_and_begins_with_zeros(tmp_path: Path) -> None:
-    preallocated = PreallocatedFile(tmp_path, 9_000)
-    for name, size in (("short", 8_999), ("first", 9_000), ("second", 9_000)):
+    preallocated = PreallocatedFiles(tmp_path, 9_000)
+    for name, size in (("short", 8_999), *((name, 9_000) for name in "wxyz")):
         (tmp_path / name).write_bytes(b"x" * size)
         preallocated.recycle(tmp_path / name)
         assert not (tmp_path / name).exists()
         assert preallocated.is_ready == (name != "short")
-    assert preallocated.take(tmp_path / "a") == 9_000
-    assert (tmp_path / "a").read_bytes() == bytes(HEAD_BYTES) + b"x" * (9_000 - HEAD_BYTES)
+    assert [preallocated.take(tmp_path / name) for name in "abcd"] == [9_000, 9_000, 9_000, 0]
+    contents = [path.read_bytes() for path in tmp_path.iterdir()]
+    assert contents == [bytes(HEAD_BYTES) + b"x" * (9_000 - HEAD_BYTES)] * 3
+
+
+@pytest.mark.parametrize("row_bytes", [500, 40_000])
+def test_a_log_under_steady_load_writes_each_byte_once(tmp_path, monkeypatch, row_bytes):
+    log = Log.open(tmp_path, segment_bytes=10 * row_bytes)
+    zeroed, zero = [], log._preallocated._zero
+    monkeypatch.setattr(log._preallocated, "_zero", lambda *where: (zeroed.append(where[2]), zero(*where)))
+    for row in range(300):
+        if row == 100 and row_bytes == 500:  # small rows get files of zeros until enough are in use
+            zeroed.clear()
+        fill(log, 1, data=bytes(row_bytes))
+        log.maintain()
+        if row % 15 == 0:
+            log.compact(Index(log.last_index - 30))
+        assert not list(tmp_path.glob("*.duckdb"))
+    assert set(zeroed) == {HEAD_BYTES}
+    log.close()
 
 
 def test_a_log_moves_into_a_preallocated_file_as_soon_as_there_is_one(tmp_path: Path) -> None:
@@ -85,10 +103,10 @@ def test_what_an_old_journal_held_never_comes_back(tmp_path: Path, seed: int) ->
     for turn in range(120):
         fill(log, rng.randint(1, 6), data=bytes([turn]) * rng.choice((1, 300, 700)))
         if rng.random() < 0.1:
-            log.maintain()
+            convert_closed(log)
         if rng.random() < 0.4:
             log.compact(Index(rng.randint(log.base_index, log.last_index)))
-            reused += any((tmp_path / "log" / "room").read_bytes()) if log._preallocated.is_ready else 0
+            reused += any(any(path.read_bytes()) for path in log.directory.glob("room*"))
         if rng.random() < 0.1:
             shutil.copytree(tmp_path / "log", tmp_path / "crashed")
             again = preallocating(tmp_path / "crashed")

@@ -5,7 +5,7 @@ import pytest
 from etcray_storage.log import log as log_module
 from tests.history.searching import files_with
 from tests.storage.log.test_log_preallocation import preallocating
-from tests.storage.log_workload import all_entries, fill
+from tests.storage.log_workload import all_entries, convert_closed, fill
 
 
 @pytest.mark.parametrize("has_segments", [False, True])
@@ -19,7 +19,7 @@ def test_no_byte_of_a_retired_entry_remains(tmp_path, monkeypatch, has_segments)
     assert log.retired_through == 70
     fill(log, 2, data=b"later")
     if has_segments:
-        log.maintain()
+        convert_closed(log)
     log.compact(log.retired_through)
     assert files_with(b"canary", tmp_path) == []
     log.close()

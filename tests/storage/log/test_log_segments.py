@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import struct
 import tarfile
 from datetime import UTC, datetime
@@ -21,7 +22,17 @@ from etcray_storage.log import log as log_module
 from etcray_storage.log.columns import entry_row
 from etcray_storage.log.journal import Journal
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
-from tests.storage.log_workload import ALL, all_entries, all_rows, entry, fill, log_files, record, small
+from tests.storage.log_workload import (
+    ALL,
+    all_entries,
+    all_rows,
+    convert_closed,
+    entry,
+    fill,
+    log_files,
+    record,
+    small,
+)
 
 FIXTURES = Path(__file__).parents[2] / "upgrade"
 TIME_MS = 1_800_000_000_123
@@ -73,7 +84,7 @@ def test_journals_are_converted_under_sustained_load(tmp_path: Path) -> None:
     for _ in range(3):
         fill(log, 4, data=os.urandom(700 * KIB))
         expected = all_entries(log)
-        log.maintain()
+        convert_closed(log)
         assert suffixes(log).count("journal") == 1
         assert all_entries(log) == expected
     log.close()
@@ -84,27 +95,46 @@ def test_one_call_converts_a_bounded_amount(tmp_path: Path, monkeypatch: pytest.
     log = small(tmp_path / "log")
     fill(log, 7)
     for converted in (1, 2):
-        log.maintain()
+        convert_closed(log)
         assert suffixes(log).count("duckdb") == converted
     log.close()
 
 
-def test_young_log_is_converted_and_a_trickle_leaves_few_segments(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    now = 0.0
+@pytest.mark.parametrize("seed", range(4))
+def test_an_entry_is_converted_if_and_only_if_its_journal_stays(tmp_path, monkeypatch, seed):
+    rng, now, written_at, first_record_at = random.Random(seed), 0.0, {}, {}
     monkeypatch.setattr(log_module, "time", SimpleNamespace(monotonic=lambda: now))
-    log = Log.open(tmp_path / "log", is_synced=False)
+    log = Log.open(tmp_path / "log", segment_rows=12, cache_bytes=0, is_synced=False)
+    converted = set()
+    for second in range(0, 600, 2):
+        now, is_busy = second, second // 100 % 3 == seed % 3
+        for _ in range(rng.randint(1, 4) if is_busy else rng.random() < 0.1):
+            fill(log, 1)
+            written_at[log.last_index] = now
+            first_record_at.setdefault(log._journal.number, now)
+        log.maintain()
+        log.compact(Index(log.last_index - rng.randint(15, 30)))
+        for index in range(log.first_index, log.last_index + 1):
+            with log.locate(index, index, ALL, log.extent()[0]) as (file, _):
+                if isinstance(file, Journal):
+                    assert now - written_at[index] < 60
+                else:
+                    assert now - first_record_at[file.number] >= 50
+                    converted.add(file.number)
+    assert 0 < len(converted) < len(first_record_at) / 2
+    assert all_entries(log) == [entry(index) for index in range(log.first_index, log.last_index + 1)]
+    assert all_rows(log) == [entry_row(each) for each in all_entries(log)]
+    log.close()
+
+
+def test_an_idle_log_makes_no_further_segments(tmp_path):
+    log = Log.open(tmp_path / "log")
+    log.journal_seconds = 0
     fill(log, 1)
-    for now, expected in ((0, 0), (9, 0), (10, 1), (1_000, 1), (9_000, 1)):
+    for _ in range(3):
         log.maintain()
-        assert suffixes(log) == ["duckdb"] * expected + ["journal"], now
-    for _ in range(100):
-        now += 60
-        fill(log, 1)
-        log.maintain()
-    assert suffixes(log).count("duckdb") == 9
-    assert sum(path.stat().st_size for path in log.directory.iterdir()) < 1024 * KIB
+        assert suffixes(log) == ["duckdb", "journal"]
+    assert sum(path.stat().st_size for path in log.directory.iterdir()) < 100 * KIB
     log.close()
 
 
@@ -116,7 +146,7 @@ def test_format_switch_decides_what_is_written_and_which_versions_refuse_it(tmp_
         log = Log.open(directory, cache_bytes=0, segment_format=segment_format)
         log.journal_seconds = 0
         fill(log, 3)
-        log.maintain()
+        convert_closed(log)
         assert formats_in_mark(directory) == {marked}
         assert all_entries(log) == [entry(index + 1) for index in range(3 * turn)]
         log.close()
@@ -144,7 +174,7 @@ def test_format_and_segment_are_durable_before_the_journal_is_removed(
     note(Path, "rename")
     note(segment_writer, "sync_directory")
     note(Journal, "drop")
-    log.maintain()
+    convert_closed(log)
     assert calls == ["fdatasync", "fdatasync", "sync_file", "rename", "sync_directory", "drop"]
     log.close()
 
@@ -161,9 +191,9 @@ def test_conversion_on_a_full_disk_leaves_nothing_and_is_retried(
     with monkeypatch.context() as patch:
         patch.setattr(segment_writer.Engine, "insert", is_full)
         with pytest.raises(StorageFullError):
-            log.maintain()
+            convert_closed(log)
     assert sorted(log.directory.iterdir()) == before
-    log.maintain()
+    convert_closed(log)
     assert suffixes(log) == ["duckdb", "journal"]
     assert len(all_entries(log)) == 4
     log.close()
@@ -182,9 +212,9 @@ def test_damaged_journal_is_not_converted(tmp_path: Path, part: str) -> None:
     }
     os.pwrite(journal._descriptor, b"\xc1", offset[part])
     if part == "data":
-        log.maintain()
+        convert_closed(log)
     with pytest.raises(StorageCorruptError, match="expected"):
-        log.verifier().step() if part == "data" else log.maintain()
+        log.verifier().step() if part == "data" else convert_closed(log)
     log.close()
     with pytest.raises(StorageCorruptError):
         small(tmp_path / "log")
@@ -205,7 +235,7 @@ def test_rows_for_sql_leave_out_replaced_and_compacted_entries(
         assert [row[:2] for row in all_rows(log)] == expected
         assert len(table.read_piece(log, 0, ALL, with_payload=False).rows) == min(piece_entries, 6)
         assert [row[0] for row in table.read_piece(log, 4, 5, with_payload=False).rows] == [4, 5]
-        log.maintain()
+        convert_closed(log)
     log.close()
 
 
@@ -222,7 +252,7 @@ def write_fixture(directory: Path) -> None:
         (207, 1, 3),
     ):
         log.append(record(first, count, term, commands((7, term))))
-    log.maintain()
+    convert_closed(log)
     log.close()
 
 

@@ -20,6 +20,7 @@ from etcray_storage.mvcc.tables import verification as tables_verification
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.mvcc.tables.verification import Verifier as TablesVerifier
 from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
+from tests.storage.log_workload import convert_closed
 from tests.storage.machine_driver import MEMBERS, SESSION, MachineDriver
 from tests.storage.tables_model import delete, flush, put, puts, read_history, rows_of, write_as_it_is
 
@@ -239,7 +240,7 @@ def append(log: Log, count: int, size: int = 300) -> None:
     for _ in range(count):
         entry = Entry(Index(log.last_index + 1), Term(1), EntryKind.COMMANDS, os.urandom(size))
         log.append(Record(HardState(Term(1), MemberId(1), Index(0)), (entry,)))
-    log.maintain()
+    convert_closed(log)
 
 
 @pytest.mark.slow
@@ -295,7 +296,7 @@ def test_sound_log_is_never_called_damaged(
 def test_bit_that_flips_in_a_closed_segment_is_found(tmp_path: Path) -> None:
     log = Log.open(tmp_path / "log", segment_rows=250)
     append(log, 550, size=1_200)
-    log.maintain()
+    convert_closed(log)
     verifier = log.verifier()
     assert verifier.step()
     path = tmp_path / "log" / "log-000000000001.duckdb"
