@@ -19,7 +19,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyarrow import parquet
 
-from etcray import Cluster
 from etcray.maps import MapError, driver, schemas, values, writer
 from tests.client.objects.inline import InlinePool
 from tests.maps import tables
@@ -63,9 +62,11 @@ def test_duckdb_and_pandas_find_what_the_function_returned(jobs, tmp_path, monke
 @pytest.mark.timeout(900)
 @pytest.mark.long(part="ray-libraries")
 @pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::ResourceWarning")  # of Ray Data itself
-def test_ray_data_finds_what_the_function_returned(jobs, tmp_path, monkeypatch):
+def test_ray_data_finds_what_the_function_returned(own_ray, jobs, tmp_path, monkeypatch):
     import ray.data
 
+    # Each read starts this many new processes for the files' footers; the default is eight.
+    monkeypatch.setenv("RAY_DATA_PARQUET_FOOTER_NUM_ACTORS", "1")
     monkeypatch.setattr(writer, "FILE_BYTES", 1)
 
     @settings(max_examples=60, deadline=None)
@@ -76,10 +77,7 @@ def test_ray_data_finds_what_the_function_returned(jobs, tmp_path, monkeypatch):
         rows = [row for batch in batches for row in batch.to_pylist()]
         assert found_in(rows, results) == list(map(as_data, results))
 
-    with Cluster.launch(
-        nodes=1, name="reader", data_dir=tmp_path / "data", listen="127.0.0.1:0", history=False
-    ):
-        check()
+    check()
 
 
 def test_a_result_keeps_its_own_type_in_a_wider_column(jobs, tmp_path, is_long):
