@@ -2,9 +2,12 @@
 
 What is compiled is the same Python source that runs without: `mypyc` makes a C extension of typed Python.
 A module says in its first line that it is one of them (`# etcray: compiled`), because only code that was
-written for it gains: native classes, fixed-size integers, few objects. Where there is no C compiler, or
-Python came without its headers, the build goes on and the sources are used as they are; `etcray up` says so.
-Any other failure to compile fails the build. ETCRAY_COMPILE=0 builds without compiled modules.
+written for it gains: native classes, fixed-size integers, few objects. Only code that runs for each request,
+key or event is worth the time that it adds to an installation. Raft, the log and routing run once a batch.
+
+Where there is no C compiler, or Python came without its headers, the build goes on and the sources are used
+as they are; `etcray up` says so. Any other failure to compile fails the build. ETCRAY_COMPILE=0 builds
+without compiled modules.
 
 An editable install is left alone, so that what is edited is what runs. To have the libraries there, too:
 
@@ -31,41 +34,51 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SOURCE_ROOTS = ("actors", "storage", "benchmarks")
 
-# Modules of all libraries call each other without Python in between. There is one for each folder, so that
-# each core has something to do. Most of this code spends its time in Python's own functions, so the C
-# compiler gets the level that is quickest for itself, g. Level 1 takes twice as long, and pays for the loops
-# over keys and bytes; level 2 pays nowhere.
+# Modules of all libraries call each other without Python in between. Each library compiles its own copy of
+# mypyc's runtime, so there are only enough to keep a few cores busy. Most of this code spends its time in
+# Python's own functions, so the C compiler gets the level that is quickest for itself, g. Level 1 takes twice
+# as long, and pays for the loops over keys and bytes; level 2 pays nowhere.
 _SETUP = """
+import gc
 import os
 import sys
+gc.disable()
 from mypyc.build import mypycify
 from setuptools import setup
 
+prefixes = {
+    "etcray_loops": ("etcray_storage/wire", "etcray_storage/mvcc/"),
+    "etcray_gateway": ("etcray/gateway/", "etcray/protocol/"),
+    "etcray_bench": "etcray_bench/",
+    "etcray_member": "",
+}
 modules = sys.argv[1:]
 libraries = {}
 for module in modules:
-    folder, _, _ = module.rpartition("/")
-    libraries.setdefault(folder.replace("/", "_"), []).append(module)
+    name = next(name for name in prefixes if module.startswith(prefixes[name]))
+    libraries.setdefault(name, []).append(module)
 groups = [(members, name) for name, members in libraries.items()]
 arguments = ["--config-file", "mypy.ini", "--cache-dir", os.devnull, *modules]
 extensions = mypycify(arguments, opt_level="g", debug_level="0", separate=groups)
 # Calls within a library go straight there. Looking for warnings would take a third of the compiler's time.
-flags = ["-fvisibility=hidden", "-fno-plt", "-Wno-all", "-w"]
-with_loops = ("etcray_storage__mypyc", "etcray_storage_mvcc_", "etcray_bench_load__mypyc")  # prefixes
+flags = ["-fvisibility=hidden", "-fno-plt", "-Wno-all", "-w", "-pipe"]
 for extension in extensions:
-    level = ["-O1"] if extension.name.startswith(with_loops) else []
+    level = ["-O1"] if extension.name in ("etcray_loops__mypyc", "etcray_bench__mypyc") else []
     extension.extra_compile_args = [*extension.extra_compile_args, *flags, *level]
 extensions.sort(key=lambda one: -os.path.getsize(one.sources[0]))  # so that all cores end together
 build = ["-q", "build_ext", "--inplace", "--parallel", str(os.cpu_count() or 1)]
 setup(name="compiled", packages=[], ext_modules=extensions, script_args=build)
 """
-# Of other packages only the stubs are read: a build must not depend on what else is installed.
+# Of other packages only the stubs are read: a build must not depend on what else is installed. `etcray`
+# names Cluster and Client for type checkers, and checking all that they import would take seconds.
 _MYPY_CONFIG = """[mypy]
 python_version = {version}
 ignore_missing_imports = True
 follow_imports = skip
 [mypy-etcray.*,etcray_storage.*,etcray_bench.*]
 follow_imports = normal
+[mypy-etcray.cluster,etcray.client]
+follow_imports = skip
 """
 
 

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """A Prometheus-style histogram of durations.
 
 Recording takes no lock. One thread at a time should record; otherwise a count may be lost. A reader may see a

@@ -22,7 +22,6 @@ SOURCES: Final = (".build", "actors", "benchmarks", "storage", "README.md", "pyp
 """All that a build reads."""
 
 TESTS: Final = (
-    "tests/raft",
     *(
         f"tests/gateway/test_{name}.py"
         for name in ("grpc", "http2", "lease", "proposals", "relays", "streams", "watch")
@@ -41,7 +40,6 @@ MORE_TESTS: Final = (
     "tests/benchmarks/load",
     "tests/gateway/watch",
     "tests/gateway/test_header_compression.py",
-    *(f"tests/storage/log/test_log_{name}.py" for name in ("crash", "model")),
     *(f"tests/storage/machine/test_{name}.py" for name in ("machine_property", "state_hash")),
     "tests/storage/mvcc/test_tables.py",
 )

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """Elections: pre-vote and vote (paper 5.2, 5.4.1; thesis 4.2.3, 9.6).
 
 When its election timeout expires, a member first asks whether it *would* be elected. This pre-vote changes no

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """Log replication on a follower (paper 5.3, 7). `Raft.step` has checked that the sender leads this term.
 
 An acknowledgement promises durability, so it is sent after the sync of the entries that it covers, or

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """The leader: replication, commit, ReadIndex and check-quorum (paper 5.3, 5.4.2, 8; thesis 6.2, 6.4).
 
 All appends are sent by `flush`, which `Raft.ready` calls, so the entries proposed since the last flush share

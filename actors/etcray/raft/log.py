@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """The Raft core's view of the log: the durable log, with its bounds and newest entries in memory.
 
                  base                 stable           handed out      last

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """Membership changes: one member at a time, effective when applied, as in etcd.
 
 A change is an entry of kind MEMBERSHIP. The driver applies it like any other and reports the resulting

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """Chooses the preferred followers: the few that are sent a new entry first.
 
 An entry commits once a quorum has it, and a message costs more than its payload. So the leader sends a new

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """The leader's view of one peer's log, and the flow control of appends to it.
 
 PROBE      The end of the peer's log is unknown: one append, then only heartbeats until the peer

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """Quorum arithmetic, for votes, indexes and timestamps alike."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """The interface of the Raft core to its driver. The logic is in election.py, follower.py and leader.py."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """A member's Raft state, and the transitions that all parts of the core share.
 
 Terms and votes change only in this module, and a leadership ends only in `become_follower`. The handlers make

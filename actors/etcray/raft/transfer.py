@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """Leadership transfer: to a named member, or to any voter if the leader was removed.
 
 During a transfer the leader accepts no proposals, so that the successor's log can catch up. Once it has, the

@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """Stateless validation of Raft messages. Malformed messages are ignored."""
 
 from __future__ import annotations

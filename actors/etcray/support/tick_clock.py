@@ -1,4 +1,3 @@
-# etcray: compiled
 """A timeout clock that skips process pauses.
 
 A whole machine can pause: a VM is migrated or snapshotted, a container is throttled, a laptop sleeps. On

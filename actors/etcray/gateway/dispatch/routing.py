@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """Tracks the leader, and decides where each batch is sent and when it is retried.
 
 This module does no I/O. The caller passes the time, asks for `sends(now)`, performs them, and reports each

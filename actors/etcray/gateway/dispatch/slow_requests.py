@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """Logs where slow requests spent their time.
 
 Each batch is checked once, because its requests share their path. The stages of a write:

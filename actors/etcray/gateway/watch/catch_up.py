@@ -1,4 +1,4 @@
-# etcray: pure, compiled
+# etcray: pure
 """Plans the reads of past events for lagging watchers, and delivers their results.
 
 `hub` describes how a watcher falls behind and catches up. Watchers of one range with nearby positions share a

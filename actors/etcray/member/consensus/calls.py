@@ -1,4 +1,3 @@
-# etcray: compiled
 """The calls from gateways that need consensus: proposals, reads, lease renewals and leadership transfers.
 
 Each call is a generator that yields what it waits for: see `waiters`. While it runs, its ID is in
@@ -300,9 +299,7 @@ class Calls:
         logged = time.monotonic()
         self._driver.write_and_apply(self._write_seconds_max)
         for waiter in waiters[::-1]:  # the last is resolved last, so one wait usually suffices
-            # Not in the condition: compiled code would take `waiter.value` for None after the wait too.
-            is_pending = waiter.value is None
-            if is_applied and is_pending:
+            if is_applied and waiter.value is None:
                 yield Wait(waiter, ANSWER_TIMEOUT_SECONDS)
                 is_applied = waiter.value is not None
         replies: list[ProposeReply] = []

@@ -1,4 +1,3 @@
-# etcray: compiled
 """The driver of `raft.Raft`: passes events to the core and performs its effects.
 
 One mutex guards the core. A thread with an event takes it, calls the core, and performs the resulting effects

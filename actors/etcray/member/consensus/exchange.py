@@ -1,4 +1,3 @@
-# etcray: compiled
 """Passes the peers' Raft messages to the driver, and writes and applies their entries on the same thread."""
 
 from __future__ import annotations

@@ -1,4 +1,3 @@
-# etcray: compiled
 """Fencing: drops messages from stale incarnations and removed members.
 
 A message is admitted only if it is addressed to this cluster and member, and its sender has been neither

@@ -1,4 +1,3 @@
-# etcray: compiled
 """Lease expiry and renewal on the leader.
 
 `lessor` has the deadlines; this module adds the thread and the locks. It learns of grants and revokes as they

@@ -1,4 +1,3 @@
-# etcray: compiled
 """Turns the state machine's results into a reply of bounded size.
 
 Referenced values are read. A body above `PIECE_BYTES` stays on the member (`held_answers`). A batch of reads
@@ -245,10 +244,7 @@ class Answers:
 
 
 def _has_references(bodies: list[bytes]) -> bool:
-    for body in bodies:  # noqa: SIM110  # a loop is compiled
-        if references.is_marked(body):
-            return True
-    return False
+    return any(map(references.is_marked, bodies))
 
 
 def _size(body: bytes) -> int:

@@ -1,4 +1,3 @@
-# etcray: compiled
 """Reads a range from the key index in slices, all at one revision. The state lock is held for one slice at a
 time, so writes are applied between them. No value is read, unless the range is sorted by value."""
 

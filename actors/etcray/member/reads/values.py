@@ -1,4 +1,3 @@
-# etcray: compiled
 """Reading the values that are not in memory: without the state lock, and off the threads that run consensus.
 
 The state machine hands out references in place of such values (`mvcc.memory.references`). A row never
