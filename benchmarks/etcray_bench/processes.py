@@ -43,6 +43,14 @@ def proportional_bytes(process_id: int) -> int:
         return 0
 
 
+def written_bytes(process_id: int) -> int:
+    """The bytes that it has caused to be sent to a disk, in whole pages."""
+    try:
+        return int(psutil.Process(process_id).io_counters().write_bytes)
+    except psutil.NoSuchProcess:
+        return 0
+
+
 def use_of(processes: Sequence[int]) -> RoleUse:
     """The total CPU time so far, and the total resident memory now, of these processes."""
     return RoleUse(

@@ -44,7 +44,9 @@ def test_experiments_and_reports(machine):
 def test_chosen_rows_of_the_table(machine):
     require_etcd()
     printed = machine.run(example("experiments.md", "run performance"), seconds=HOURS)
-    assert re.search(r"(?s)ray, 3 gateways.*Puts/s, 64 clients.*: x\d.*silent leader.*: x\d", printed)
+    for load in ("Puts/s, 64 clients", "silent leader"):
+        assert re.search(rf"{load} *\| ray, 3 gateways .*\| +\d+\.\d+ +\|", printed)
+    assert "- command: etcray experiment run performance --set" in printed
 
 
 @pytest.mark.long(part="experiments")

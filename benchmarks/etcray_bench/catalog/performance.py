@@ -50,6 +50,7 @@ _WRITERS: Final[Mapping[str, Value]] = {"clients": 16, "request_seconds_max": 1.
 ROWS: Final = {
     **{f"put-{clients}": _small("Puts", "put", clients) for clients in (1, 8, 64, 256)},
     **{f"get-{clients}": _small("Linearizable gets", "range", clients) for clients in (1, 64)},
+    "put-2kB": _large("2 kB", 2_000),
     "put-10kB": _large("10 kB", 10_000),
     "put-100kB": _large("100 kB", 100_000),
     "put-1MB": _large("1 MB", 1_000_000),

@@ -18,6 +18,7 @@ MODULES: Final = (
     "overload",
     "start",
     "footprint",
+    "disk_writes",
     "data_size",
     "parts",
     "versus_etcd",

@@ -61,7 +61,9 @@ def run(name: str, texts: Sequence[str], options: RunOptions, address: str) -> N
     experiment = files.load(name) if files.is_file(name) else find(name)
     if experiment.command:
         raise LaboratoryError(f"{name} has a command of its own: etcray experiment {experiment.command}")
-    _run_and_print(experiment, parse_settings(experiment, texts), options, address)
+    words = ["run", name, *(word for text in texts for word in ("--set", text))]
+    request = Request(**asdict(options), address=address, words=words)
+    _run_and_print(experiment, parse_settings(experiment, texts), request)
 
 
 def sweep(texts: Sequence[str], name: str, options: RunOptions, address: str) -> None:
@@ -73,18 +75,17 @@ def sweep(texts: Sequence[str], name: str, options: RunOptions, address: str) ->
     listed = " and ".join(filter(None, [", ".join(varied[:-1]), *varied[-1:]]))
     question = f"How do throughput and latency depend on {listed}?" if varied else "How fast is it?"
     experiment = Experiment(name, question, variables=chosen)
-    _run_and_print(experiment, {}, options, address)
+    words = ["sweep", *texts, "--name", name]
+    _run_and_print(experiment, {}, Request(**asdict(options), address=address, words=words))
 
 
-def _run_and_print(
-    experiment: Experiment, chosen: Mapping[str, Sequence[Value]], options: RunOptions, address: str
-) -> None:
-    found = _run_with_signals(experiment, chosen, Request(**asdict(options), address=address))
+def _run_and_print(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> None:
+    found = _run_with_signals(experiment, chosen, request)
     if (table := experiment.summary(found.points) or summary.table_of(found)).rows:
         print_table(table, markdown=not sys.stdout.isatty())
     _print_conditions(found)
     print(summary.text_of(found))
-    print(f"etcray experiment report {options.results} writes a report", file=sys.stderr)
+    print(f"etcray experiment report {request.results} writes a report", file=sys.stderr)
     if any(point.error for point in found.points):
         sys.exit(EXIT_SOME_FAILED)
 
@@ -134,7 +135,12 @@ def versus_etcd(
         raise LaboratoryError(str(error)) from error
     if given and (own := [name for name in chosen.get("load", ()) if name in LONG_LOADS]):
         raise LaboratoryError(f"{own[0]} starts its own clusters: omit the endpoints")
-    found = _run_with_signals(experiment, chosen, Request(**asdict(options), given=given))
+    words = [
+        "versus-etcd",
+        *(["--load", load] if load else []),
+        *(["--transport", transport] if transport else []),
+    ]
+    found = _run_with_signals(experiment, chosen, Request(**asdict(options), given=given, words=words))
     for table in versus.tables_of(found):
         print_table(table, markdown=markdown)
     _print_conditions(found)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
+import shlex
 import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
@@ -47,6 +48,19 @@ class Request:
     address: str = ""
     given: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """See `Settings`."""
+    words: Sequence[str] = ()
+    """What followed `etcray experiment`, apart from the options above. Empty for a call from Python."""
+
+    @property
+    def command(self) -> str:
+        """It leaves out `results` and `fresh`, which do not affect what is measured."""
+        words = ["etcray", "experiment", *self.words, *["--quick"] * self.quick]
+        for name in ("repetitions", "seconds", "warmup_seconds", "etcd", "data_dir", "address"):
+            if (value := getattr(self, name)) != getattr(Request(results=self.results), name):
+                words += [f"--{name.replace('_', '-')}", str(value)]
+        for system, endpoints in self.given.items():
+            words += [f"--{system}-endpoints", ",".join(endpoints)]
+        return shlex.join(words) if self.words else ""
 
 
 def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> Run:
@@ -56,7 +70,7 @@ def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]]
     points = experiment.points(chosen, quick=request.quick)
     settings = _settings_of(experiment, request)
     checking.check(experiment, points, settings)
-    plan = _plan_of(experiment, points, settings, request.etcd)
+    plan = replace(_plan_of(experiment, points, settings, request.etcd), command=request.command)
     etcd = _find_etcd(plan.etcd) if plan.etcd else None
     if request.data_dir is not None:
         if urls.scheme_of(str(request.data_dir)):

@@ -188,6 +188,7 @@ def environment_of(run: Run) -> dict[str, str]:
     found = run.environment
     loads = [point.load_average for point in run.points]
     return {
+        **({"command": run.plan.command} if run.plan.command else {}),
         "machine": f"{found.cpus} cores, {found.cpu_model}, {found.memory_bytes / 2**30:.1f} GiB",
         "kernel": found.kernel,
         "commit": found.commit,

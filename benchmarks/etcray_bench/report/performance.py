@@ -1,4 +1,4 @@
-"""The table of the experiment `performance`: a row for each load, and a column for each cluster."""
+"""The table of the experiment `performance`: a row for each load on each cluster."""
 
 from __future__ import annotations
 
@@ -27,13 +27,15 @@ def table(run: Run) -> Table:
     cells = [
         [
             ROWS[row].title + more,
-            *(_cell(points.get(one), points.get(ETCD), ROWS[row].measure) for one in clusters),
+            _heading(str(one), run),
+            *_cells(points[one], points.get(ETCD), ROWS[row].measure),
         ]
         for (row, more), points in rows.items()
+        for one in clusters
+        if one in points
     ]
-    headings = [_heading(str(one), run) for one in clusters]
-    ratios = ", and x the ratio to etcd" if ETCD in clusters else ""
-    return Table(f"Geometric means{ratios}, with 95 % intervals", ["", *headings], cells, 1)
+    headings = ["load", "cluster", "mean", "95 % CI", "ratio to etcd", "its 95 % CI", "failed"]
+    return Table("Geometric means of the rounds", headings, cells, 2).without_empty_columns()
 
 
 def _heading(cluster: str, run: Run) -> str:
@@ -43,16 +45,12 @@ def _heading(cluster: str, run: Run) -> str:
     return f"{transport}, {gateways} gateway{'s' * (gateways != '1')}"
 
 
-def _cell(point: Point | None, etcd: Point | None, measure: str) -> str:
-    if point is None or point.error:
-        return "" if point is None else FAILED
+def _cells(point: Point, etcd: Point | None, measure: str) -> tuple[str, ...]:
+    if point.error:
+        return FAILED, "", "", "", ""
     ours = values(point.samples, measure)
     theirs = () if etcd is None or etcd is point or etcd.error else values(etcd.samples, measure)
     found = estimate(ours)
-    text, about = number(found.value), interval(found)
-    if theirs:
-        change = contrast(theirs, ours)
-        value, about = change_cells(change)
-        text += f": {'x' if change.is_ratio else ''}{value}"
+    ratio = change_cells(contrast(theirs, ours)) if theirs else ("", "")
     failures = sum(sample.failures for sample in point.samples)
-    return text + (f" ({about})" if found.interval else "") + (f", {failures:,} failed" if failures else "")
+    return number(found.value), interval(found), *ratio, f"{failures:,}"

@@ -134,6 +134,8 @@ class Plan:
     """These are names of figures."""
     digest: str = ""
     """A hash of the user's code, so that a run is not resumed after that has changed."""
+    command: str = ""
+    """The shell command that repeats the run; empty if a program began it. Resuming ignores it."""
 
     def encode(self) -> str:
         return msgspec.json.encode(self, order="sorted").decode()

@@ -26,6 +26,8 @@ SELECT variables::VARCHAR, point_id, count(repetition), error != ''
 FROM points LEFT JOIN samples USING (run_id, point_id) WHERE run_id = ? GROUP BY ALL
 """
 
+_SAME_PLAN: Final = """json_merge_patch(plan, '{"command":null}') = json_merge_patch(?, '{"command":null}')"""
+
 
 class ResultsError(LaboratoryError):
     """A results file cannot be used. The message says what to do."""
@@ -111,7 +113,7 @@ class ResultsWriter:
             connection.execute(CONDITIONS)
             if not fresh:
                 found = connection.execute(
-                    "SELECT run_id FROM runs WHERE plan = ? AND commit = ? AND finished_at IS NULL "
+                    f"SELECT run_id FROM runs WHERE {_SAME_PLAN} AND commit = ? AND finished_at IS NULL "
                     "ORDER BY run_id DESC LIMIT 1",
                     [plan.encode(), environment.commit],
                 ).fetchone()
@@ -120,7 +122,8 @@ class ResultsWriter:
                     done = {canonical(json.loads(row[0])): Stored(*row[1:]) for row in rows}
                     return cls(path, int(found[0]), is_resumed=True, done=done)
                 older = connection.execute(
-                    "SELECT max(run_id) FROM runs WHERE plan = ? AND finished_at IS NULL", [plan.encode()]
+                    f"SELECT max(run_id) FROM runs WHERE {_SAME_PLAN} AND finished_at IS NULL",
+                    [plan.encode()],
                 ).fetchone()
             connection.begin()
             (run_id,) = _one(connection, "SELECT coalesce(max(run_id), 0) + 1 FROM runs")

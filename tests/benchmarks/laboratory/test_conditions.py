@@ -7,15 +7,17 @@ import duckdb
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from typer.testing import CliRunner
 
 from etcray_bench.catalog.performance import CLUSTERS, PERFORMANCE, ROWS
+from etcray_bench.commands.experiment import experiment_app
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments import checking, variables
 from etcray_bench.experiments.experiment import Settings
 from etcray_bench.experiments.sweep import steps_of
 from etcray_bench.load import Load
 from etcray_bench.report import comparison, conditions, performance
-from etcray_bench.report.contents import describe
+from etcray_bench.report.contents import describe, environment_of
 from etcray_bench.report.intervals import estimate
 from etcray_bench.report.wording import interval, setting
 from etcray_bench.results.reading import read_runs
@@ -134,7 +136,7 @@ def test_a_rate_of_zero_is_shown_as_a_difference_and_not_as_a_ratio():
     points = PERFORMANCE.points({"row": ["put-64"], "cluster": ["etcd", "ray-3"]}, quick=False)
     failing = [replace(one, failures=64) for one in repeated(0)]
     run = run_of(points, lambda one: repeated(1000) if one["cluster"] == "etcd" else failing, "performance")
-    assert ": difference -1,000" in performance.table(run).rows[0][2]
+    assert "difference -1,000" in performance.table(run).rows[1]
 
 
 def test_the_table_shows_wins_losses_and_failures():
@@ -147,8 +149,33 @@ def test_the_table_shows_wins_losses_and_failures():
     run = run_of(PERFORMANCE.points(chosen, quick=False), samples_of, "performance")
     run = replace(run, points=(*run.points[:-1], point(run.points[-1].variables, [], "it did not recover")))
     table = performance.table(run)
-    assert table.headings == ["", "etcd 3.5.1", "ray, 3 gateways", "direct, 1 gateway"]
-    assert [row[1:] for row in table.rows] == [
-        ["1,000 (952 to 1,050)", "500: x0.50 (0.47 to 0.54)", "2,000: x2.00 (1.87 to 2.14)"],
-        ["1,000 (1,000 to 1,000)", "200: x0.20 (0.20 to 0.20)", "FAILED"],
+    assert [list(row[1:]) for row in table.rows[:3]] == [
+        ["etcd 3.5.1", "1,000", "952 to 1,050", "", "", "0"],
+        ["ray, 3 gateways", "500", "476 to 525", "0.50", "0.47 to 0.54", "0"],
+        ["direct, 1 gateway", "2,000", "1,904 to 2,101", "2.00", "1.87 to 2.14", "0"],
     ]
+    assert [(row[2], row[4]) for row in table.rows[3:]] == [("1,000", ""), ("200", "0.20"), ("FAILED", "")]
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "run performance --set row=put-1,put-2kB --set 'cluster=etcd, ray-3' --etcd 3.7 --warmup-seconds 0",
+        "sweep members=1,3 --name 'my sweep' --quick --address auto --data-dir d --seconds 1.5",
+        "versus-etcd --load put-64 --transport direct --repetitions 7",
+        "versus-etcd --etcray-endpoints 127.0.0.1:1,127.0.0.1:2",
+    ],
+)
+def test_the_command_in_a_report_asks_for_the_same_run(typed, monkeypatch):
+    asked = []
+
+    def note(experiment, chosen, request):
+        asked.append((experiment.name, experiment.points(chosen, quick=request.quick), request))
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("etcray_bench.commands.running.run_experiment", note)
+    CliRunner().invoke(experiment_app, typed)
+    run = run_of([{"members": 1}], lambda _: repeated(1), "members")
+    run = replace(run, plan=replace(run.plan, command=asked[0][2].command))
+    CliRunner().invoke(experiment_app, environment_of(run)["command"].removeprefix("etcray experiment "))
+    assert asked[1] == asked[0]
