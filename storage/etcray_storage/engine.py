@@ -29,11 +29,9 @@ The rest of storage relies on these rules and workarounds:
 from __future__ import annotations
 
 import ctypes
-import sys
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from importlib.abc import MetaPathFinder
 from pathlib import Path
 from threading import Condition
 from typing import Any, Final, TypeVar
@@ -43,6 +41,7 @@ import pyarrow as pa
 
 from etcray_storage.errors import StorageMemoryError
 from etcray_storage.files.file_errors import failure, is_damage, is_full, refusal
+from etcray_storage.hidden_packages import hidden
 
 Row = tuple[Any, ...]
 _Batch = TypeVar("_Batch", list[Row], pa.RecordBatch)
@@ -75,19 +74,8 @@ def configure_arrow() -> None:
     """
     pa.set_memory_pool(pa.system_memory_pool())
     _reuse_freed_memory()
-    if "pandas" not in sys.modules:
-        absence = _PandasIsAbsent()
-        sys.meta_path.insert(0, absence)
-        try:
-            pa.array([0])
-        finally:
-            sys.meta_path.remove(absence)
-
-
-class _PandasIsAbsent(MetaPathFinder):
-    def find_spec(self, fullname: str, _path: object, _target: object = None) -> None:
-        if fullname == "pandas":
-            raise ModuleNotFoundError("not in this process", name=fullname)
+    with hidden("pandas"):
+        pa.array([0])
 
 
 MEMORY_LIMIT_MIB: Final = 80

@@ -62,7 +62,7 @@ leader."""
 WATCH_POLLS_MAX: Final = GATEWAYS_MAX + 64
 """The most polls that wait at one member: one for each gateway, and some that were just replaced."""
 WATCH_POLLS_MIN: Final = 64
-"""This many watch polls may wait at a member, even if it was started while the cluster had few gateways."""
+"""This many watch polls may wait at a member, if gateways may be added while it runs."""
 
 WATCH_STREAM_RESPONSES_MAX: Final = 128
 WATCH_STREAM_BYTES_MAX: Final = 1 * MIB

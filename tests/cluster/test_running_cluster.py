@@ -38,6 +38,21 @@ def test_members_and_gateways_run_with_the_settings_of_our_own_ray(cluster: Clus
         assert inline.encode() in (process / "environ").read_bytes().split(b"\0")
 
 
+def test_actors_load_and_start_only_what_they_use(cluster: Cluster) -> None:
+    wait_for(
+        lambda: all(one.phase == "serving" and one.process_id for one in cluster.status().actors) or None,
+        "all actors",
+    )
+    status = cluster.status()
+    for actor in (*status.actors, status.supervisor):
+        mapped = Path(f"/proc/{actor.process_id}/maps").read_text()
+        loaded = {name for name in ("numpy", "pandas", "pydantic_core", "pyarrow") if f"/{name}/" in mapped}
+        assert loaded == (set() if actor in (status.supervisor, *status.gateways) else {"pyarrow"}), actor
+    assert descendants(status.history.process_id) == []
+    cluster.sql("SELECT 1")
+    assert len(descendants(status.history.process_id)) == 1
+
+
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.filterwarnings("default")
 def test_our_own_ray_has_only_the_processes_that_a_cluster_needs() -> None:

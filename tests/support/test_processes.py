@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import os
 import subprocess
@@ -15,7 +14,6 @@ import pytest
 
 from etcray.support.processes import Process, ProcessWatch, process_lives, process_started
 
-SYS_PIDFD_OPEN = 434
 LONG_SECONDS = 60.0
 """No test waits so long, unless it fails."""
 
@@ -29,15 +27,6 @@ def pidfd(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> No
 
     if request.param != "given":
         monkeypatch.setattr(os, "pidfd_open", refuse, raising=False)
-    elif not hasattr(os, "pidfd_open"):
-        monkeypatch.setattr(os, "pidfd_open", pidfd_open, raising=False)
-
-
-def pidfd_open(process_id: int) -> int:
-    """conda-forge's Python lacks it."""
-    if (file := ctypes.CDLL(None, use_errno=True).syscall(SYS_PIDFD_OPEN, process_id, 0)) < 0:
-        raise OSError(ctypes.get_errno(), "pidfd_open")
-    return file
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ runs."""
 from __future__ import annotations
 
 import atexit
+import gc
 import sys
 from io import TextIOWrapper
 from typing import Annotated, Any, Final, NoReturn
@@ -30,6 +31,8 @@ from etcray.support.terminal import say
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
 COMMANDS_GROUP: Final = "etcray.commands"
+COLLECTION_THRESHOLD: Final = 20_000
+"""Instead of Python's 700, because a command mostly imports, which makes many objects and no garbage."""
 
 
 class AllCommands(TyperGroup):
@@ -194,6 +197,7 @@ for part in (
 
 def main() -> NoReturn:
     """The entry point: every expected error becomes one message and an exit code."""
+    gc.set_threshold(COLLECTION_THRESHOLD)
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")  # regardless of the locale, to match the bytes of keys
     atexit.register(hide_grpc_exit_error)

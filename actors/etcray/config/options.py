@@ -11,7 +11,6 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray.client.core.retry import parse_endpoints
 from etcray.config import client_auth, client_tls, compaction, history_options
 from etcray.config.gateways import extra_addresses, parse_client_urls, parse_listen
 from etcray.config.option_table import BLANK_SPEC, OPTIONS, value_of
@@ -255,6 +254,8 @@ def _check_source(spec: ClusterSpec) -> None:
         return
     if not source.endpoints:
         raise OptionsError("the options --follow-... need --follow")
+    from etcray.client.core.retry import parse_endpoints  # the supervisor needs no client
+
     try:
         parse_endpoints(source.endpoints, is_secure=bool(source.cacert or source.cert))
     except ValueError as error:

@@ -74,6 +74,7 @@ class HistoryActor:
     """The history's process. Created by the supervisor, which alone decides where and when."""
 
     version: Final = VERSION
+    _description = "etcray: history"  # Ray calls `repr` to report an error of the constructor
     backs_up_to_urls: Final = True
     """The commands of e5b45ba8 check for this attribute."""
 

@@ -80,9 +80,7 @@ class Opened:
                 self.requests = RequestLog(directory, spec.audit_bytes or sys.maxsize)
             make_reserve(self.store)
             receipts = receipts_of(cluster, self.store)
-            self.pool = QueryPool(
-                directory, limits=cluster.query_limits, kept=0 if cluster.source.endpoints else 1
-            )
+            self.pool = QueryPool(directory, limits=cluster.query_limits)
         except BaseException:
             self.store.close()
             raise

@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -33,7 +33,6 @@ from etcray.history.maintenance.pruning import new_pruning, prune_running
 from etcray.history.member_logs import LogFetch
 from etcray.history.opened import Opened
 from etcray.history.replication.peers import NoteRequests, PeerCall, Peers, decode_peer_request
-from etcray.history.source import SourceThread
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import (
     EVERYTHING,
@@ -76,6 +75,9 @@ from etcray_storage.query.messages import (
     QueryAnswer,
 )
 from etcray_storage.types import NOBODY, MemberId
+
+if TYPE_CHECKING:
+    from etcray.history.source import SourceThread
 
 HISTORY_FRESH_SECONDS: Final = 10.0
 """How long a query waits for the history to reach the revision that it needs."""
@@ -192,6 +194,8 @@ class HistoryService:
                 opened.backups.set_plan(plan, active_from or 0.0)
             follows = active_from is not None and bool(self._cluster.source.endpoints)
             if opened is not None and follows and self._source is None:
+                from etcray.history.source import SourceThread  # imports the client
+
                 self._source = SourceThread(
                     self._cluster, self._reads, self._role, self.fail, opened.log.note
                 )

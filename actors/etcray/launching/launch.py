@@ -52,7 +52,6 @@ from etcray.launching import (
     outdated_data,
     restoring,
     selecting,
-    survivors,
 )
 from etcray.launching.awaiting_nodes import awaited_nodes
 from etcray.launching.finding import refuse_older_release
@@ -167,6 +166,8 @@ def launch(
     """Start the cluster's supervisor, without waiting for the cluster to be ready.
 
     `report` is called with each slow step. Raises ClusterError or DataDirectoryError."""
+    from etcray.launching import survivors  # imports the client, and the supervisor imports this module
+
     check_platform()
     check_options(options)
     environments.parse(options.runtime_env)
@@ -196,6 +197,8 @@ def launch(
         with survivors.named_in_errors(stored, () if before is None else before.endpoints):
             session = _open_session(options, report)
         undo.callback(ray_connection.leave, session)
+        if options.is_command:
+            ray_runtime.omit_library_serializers()
         refuse_older_release(options.name)
         if stored is not None and (supervisor := _abandoned(stored, before, record, session)) is not None:
             report(f"warning: taking over {stored.name!r}, which still runs; it keeps its options")
@@ -284,6 +287,8 @@ def _prepared_nodes(
         return
     _refuse_running(options.name)
     if stored is not None:
+        from etcray.launching import survivors
+
         survivors.check(stored, () if before is None else before.endpoints, report)
     spec = stored or new
     words = placement_of(spec.placement, options).members_on

@@ -47,6 +47,7 @@ class MemberActor:
     """One member's process. Created by the supervisor, which alone decides where and when."""
 
     version: Final = VERSION
+    _description = "etcray: member"  # Ray calls `repr` to report an error of the constructor
 
     def __init__(self, spec: bytes, member_name: str) -> None:
         gc.set_threshold(*COLLECTOR_THRESHOLDS)  # imports leave no garbage either

@@ -29,7 +29,7 @@ from etcray.member.feeds.watching import WatchServer
 from etcray.member.leases.expiry import LeaseManager
 from etcray.member.maintenance.alarms import AlarmMonitor
 from etcray.member.maintenance.duties import LeaderDuties
-from etcray.member.maintenance.flusher import Flusher, Maintainer
+from etcray.member.maintenance.flusher import IDLE_CALLS_PER_SECOND, Flusher, Maintainer
 from etcray.member.maintenance.reports import PeerReports, StateHashes
 from etcray.member.recovery import RecoveredMember, enforce_minimum, founders_of, open_directory, recover
 from etcray.member.relay.relay import Relay
@@ -350,7 +350,7 @@ class OpenMember:
         self.calls.held.expire()
         meter = self.calls.meter
         meter.update(self.clock(), self.driver.status())
-        if meter.load is not None and meter.load.calls_per_second:
+        if meter.load is not None and meter.load.calls_per_second > IDLE_CALLS_PER_SECOND:
             self.flusher.wake()  # gateways choose relays by this report, also if they only read
         self.duties.poll()
         self.storage.quota_bytes = self.alarms.quota_bytes

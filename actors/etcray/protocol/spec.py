@@ -560,7 +560,9 @@ def waiting_polls_max(cluster: ClusterSpec) -> int:
     which Ray starts with the actor, and a thousand threads make every call a fifth more expensive."""
     if cluster.transport is Transport.DIRECT:
         return WATCH_POLLS_MAX
-    return min(WATCH_POLLS_MAX, max(WATCH_POLLS_MIN, 2 * len(cluster.gateways)))
+    may_grow = cluster.gateway_plan is not None or not cluster.gateways
+    least = WATCH_POLLS_MIN if may_grow else min(WATCH_POLLS_MIN, 4 * len(cluster.gateways))
+    return min(WATCH_POLLS_MAX, max(least, 2 * len(cluster.gateways)))
 
 
 def client_urls(gateways: Iterable[GatewaySpec]) -> tuple[str, ...]:

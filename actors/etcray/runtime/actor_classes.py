@@ -12,6 +12,8 @@ name must stay; tests/upgrade/test_surface.py lists them.
 from __future__ import annotations
 
 import inspect
+from functools import partial
+from importlib import import_module
 from typing import Any
 
 
@@ -19,6 +21,17 @@ def portable(actor_class: type[Any]) -> type[Any]:
     """Return a subclass whose pickle names only `actor_class`. It looks each method up when it is called."""
     methods = inspect.getmembers(actor_class, inspect.isfunction)
     namespace = {name: _forwarder(actor_class, name, method) for name, method in methods}
+
+    def create(cls: type[Any]) -> Any:
+        # By name, because the version that loads this class may lack the function.
+        prepare = getattr(import_module("etcray.runtime.ray_runtime"), "prepare_actor_process", None)
+        if prepare is not None:
+            prepare(cls)
+        return object.__new__(cls)
+
+    # Not `__init__`, for whose arguments Ray sets up its serializers. Ray would take a plain function for a
+    # method of the actor.
+    namespace["__new__"] = staticmethod(partial(create))
     return type(actor_class.__name__, (actor_class,), {**namespace, "__module__": actor_class.__module__})
 
 

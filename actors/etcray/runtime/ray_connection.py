@@ -57,6 +57,9 @@ _OWN_SETTINGS: Final = {
     "RAY_USAGE_STATS_ENABLED": "0",
     # Every process logs its statistics this often. Once a minute, that is most of an idle Ray's logs.
     "RAY_event_stats_print_interval_ms": "3600000",
+    # These reports are for other nodes and for an autoscaler. Ray sends them every 0.1 s and every second.
+    "RAY_raylet_report_resources_period_milliseconds": "500",
+    "RAY_gcs_pull_resource_loads_period_milliseconds": "10000",
     # Ray's own processes use its bundled jemalloc. This makes the workers use it too.
     "RAY_LD_PRELOAD_ON_WORKERS": "1",
     # One arena, because the GIL serializes threads anyway. Freed memory is reused or soon returned to the OS.

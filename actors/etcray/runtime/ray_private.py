@@ -170,15 +170,19 @@ def lacks_dashboard_packages() -> bool:
 
 
 @contextmanager
-def few_prestarted_workers(most: int) -> Iterator[None]:
-    """Limit the number of prestarted workers. Ray derives it from `num_cpus`, which must stay at the
-    machine's count for the program's own tasks. If Ray lacks the private name, it starts one worker per
-    core."""
+def worker_starts(*, prestarted_max: int, concurrent_min: int) -> Iterator[None]:
+    """Set how many workers a new node prestarts, and how many may start at once. Ray derives both from
+    `num_cpus`, which must stay at the machine's count for the program's own tasks. If Ray lacks the private
+    name, both are one per core."""
     start_process = _find(f"{_SERVICES}:start_ray_process")
 
     def limited(word: str) -> str:
         flag, _, count = word.partition("=")
-        return f"{flag}={min(int(count), most)}" if flag == "--num_prestart_python_workers" else word
+        if flag == "--num_prestart_python_workers":
+            return f"{flag}={min(int(count), prestarted_max)}"
+        if flag == "--maximum_startup_concurrency":
+            return f"{flag}={max(int(count), concurrent_min)}"
+        return word
 
     def start(command: list[str], *arguments: Any, **options: Any) -> Any:
         return start_process([limited(word) for word in command], *arguments, **options)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import os
 import re
@@ -20,6 +21,7 @@ from etcray.runtime import actor_settings, ray_private
 from etcray.runtime.actor_classes import portable
 from etcray.runtime.client_handles import with_positional_arguments
 from etcray.support.processes import wait_until_gone
+from etcray_storage.hidden_packages import hidden, hide
 
 STATUS_SECONDS: Final = 30.0
 """A killed supervisor restarts well within this time."""
@@ -238,6 +240,26 @@ def create_actor(
         name=name, namespace=RAY_NAMESPACE, lifetime="detached"
     )
     return configured.remote(*arguments)
+
+
+def prepare_actor_process(actor_class: type[Any]) -> None:
+    """Keep a new actor's process small. `portable` classes, also of other versions, call this by its name."""
+    import ray
+
+    # In the process that creates the actor, Ray also makes an instance, of a subclass with `remote`.
+    if ray.is_initialized() and not hasattr(actor_class, "remote"):
+        gc.freeze()  # the collections during further imports need not look at Ray's modules
+        hide("numpy", "pandas")
+        omit_library_serializers()
+
+
+def omit_library_serializers() -> None:
+    """Keep Ray from importing three libraries in order to register serializers for their types. Only for a
+    process that runs no user's code, once it is connected and before it sends or receives a value."""
+    import ray
+
+    with hidden("pydantic", "starlette", "pyarrow"):
+        ray.util.deregister_serializer(object)  # has no other effect than to set up the serializers
 
 
 def end_actor(handle: Any, *, is_kept: bool = False) -> None:

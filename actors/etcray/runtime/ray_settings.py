@@ -20,11 +20,14 @@ from types import FrameType
 from typing import Final
 
 from etcray.runtime import idle_agent, ray_private
+from etcray_storage.hidden_packages import hidden
 
 CHANGED_BY_RAY: Final = ("PYTHONBREAKPOINT", "RAY_AUTH_MODE", "RAY_USAGE_STATS_ENABLED")
 
 PRESTARTED_WORKERS_MAX: Final = 3
 """The smallest cluster uses them all: supervisor, member, gateway. Ray's default is one for each core."""
+STARTING_WORKERS_MIN: Final = 4
+"""Three members and a gateway start together, also on two cores."""
 
 Changes = dict[str, str | None]
 """Environment variables. None unsets one."""
@@ -47,7 +50,11 @@ def settings(
         if on_loopback:
             stack.enter_context(ray_private.on_loopback(is_needed=is_new))
         stack.enter_context(ray_private.without_uv_upload())
-        stack.enter_context(ray_private.few_prestarted_workers(PRESTARTED_WORKERS_MAX))
+        stack.enter_context(
+            ray_private.worker_starts(
+                prestarted_max=PRESTARTED_WORKERS_MAX, concurrent_min=STARTING_WORKERS_MIN
+            )
+        )
         if alone:
             stack.enter_context(without_helpers())
         stack.callback(_set, before)
@@ -67,7 +74,8 @@ def put_back() -> None:
 @contextmanager
 def without_helpers() -> Iterator[None]:
     """Start Ray without the Python processes that a cluster does not need. Each costs a second of CPU."""
-    with ray_private.without_helpers(), with_idle_agents():
+    # Ray would import the dashboard's packages, beginning with aiohttp, to choose a flag of its agent.
+    with ray_private.without_helpers(), with_idle_agents(), hidden("aiohttp"):
         yield
 
 

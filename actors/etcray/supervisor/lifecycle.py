@@ -53,7 +53,7 @@ from etcray_storage.errors import (
 from etcray_storage.types import NOBODY
 
 LOOP_INTERVAL_SECONDS: Final = 0.25
-"""The longest sleep of the control loop. In an idle cluster it sleeps until the leader is polled."""
+"""The longest sleep of the control loop. In an idle cluster it is STATUS_INTERVAL_SECONDS."""
 
 NAME_PAUSE_SECONDS: Final = 0.05
 SEARCH_PAUSE_SECONDS: Final = 0.1

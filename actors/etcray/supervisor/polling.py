@@ -1,7 +1,7 @@
 """Decides when each actor is asked for its status.
 
-Every actor is polled twice a second, and gateways no faster than `pacing` allows. In an idle cluster that
-holds only for the leader: any write or election shows in its status, and ends the idle time at once.
+Every actor is polled twice a second, and gateways no faster than `pacing` allows. An idle cluster is polled
+less often. Any write or election shows in the leader's status, and so ends the idle time within a second.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ STATUS_INTERVAL_SECONDS: Final = 0.5
 IDLE_AFTER_SECONDS: Final = 10.0
 """A cluster is idle once all members have answered, with the same term, leader and index, for this long."""
 IDLE_INTERVAL_SECONDS: Final = 2.0
-IDLE_HISTORY_SECONDS: Final = 1.0
-"""The intervals in an idle cluster. The history's is shorter, because backups and pruning need no write."""
+IDLE_SHORT_SECONDS: Final = 1.0
+"""The intervals in an idle cluster. The short one is for the leader, and for the history, whose backups and
+pruning need no write."""
 
 STATUS_REPEAT_SECONDS: Final = 2.0
 STATUS_CALLS_MAX: Final = 8
@@ -63,6 +64,6 @@ def _interval(record: ActorRecord, *, is_idle: bool) -> float:
     if record.status_calls:
         return STATUS_REPEAT_SECONDS
     leads = isinstance(record, MemberRecord) and record.status is not None and record.status.role == "leader"
-    if leads or not is_idle:
+    if not is_idle:
         return STATUS_INTERVAL_SECONDS
-    return IDLE_HISTORY_SECONDS if isinstance(record, HistoryRecord) else IDLE_INTERVAL_SECONDS
+    return IDLE_SHORT_SECONDS if leads or isinstance(record, HistoryRecord) else IDLE_INTERVAL_SECONDS

@@ -44,9 +44,12 @@ MEMBER_CONCURRENCY: Final = 16
 """Threads for the supervisor's calls, some of which wait, and for gateways that ask for the status."""
 
 PEER_THREADS: Final = 8
-REQUEST_THREADS: Final = 64
+REQUEST_THREADS_MAX: Final = 64
 """On the transport `ray`: the threads for Raft messages, and for calls from gateways and the history beside
 their watch polls. A call holds its thread until it is answered; further calls queue in Ray."""
+THREADS_PER_CALLER: Final = 12
+"""A gateway has up to four batches each of writes, reads and renewals in flight. The history and maintenance
+calls count as one more caller. Ray starts all threads with the actor, and each takes about 0.1 MiB."""
 
 HISTORY_CONCURRENCY: Final = 48
 """Each query holds a thread, up to the limit of the query pool; the other threads serve all other calls."""
@@ -200,8 +203,11 @@ class MemberRecord(ActorRecord):
         return cluster.formed or self.has_opened or self.may_have_voted
 
     def options(self, cluster: ClusterSpec) -> dict[str, Any]:
+        requests = REQUEST_THREADS_MAX
+        if cluster.gateway_plan is None:  # no gateway is added while the cluster runs
+            requests = min(requests, THREADS_PER_CALLER * (len(cluster.gateways) + 1))
         polls = waiting_polls_max(cluster) if cluster.transport is Transport.RAY else 0
-        threads = {"peers": PEER_THREADS, "requests": REQUEST_THREADS + polls}
+        threads = {"peers": PEER_THREADS, "requests": requests + polls}
         return {"max_concurrency": MEMBER_CONCURRENCY, "concurrency_groups": threads}
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:

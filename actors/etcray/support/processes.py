@@ -4,8 +4,8 @@ Ray reports a death within about a second; the kernel does it in microseconds th
 which becomes readable when the process ends. Unlike a process id, a pidfd never mistakes a zombie or a later
 process with the same id for the living one.
 
-Older kernels, strict containers and some Python builds have no pidfd. There a process is identified by its id
-and start time, and polled.
+Older kernels and strict containers have no pidfd. There a process is identified by its id and start time, and
+polled.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ from pathlib import Path
 from typing import Final
 
 POLL_SECONDS: Final = 0.05
-"""The polling interval for a process without a pidfd. One poll costs about 20 us."""
+"""The polling interval for a process without a pidfd."""
+
+_PIDFD_OPEN: Final = 434
+"""The number of the system call."""
 
 OPEN_FILES_MAX: Final = 65_536
 """Enough for all connections of a gateway. Some systems allow a billion, which slows down child processes."""
@@ -138,14 +141,25 @@ class Process:
 
 
 def _open_pidfd(process_id: int) -> int | None:
-    if not hasattr(os, "pidfd_open"):
-        return None
     try:
-        return os.pidfd_open(process_id)
+        return os.pidfd_open(process_id) if hasattr(os, "pidfd_open") else _call_pidfd_open(process_id)
     except ProcessLookupError:
         raise
     except OSError:
         return None
+
+
+def _call_pidfd_open(process_id: int) -> int | None:
+    """For a Python that was built for older kernels, such as conda's, which Ray's images use."""
+    import ctypes
+
+    system = os.uname()
+    if system.sysname != "Linux" or system.machine not in ("x86_64", "aarch64"):
+        return None
+    file: int = ctypes.CDLL(None, use_errno=True).syscall(_PIDFD_OPEN, process_id, 0)
+    if file < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open")
+    return file
 
 
 class ProcessWatch:

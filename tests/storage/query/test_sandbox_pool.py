@@ -222,7 +222,7 @@ def test_while_no_worker_starts_queries_are_told_so(tmp_path: Path) -> None:
 
 def test_workers_start_on_demand_and_end_when_idle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("etcray_storage.query.workers.pool._POLL_SECONDS", 0.05)
-    with closing(open_store(tmp_path)) as store, closing(QueryPool(tmp_path, workers=3, kept=0)) as pool:
+    with closing(open_store(tmp_path)) as store, closing(QueryPool(tmp_path, workers=3)) as pool:
         snapshot = store.snapshot()
         for _ in range(2):
             wait_for(lambda: not pool.process_ids() or None, "the end of all workers")

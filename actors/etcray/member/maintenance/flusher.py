@@ -26,6 +26,8 @@ LOG_MAINTAIN_SECONDS: Final = 0.1
 IDLE_AFTER_SECONDS: Final = 5.0
 IDLE_PAUSE_SECONDS: Final = 1.0
 """The flusher's pause once `wake` has not been called for IDLE_AFTER_SECONDS."""
+IDLE_CALLS_PER_SECOND: Final = 20
+"""A leader with at most this many reads is still idle. The history reads every few seconds."""
 
 MAINTENANCE_JOBS_MAX: Final = 16
 """The most jobs that may be queued for the maintainer."""

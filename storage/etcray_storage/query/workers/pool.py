@@ -101,11 +101,8 @@ class QueryPool:
         directory: Path,
         workers: int = HISTORY_QUERY_WORKERS,
         limits: QueryLimits = _DEFAULT_LIMITS,
-        kept: int = 1,
     ) -> None:
-        """`kept` workers always run. The others run on demand, because each takes 0.1 GB. Queries wait until
-        a worker is ready."""
-        self._kept = kept
+        """Workers start on demand, because each takes 0.1 GB. Queries wait until a worker is ready."""
         self._directory = directory
         self._limits = limits
         self._workers = workers
@@ -233,7 +230,7 @@ class QueryPool:
             job.wait(0.02)
 
     def _is_needed(self, slot: int) -> bool:
-        return slot < max(self._kept, len(self._jobs))
+        return slot < len(self._jobs)
 
     def _await_need(self, slot: int) -> bool:
         """The result is False once the pool is closed."""
