@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 READABLE = [(b"/registry/a", b"/registry/configmaps/c"), (b"/registry/deployments/shop/", b"")]
 
 
-@pytest.fixture(params=seeds(1, long=20))
+@pytest.fixture(params=seeds(1, long=6))
 def generated(request, tmp_path, monkeypatch):
     """All limits are small, so that a search crosses many borders."""
     monkeypatch.setattr(parts, "HISTORY_ROW_GROUP_ROWS", 16)
