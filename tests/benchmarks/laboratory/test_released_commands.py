@@ -43,7 +43,7 @@ def test_the_experiment_accepts_the_translated_arguments(line: str) -> None:
     assert words[1:4] == ["-m", "etcray.cli", "experiment"]
     with mock.patch.object(running, "_run_and_print") as run:
         experiment_app(words[4:], standalone_mode=False)
-    experiment, chosen, options, _ = run.call_args.args
+    experiment, chosen, options = run.call_args.args
     assert (experiment.name, chosen, options.seconds) == TRANSLATED[line]
 
 
