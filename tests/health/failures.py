@@ -235,6 +235,8 @@ FAILURES = (
     Failure("Out of memory", "killed again and again", crash_repeatedly, 0, "CrashLoop", "healing"),
     Failure("A machine fails", "silent", lambda c: setattr(c.victim.host, "is_paused", True), 12,
             f"{DOWN} GatewayDown", "healing", host=victim, info=CHANGING),
+    Failure("A machine fails", "hung disk", lambda c: c.report(Member, c.victim, writing_seconds=6.0), 3,
+            "DiskStalled", "healing", host=victim),
     Failure("A machine fails", "no node for a successor",
             lambda c: (c.change_spec(placement=Placement(members_on=("none",))), halt(c, c.victim)), 45,
             f"MemberNotReplaced {DOWN}", "healing", host=victim, info=CHANGING),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -274,3 +275,22 @@ def test_a_trickle_of_writes_leaves_a_bounded_number_of_log_files(tmp_path, monk
             storage.flush()
             assert len({path.stem for path in log.directory.glob("log-*")}) <= 4
         assert log.first_index < log.last_index
+
+
+@pytest.mark.slow
+def test_a_leader_whose_log_hangs_gives_way_reports_it_and_catches_up(tmp_path, monkeypatch):
+    with LocalCluster(tmp_path) as cluster, ThreadPoolExecutor(1) as pool:
+        cluster.open_session(SESSION)
+        sick, recovered = cluster.leader(), threading.Event()
+        log = sick._require_open().storage.log
+        append = log.append
+        monkeypatch.setattr(log, "append", lambda record: recovered.wait() and append(record))
+        try:
+            pool.submit(cluster.put, SESSION, 1, b"first", b"1")
+            wait_for(lambda: sick.status().writing_seconds or None, "the report")
+            wait_for(lambda: sick.status().leader not in (0, sick.spec.id) or None, "another leader")
+            cluster.put(SESSION, 2, b"second", b"2")
+        finally:
+            recovered.set()
+        assert cluster.wait_until_equal() == {b"first": b"1", b"second": b"2"}
+        wait_for(lambda: not sick.status().writing_seconds or None, "the end of the report")

@@ -98,7 +98,7 @@ def _check_leading(state: State, leading: Leadership) -> None:
     log = state.log
     assert state.leader == state.vote == state.member, f"leads, but follows {state.leader}"
     assert log.term(leading.first_index) in (state.term, None), "the term was not opened by its leader"
-    assert leading.uncommitted_bytes == sum(size for _, size in leading.uncommitted), (
+    assert leading.uncommitted_bytes == sum(size for _, size, _ in leading.uncommitted), (
         f"{leading.uncommitted_bytes} uncommitted bytes are not the sum"
     )
     members = set(state.membership.voters + state.membership.learners)

@@ -175,6 +175,13 @@ MEMBER_DOWN: Final = Kind(
     "If this lasts, check its machine, and see `etcray logs`",
     (HEALING,),
 )
+DISK_STALLED: Final = Kind(
+    "DiskStalled",
+    WARNING,
+    "a write to a member's log has not returned for 5 s",
+    "Check its disk. If that does not recover, stop the machine, so that the member is replaced",
+    (HEALING,),
+)
 QUORUM_AT_RISK: Final = Kind(
     "QuorumAtRisk",
     WARNING,

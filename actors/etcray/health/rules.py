@@ -14,6 +14,8 @@ from etcray.protocol.member import MemberStatus
 from etcray.support.quantities import show_time
 from etcray_storage.versions import CLOCK_STEPS
 
+STALLED_SECONDS: Final = 5
+
 CLOCKS_APART_MS_MAX: Final = 60_000
 """Far more than the skew that lookups allow, because the statuses are not taken at the same instant."""
 
@@ -42,6 +44,9 @@ def of_quorum(running: int, voters: int, *, has_leader: bool) -> Iterator[Condit
 
 def of_members(members: Sequence[MemberStatus]) -> Iterator[Condition]:
     for status in members:
+        if status.writing_seconds >= STALLED_SECONDS:
+            message = f"the disk of {status.name} has not finished a write for {STALLED_SECONDS} s or more"
+            yield kinds.DISK_STALLED.found(message, status.name, status.host)
         if status.role == "leader" and status.compaction_due > max(status.compact_revision, 0):
             yield kinds.COMPACTION_OVERDUE.found(
                 f"the automatic compaction to revision {status.compaction_due} has not been applied",

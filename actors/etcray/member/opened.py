@@ -477,6 +477,7 @@ class OpenMember:
             cluster_version=machine.cluster_version,
             settings_version=control.settings_version,
             settings=control.settings,
+            writing_seconds=self.writer.writing_seconds,
             supported_version=versions.NEWEST,
             host=os.uname().nodename,
             is_auth_disabled=machine.is_open,

@@ -534,6 +534,8 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     settings_version: int = 0
     settings: bytes = b""
     """The applied settings; see `logged_settings`."""
+    writing_seconds: float = 0.0
+    """How long the current write to the log has taken so far."""
 
 
 encode = msgspec.msgpack.Encoder().encode

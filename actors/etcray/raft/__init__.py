@@ -31,6 +31,7 @@ Modules
     follower.py     appending a leader's entries; snapshots            paper 5.3, 7
     leader.py       replication, commit, reads, check-quorum           paper 5.3, 5.4.2; thesis 6.2, 6.4
     preferred.py    which followers are sent an entry first
+    own_disk.py     a leader whose disk lags its followers steps down
     membership.py   membership changes, and why they are safe          thesis 4
     transfer.py     leadership transfer; removal of a leader           thesis 3.10, 4.2.2
     progress.py     the leader's view of one peer: probe, replicate, snapshot

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from math import inf
 
-from etcray.raft import preferred, quorum, transfer
+from etcray.raft import own_disk, preferred, quorum, transfer
 from etcray.raft.config import IDLE_ELECTION_TIMEOUTS, IDLE_HEARTBEATS_PER_ELECTION_TIMEOUT
 from etcray.raft.errors import DropReason, ProposalDroppedError
 from etcray.raft.messages import AppendRequest, AppendResponse
@@ -44,7 +44,7 @@ def propose(state: State, leading: Leadership, data: bytes, kind: EntryKind) -> 
             "the limit",
         )
     index = _append(state, data, kind)
-    leading.uncommitted.append((index, size))
+    leading.uncommitted.append((index, size, state.now))
     leading.uncommitted_bytes += size
     leading.active_at = state.now
     leading.flush_due = True
@@ -228,11 +228,14 @@ def maybe_commit(state: State, leading: Leadership) -> None:
     index = state.reached_with_own(matches, state.log.stable_index)
     if index <= state.commit or index < leading.first_index:
         return
+    uncommitted = leading.uncommitted
+    is_first = state.commit < leading.first_index
+    leading.commit_s = state.now - (leading.elected_at if is_first else uncommitted[0][2])
     state.commit_to(Index(index))
+    own_disk.watch(state, leading)
     for progress in leading.progress.values():
         if progress.wants_commit and progress.state is ProgressState.REPLICATE:
             progress.commit_due_at = min(progress.commit_due_at, state.now + state.config.commit_delay_s)
-    uncommitted = leading.uncommitted
     while uncommitted and uncommitted[0][0] <= index:
         leading.uncommitted_bytes -= uncommitted.popleft()[1]
     if leading.reads.begin_held(state.commit) or not leading.voter_progress:
@@ -285,6 +288,9 @@ def tick(state: State, leading: Leadership) -> None:
         )
         state.become_follower(state.term, NOBODY)
         return
+    if state.now >= leading.disk_deadline:
+        own_disk.step_down(state, leading)
+        return
     if transfer.is_over(state, leading):
         return
     for peer, progress in leading.progress.items():
@@ -302,9 +308,9 @@ def tick(state: State, leading: Leadership) -> None:
 
 
 def next_deadline(state: State, leading: Leadership) -> float:
-    """When the next heartbeat, commit index, delayed append, quorum check or transfer timeout is due;
-    infinite without peers."""
-    deadline = inf
+    """When the next heartbeat, commit index, delayed append, check of the quorum or the disk, or transfer
+    timeout is due; infinite without peers."""
+    deadline = leading.disk_deadline
     for progress in leading.progress.values():
         deadline = min(deadline, _heartbeat_at(state, leading, progress), progress.commit_due_at)
     if state.config.append_delay_s:

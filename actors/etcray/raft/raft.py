@@ -6,7 +6,7 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from etcray.raft import election, follower, leader, membership, preferred, transfer
+from etcray.raft import election, follower, leader, membership, own_disk, preferred, transfer
 from etcray.raft.config import RaftConfig
 from etcray.raft.errors import DropReason, NotLeaderError, ProposalDroppedError
 from etcray.raft.log import LogReader
@@ -249,6 +249,7 @@ class Raft:
             return
         if state.leading is not None:
             leader.maybe_commit(state, state.leading)
+            own_disk.watch(state, state.leading)
 
     def membership_applied(self, index: Index, membership_now: Membership, now: float) -> None:
         """Report the membership after applying the MEMBERSHIP entry `index`; it is unchanged if the state

@@ -49,9 +49,15 @@ class Leadership:
         self.first_index = Index(last_index + 1)
         """The no-op that opened the term: this and every later entry is of the leader's term."""
         self.reads = ReadRounds()
-        self.uncommitted: deque[tuple[Index, int]] = deque()
-        """The index and size of this leader's uncommitted proposals."""
+        self.uncommitted: deque[tuple[Index, int, float]] = deque()
+        """The index, size and time of this leader's uncommitted proposals."""
         self.uncommitted_bytes = 0
+        self.elected_at = now
+        self.commit_s = 0.0
+        """How long the oldest entry of the last commit had waited for it."""
+        self.awaited_index = Index(0)
+        self.disk_deadline = inf
+        """A committed entry, and when it has to be durable here: see own_disk.py."""
         self.transfer: Transfer | None = None
         """While it is set, proposals are dropped."""
         self.removed_at = Index(0)

@@ -75,6 +75,7 @@ class LogWriter:
         """The one thread that takes jobs and writes holds this lock."""
         self._last_seconds = 0.0
         """The duration of the last write."""
+        self._writing_since: float | None = None
         self.writes: Final = disk_histogram()
         """The durations of the writes, including their syncs."""
         self.written_bytes = 0
@@ -85,6 +86,12 @@ class LogWriter:
         self._closing = False
         self._runner = threading.Thread(target=self._run, name="log-writer", daemon=True)
         self._runner.start()
+
+    @property
+    def writing_seconds(self) -> float:
+        """How long the current write has taken so far; 0 if there is none. Any thread may ask."""
+        since = self._writing_since
+        return 0.0 if since is None else time.monotonic() - since
 
     def submit(self, record: Record, on_durable: Callable[[], None]) -> None:
         """Queue a record. It waits for the next `write` or `wake`."""
@@ -145,8 +152,9 @@ class LogWriter:
         try:
             jobs = [] if self._has_failed else self._gather()
             if jobs:
-                begun = time.monotonic()
+                self._writing_since = begun = time.monotonic()
                 self._store(jobs)
+                self._writing_since = None
                 seconds = time.monotonic() - begun
                 self._last_seconds = seconds
                 self.writes.note(seconds)
