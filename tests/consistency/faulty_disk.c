@@ -94,3 +94,7 @@ WRITE(pwrite64, off64_t)
 
 WRITE_PARTS(pwritev2, off_t)
 WRITE_PARTS(pwritev64v2, off64_t)
+
+/* What a Python that was built for an older C library calls. */
+ssize_t pwritev(int fd, const struct iovec *parts, int count, off_t at) { return pwritev2(fd, parts, count, at, 0); }
+ssize_t pwritev64(int fd, const struct iovec *parts, int count, off64_t at) { return pwritev64v2(fd, parts, count, at, 0); }

@@ -117,4 +117,6 @@ def _judge_refusal(message: str, directory: Path) -> str:
     """A refusal says where, what and what to do; in the report its numbers do not matter."""
     if str(directory) not in message:
         raise Broken(f"a refusal that does not say where: {message}")
+    if f"{directory}/log" in message:  # this also fails if the recorder misses the log's writes
+        raise Broken(f"the log must open after any power loss: {message}")
     return "refused: " + re.sub(r"\d+", "#", message.replace(str(directory), "DIRECTORY"))

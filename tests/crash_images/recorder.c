@@ -215,6 +215,10 @@ static void wrote_parts(int fd, const struct iovec *parts, int count, int64_t of
 PWRITEV2(pwritev2, off_t)
 PWRITEV2(pwritev64v2, off64_t)
 
+/* What a Python that was built for an older C library calls. */
+ssize_t pwritev(int fd, const struct iovec *parts, int count, off_t at) { return pwritev2(fd, parts, count, at, 0); }
+ssize_t pwritev64(int fd, const struct iovec *parts, int count, off64_t at) { return pwritev64v2(fd, parts, count, at, 0); }
+
 #define FTRUNCATE(name, length_type) \
     int name(int fd, length_type length) { \
         REAL(int, name, int, length_type); \

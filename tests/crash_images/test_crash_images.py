@@ -22,4 +22,4 @@ def test_no_acknowledged_write_is_lost_on_any_image(tmp_path: Path, is_long: boo
     assert not result.broken, "\n".join(result.broken)
     assert sum(result.checked.values()) >= images * 2 // 3
     assert result.checked.keys() >= {"everything", "only what was synced", "one write lost", "torn", "zeros"}
-    assert result.started > 0
+    assert result.started > 3 * result.refused.total(), result.refused
