@@ -252,6 +252,11 @@ def test_a_filter_that_can_match_nothing_fails(run, options, message):
 
 
 @pytest.mark.slow
+def test_a_mistyped_kind_of_an_object_gets_the_nearest(run):
+    assert "no kind 'deploymnet'; the nearest: Deployment" in run("log", "deploymnet/web").output
+
+
+@pytest.mark.slow
 def test_an_output_has_one_time_zone(run):
     output = run("log", "deployment/web", "--since=2026-03-02 12:11Z", zone="Asia/Kolkata").output
     assert (output.count("2026-03-02"), output.count("+05:30")) == (4, 4)

@@ -27,7 +27,7 @@ GROUPS: Final = {
     },
     "History": {
         "sql": "Query the history in SQL.",
-        "log": "Show the changes of a key.",
+        "log": "Show what changed, when, and who changed it.",
         "diff": "Show the differences between two revisions.",
         "history": "Inspect, export, prune or erase it; restore a value.",
     },

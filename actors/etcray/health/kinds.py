@@ -311,7 +311,7 @@ SETTINGS_NOT_APPLIED: Final = Kind(
     "SettingsNotApplied",
     WARNING,
     "an actor has not applied the stored settings",
-    "`etcray restart` applies them",
+    "If this lasts, `etcray restart` applies them",
     (),
     30,
 )

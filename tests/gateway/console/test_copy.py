@@ -57,6 +57,7 @@ def test_filters_are_in_a_link_that_shows_the_same_changes(page: Page) -> None:
     page.wait_for_text("1 change, oldest first. Not shown: 2 changes whose manager is unknown")
     page.click("input[name=status]")
     page.wait_for_text("2 changes,")
+    page.wait_for_text("web revision 8")
     shown = rows_of(page)
     assert shown[0] == "changed Deployment shop/web kube-controller-manager status.readyReplicas: 2 → 0"
     page.run("navigator.clipboard.writeText = async (text) => { window.link = text; }; 0")

@@ -31,11 +31,11 @@ def revisions(cluster: ServedCluster) -> Iterator[list[int]]:
 
 
 def rows_of(page: Page) -> list[str]:
-    """The changes, without their times."""
+    """The changes, without their times and revisions."""
     texts = page.run(
         "[...document.querySelectorAll('.changes tbody:not([hidden])')].map((it) => it.innerText)"
     )
-    return [re.sub(r"^[\d: -]+", "", " ".join(text.split())) for text in texts]
+    return [re.sub(r"^[\d: -]+| revision \d+", "", " ".join(text.split())) for text in texts]
 
 
 def test_the_tree_is_shown_as_it_was(page: Page, revisions: list[int]) -> None:

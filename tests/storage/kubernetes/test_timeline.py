@@ -137,6 +137,11 @@ def test_the_view_names_the_writers_and_a_limit_only_cuts_it(generated):
         assert rows_of(ask(store, sql)) == ordered[2:11], sql
 
 
+def test_a_short_name_also_counts_the_custom_kind_of_the_same_name(generated):
+    short, full = (searched(generated[1], {"kinds": name})[1]["other_group"] for name in ("ev", "Event"))
+    assert short == full > 0
+
+
 def test_a_growing_tail_is_searched_like_a_new_one(tmp_path):
     for seed in (1, 2):
         model, changes = generate(Random(seed), 60)

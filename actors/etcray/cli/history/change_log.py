@@ -82,16 +82,19 @@ class _Timeline:
 
 
 def is_object_name(text: str, at: ClientOptions, stale: bool) -> bool:
-    """Whether it is `KIND/NAME` of a kind that the history has. A key with that name has precedence."""
+    """Whether it is `KIND/NAME` of a kind that the history has. A key with that name has precedence. If it
+    is neither, this prints the nearest kinds."""
     if not _OBJECT_NAME.fullmatch(text):
         return False
-    query = "FROM change_log(0, 0, kinds := ?) WHERE entry IN ('unknown', 'warning')"
+    query = "SELECT note FROM change_log(0, 0, kinds := ?) WHERE entry IN ('unknown', 'warning')"
     with at.client() as client:
         options = QueryOptions(stale, ROWS_MAX, client.timeout)
-        return not (
-            _has_key(client, text, False, options)
-            or ask(client, query, [text.partition("/")[0]], options).fetchall()
-        )
+        if _has_key(client, text, False, options):
+            return False
+        notes = ask(client, query, [text.partition("/")[0]], options).fetchall()
+    for (note,) in notes:
+        say(f"Warning: {text!r} is no key, and {note}", sys.stderr)
+    return not notes
 
 
 def _has_key(client: Client, key: str, prefix: bool, options: QueryOptions) -> bool:
@@ -139,6 +142,8 @@ def log(
         sys.stdout.flush()
         for line in _summary(found, *span):
             say(line, sys.stderr)
+        if filters.managers and found.counts.keys() & CATEGORIES:
+            say("the counts that name --show include the changes of all managers", sys.stderr)
     for warning in warnings:
         say(f"Warning: {warning}", sys.stderr)
 

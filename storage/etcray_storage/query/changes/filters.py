@@ -87,7 +87,8 @@ class Filters:
             return category if kind.is_built_in and category not in shown else SHOWN
         if any(map(matches, self.kinds.wanted)):
             return SHOWN
-        if any(kind.has_name(text.removesuffix(f"/{name}").lower()) for text in self.kinds.wanted):
+        typed = (text.removesuffix(f"/{name}").lower() for text in self.kinds.wanted)
+        if any(kind.has_name(text) or built_in_names().get(text) == kind.name for text in typed):
             self.namesakes.add(kind.full_name)
             return "other_group"
         return REJECTED

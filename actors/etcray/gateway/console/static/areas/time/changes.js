@@ -204,9 +204,9 @@ function showEntry(row, toggle) {
     element(
       "tr",
       {},
-      element("td", { title: `revision ${count(row.mod_revision)}` }, time(row.committed_at), showLate(row.time_source)),
+      element("td", {}, time(row.committed_at), showLate(row.time_source)),
       element("td", {}, element("span", { class: `change ${row.action}` }, row.action)),
-      element("td", { class: "what" }, what, link),
+      element("td", { class: "what" }, what, link, element("span", { class: "quiet" }, ` revision ${row.mod_revision}`)),
       element("td", {}, row.manager ? filter("manager", row.manager) : row.full_kind && element("span", { class: "quiet" }, "unknown")),
     ),
     details.length > 0 && element("tr", { class: "fields" }, element("td", { colspan: 2 }), element("td", { colspan: 2 }, details)),

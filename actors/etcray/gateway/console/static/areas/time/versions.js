@@ -29,7 +29,7 @@ const FIELDS_MAX = 3;
 export async function showVersions(place, key, address, until, signal) {
   const content = element("div", { class: "content" });
   const now = element("a", { href: addressOf("keys", { key: toParameter(key) }) }, "See it as it is now");
-  const frame = () => fill(place, element("button", { type: "button", class: "back link", onclick: () => go({ key: null, old: null, new: null }) }, "← back to the changes"), element("h2", { class: "mono" }, breakable(nameOf(key))), element("p", {}, now), content);
+  const frame = () => fill(place, element("div", {}, element("button", { type: "button", class: "link", onclick: () => go({ key: null, old: null, new: null }) }, "← back to the changes")), element("h2", { class: "mono" }, breakable(nameOf(key))), element("p", {}, now), content);
   try {
     const [newest] = await revisionsOf(key, until, 1, signal);
     content.dataset.shows = `${newest?.revision} ${address}`;
