@@ -7,18 +7,10 @@ time, and 40 MB. A worker needs neither, so this module hides them.
 
 from __future__ import annotations
 
-import sys
-from importlib.abc import MetaPathFinder
-
-
-class _Hidden(MetaPathFinder):
-    def find_spec(self, name: str, *_: object) -> None:
-        if name in ("numpy", "pandas"):
-            raise ModuleNotFoundError(f"workers do without {name}", name=name)
-
+from etcray_storage.hidden_packages import hide
 
 if __name__ == "__main__":
-    sys.meta_path.insert(0, _Hidden())
+    hide("numpy", "pandas")
     from etcray_storage.query.workers.worker import main
 
     main()

@@ -20,6 +20,7 @@ import traceback
 from collections import deque
 from collections.abc import Mapping
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -105,6 +106,8 @@ class HistoryService:
         """The time from which this copy may make scheduled backups; None while another copy makes them."""
         self._scheduling = threading.Lock()
         self._source: SourceThread | None = None
+        if cluster.source.endpoints:  # now, because an upgrade may replace the files before a takeover
+            import_module("etcray.history.source")
         self._links = MemberLinks()
         self._role = ActiveRole(self._links, is_alone=is_alone)
         self._reads = ClusterReads(self._links, is_copy=bool(cluster.source.endpoints))
