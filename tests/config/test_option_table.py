@@ -26,7 +26,12 @@ from tests.cli.parsing import parse
 from tests.config.test_configuration import options
 
 SAMPLES = {"DURATION": "90s", "FIRST-LAST": "2380-2389", "NAME=VALUE": "append_bytes=9"}
-SAMPLES["[auto|snapshot|skip|watch]"] = "skip"
+SAMPLES["PREFIX=SIZE"] = "/a/=1M"
+SAMPLES |= {
+    metavar: metavar[1:-1].split("|")[-1]
+    for row in OPTIONS.values()
+    if (metavar := row.type.metavar or "").endswith("]")
+}
 STORED = {
     "replicas": "2",
     "replace-after": "90s",

@@ -13,10 +13,8 @@ from etcray.protocol.spec import ClusterSpec, HistorySpec, compose_members, deri
 from etcray.runtime import state_file
 from etcray.support.quantities import (
     OFF,
-    Limit,
     parse_bytes,
     parse_count,
-    parse_limit,
     parse_seconds,
     show_bytes,
     show_seconds,
@@ -48,13 +46,13 @@ def test_amounts_of_bytes_are_read(text: str, count: int) -> None:
     assert parse_bytes(text) == count
 
 
-@pytest.mark.parametrize("text", ["", "5", "-5d", "1.5s", "5y", "d"])
+@pytest.mark.parametrize("text", ["", "5", "-5d", "1.5s", "1 5s", "d"])
 def test_what_is_no_span_of_time_is_refused(text: str) -> None:
     with pytest.raises(OptionsError, match="90d"):
         parse_seconds(text)
 
 
-@pytest.mark.parametrize("text", ["", "-5", "1.5G", "5X", "G"])
+@pytest.mark.parametrize("text", ["", "-5", "1,5G", "5X", "G"])
 def test_what_is_no_amount_of_bytes_is_refused(text: str) -> None:
     with pytest.raises(OptionsError, match="20G"):
         parse_bytes(text)
@@ -100,15 +98,10 @@ def test_retention_stays_in_force_until_it_is_changed_or_switched_off(tmp_path: 
         assert found == wanted, options
 
 
-@pytest.mark.parametrize(("text", "limit"), [(None, None), ("off", OFF), (" OFF", OFF), ("12h", 43_200)])
-def test_a_limit_is_an_amount_or_off_or_stays_as_it_is(text: str | None, limit: Limit) -> None:
-    assert parse_limit(text, parse_seconds) == limit
-
-
 def test_what_is_no_number_is_refused() -> None:
     assert parse_count("1000") == 1_000
     with pytest.raises(OptionsError, match="not a whole number"):
-        parse_count("1e3")
+        parse_count("1.000")
 
 
 def test_amounts_are_shown_as_they_are_written() -> None:

@@ -50,6 +50,8 @@ def chosen(stored: ClientTls | None, options: ClientTlsOptions, directory: Path)
         cert, key = (str(directory / name) for name in MADE)
     elif not before.is_made:
         cert, key = cert or before.cert_file, key or before.key_file
+    if key == OFF and cert:
+        raise OptionsError("a certificate needs its --key-file; --cert-file off turns TLS off")
     if not (cert and key):
         if flags := [flag for flag in _given(options) if flag not in HANDSHAKE_FLAGS]:
             raise OptionsError(f"{', '.join(flags)}: TLS needs --cert-file and --key-file, or --auto-tls")

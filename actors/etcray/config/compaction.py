@@ -47,6 +47,6 @@ def parse_span(text: str) -> int:
         return math.ceil(parse_duration(text + "h" if re.fullmatch(r"[\d.]+", text.strip()) else text))
     except OptionsError as error:
         raise OptionsError(
-            "--auto-compaction-retention must be a number of hours or a duration such as 1h30m, not "
-            f"{text!r}; with --auto-compaction-mode {REVISION} it is a number of revisions"
+            f"--auto-compaction-retention: {error}. A plain number is a number of hours, or of revisions "
+            f"with --auto-compaction-mode {REVISION}"
         ) from error

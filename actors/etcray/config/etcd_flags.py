@@ -5,11 +5,11 @@ A flag is ignored only if clients get the same answers without it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final, NamedTuple
-from urllib.parse import urlsplit
 
 from etcray.errors import OptionsError
+from etcray.support.spellings import parse_names
 
 
 def _names(text: str) -> frozenset[str]:
@@ -102,18 +102,10 @@ def check(name: str, value: str, *, is_placed: bool) -> None:
         raise OptionsError(f"{name}: {BOOTSTRAP_ERROR}")
 
 
-def _listen_of(urls: str) -> str:
+def listen_of(urls: str) -> str:
     """Converts `--listen-client-urls` to `--listen`. http:// is kept only if another URL has https://,
-    because it then selects a port without TLS."""
-    found = [urlsplit(url.strip()) for url in urls.split(",")]
-    for url in found:
-        if url.scheme not in ("http", "https") or not url.netloc:
-            raise OptionsError(
-                f"listen-client-urls must be http://HOST:PORT or https://HOST:PORT, not {url.geturl()!r}"
-            )
-    has_tls = any(url.scheme == "https" for url in found)
-    return ",".join(f"{url.scheme}://{url.netloc}" if has_tls else url.netloc for url in found)
-
-
-CONVERTED: Final[Mapping[str, Callable[[str], str]]] = {"listen-client-urls": _listen_of}
-"""Converters for etcd flags whose etcray option has another name and syntax. They raise OptionsError."""
+    because it then selects a port without TLS. Raises OptionsError."""
+    found = [url.removesuffix("/") for url in parse_names(urls).lower().split(",")]
+    if not all(url.startswith(("http://", "https://")) for url in found):
+        raise OptionsError(f"listen-client-urls must be http://HOST:PORT or https://HOST:PORT, not {urls!r}")
+    return ",".join(url if "https://" in urls.lower() else url.removeprefix("http://") for url in found)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from etcray.config.option_table import BackupOptions, LaunchOptions
+from etcray.config.option_table import OPTIONS, BackupOptions, LaunchOptions
 from etcray.config.option_types import PREFIXES
 from etcray.errors import OptionsError
 from etcray.protocol.spec import HISTORY_NAME, BackupPlan, ClusterSpec, stored_history
@@ -38,8 +39,11 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
             raise OptionsError(f"--{name} cannot be used with --no-history")
     if options.history_replicas is not None and not has_history:
         raise OptionsError("--history-replicas cannot be used with --no-history")
-    _check_audit(options, has_history)
-    if PREFIXES.merge((), options.history_redact) and not has_history:
+    if isinstance(options.audit, int) and options.audit < AUDIT_BYTES_MIN:
+        raise OptionsError(f"--audit must be at least {show_bytes(AUDIT_BYTES_MIN)}, or {OFF}")
+    if isinstance(options.audit, int) and not has_history:
+        raise OptionsError("--audit cannot be used with --no-history: the history stores the audit log")
+    if PREFIXES.merge((), OPTIONS["history-redact"].read(options.history_redact)) and not has_history:
         raise OptionsError("--history-redact cannot be used with --no-history")
     every_seconds = options.backups.every_seconds
     if every_seconds is not None and every_seconds < EVERY_SECONDS_MIN:
@@ -55,11 +59,11 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
         )
 
 
-def _check_audit(options: LaunchOptions, has_history: bool) -> None:
-    if isinstance(options.audit, int) and options.audit < AUDIT_BYTES_MIN:
-        raise OptionsError(f"--audit must be at least {show_bytes(AUDIT_BYTES_MIN)}, or {OFF}")
-    if isinstance(options.audit, int) and not has_history:
-        raise OptionsError("--audit cannot be used with --no-history: the history stores the audit log")
+def notes(spec: ClusterSpec) -> Iterator[str]:
+    """Warns of prefixes that earlier releases accepted, and that probably leave secrets in the history."""
+    for prefix in (*stored_history(spec).redact, *spec.source.drop_values):
+        if (shown := PREFIXES.show([prefix])) != prefix:
+            yield f"warning: the prefix '{shown}' hides only values of keys that begin with {prefix!r}"
 
 
 def with_history(spec: ClusterSpec, backups: BackupOptions, directory: Path) -> ClusterSpec:
@@ -79,12 +83,8 @@ def _plan(chosen: BackupOptions, stored: BackupPlan | None) -> BackupPlan | None
         raise OptionsError("--backup-continuous, --backup-every and --backup-keep need --backup-dir")
     return with_fields(
         stored or BackupPlan(directory="", every_seconds=EVERY_SECONDS, keep=KEEP),
-        directory=_absolute(chosen.directory) if chosen.directory else None,
+        directory=persistent_location(chosen.directory) if chosen.directory else None,
         every_seconds=chosen.every_seconds,
         keep=chosen.keep,
         is_continuous=chosen.is_continuous,
     )
-
-
-def _absolute(path: str) -> str:
-    return persistent_location(path)

@@ -19,7 +19,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from etcray.config import option_types as types
-from etcray.config.option_types import AUTO, SWITCH, Option, integer, option, text
+from etcray.config.option_types import AUTO, SWITCH, Option, choice, integer, option, text
 from etcray.protocol.spec import (
     DEFAULT_TIMING,
     HISTORY_REPLICAS_MAX,
@@ -41,8 +41,8 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 
 NODES_DEFAULT: Final = 3
-_FILE: Final = text("FILE")
-_TLS_VERSION: Final = text("[TLS1.2|TLS1.3]")
+_FILE: Final = text("FILE", off=OFF)
+_TLS_VERSION: Final = choice(("TLS1.2", "TLS1.3"), OFF)
 
 
 def _etcds(type: types.Type, help: str, default: object = "", **columns: Any) -> Any:
@@ -100,14 +100,14 @@ class ClientTlsOptions:
         SWITCH, "Require client certificates. Without --trusted-ca-file, the system's CAs are trusted."
     )
     client_cert_allowed_hostname: str | Sequence[str] | None = _etcds(
-        text("HOST,..."), "Accept only client certificates for one of these host names."
+        text("HOST,...", off=OFF), "Accept only client certificates for one of these host names."
     )
     client_crl_file: str | None = _etcds(_FILE, "Revocation list for client certificates.")
     auto_tls: bool | None = _etcds(SWITCH, "Serve TLS with a generated certificate per machine.")
     tls_min_version: str | None = _etcds(_TLS_VERSION, "Minimum TLS version.", "TLS1.2")
     tls_max_version: str | None = _etcds(_TLS_VERSION, "Maximum TLS version.")
     cipher_suites: str | Sequence[str] | None = _etcds(
-        text("NAME,..."), "TLS 1.2 cipher suites, by etcd's names."
+        text("NAME,...", off=OFF), "TLS 1.2 cipher suites, by etcd's names."
     )
     client_cert_file: str | None = _etcds(
         _FILE, "The certificate that Cluster.client() presents, if not --cert-file."
@@ -128,7 +128,7 @@ class ClientAuthOptions:
         setting="client_auth.token",
     )
     auth_token_ttl: int | None = _etcds(
-        integer("SECONDS"),
+        types.WHOLE_SECONDS,
         "A simple token expires after this long unused.",
         setting="client_auth.token_ttl_seconds",
     )
@@ -163,7 +163,7 @@ class LaunchOptions:
     """The options of one launch."""
 
     # --- the cluster ---
-    name: str = option(text("NAME"), "Name of the cluster.", unset="default", etcd=True)
+    name: str = option(types.Type("NAME", str.strip), "Name of the cluster.", unset="default", etcd=True)
     data_dir: str = option(
         text("DIR"),
         "Data directory; each cluster has a subdirectory in it.",
@@ -181,7 +181,7 @@ class LaunchOptions:
         "Ray job the default is auto.",
     )
     runtime_env: str | Mapping[str, Any] | None = option(
-        types.Type("[auto|ship|pip|off]|JSON|FILE", str, python=(Mapping,)),
+        types.Type("[auto|ship|pip|off]|JSON|FILE", str.strip, python=(Mapping,), off=OFF),
         "How etcray gets to the nodes of a joined Ray cluster. auto: ship it if a node lacks it. ship: "
         "always. pip: also install its dependencies. off: never. Or a Ray runtime environment, as JSON or a "
         "YAML file.",
@@ -200,7 +200,7 @@ class LaunchOptions:
         setting="replicas",
     )
     replace_after: float | None = option(
-        types.SECONDS,
+        types.SECONDS_OR_NEVER,
         "Replace a member whose directory has been missing this long; 0 also disables moving members.",
         setting="replace_after_seconds",
     )
@@ -244,13 +244,13 @@ class LaunchOptions:
         setting="client_api.gateways",
     )
     gateway_idle_timeout: float | str | None = option(
-        dataclasses.replace(types.SECONDS, reset=AUTO),
+        dataclasses.replace(types.SECONDS_OR_NEVER, reset=AUTO),
         "In a joined Ray cluster, stop the gateway of a machine that has had no member, client or other work "
         "for this long, so that it can be scaled away; 0: never. auto: 30s if Ray has an autoscaler, else 0.",
         setting="client_api.gateway_idle_seconds",
     )
     advertise_client_urls: str | Sequence[str] | None = _etcds(
-        text("URL,...", AUTO),
+        text("URL,...", AUTO, off=AUTO),
         "Client URLs to advertise, one per gateway. auto: the addresses of the gateways.",
         setting="client_api.advertise_client_urls",
     )
@@ -303,19 +303,19 @@ class LaunchOptions:
         setting="transport_ports",
     )
     durability: str | None = option(
-        text("[synced|written]"),
+        choice(("synced", "written")),
         "synced: a write is acknowledged once a majority has it on disk. written: once it is in their page "
         "cache, so a power loss can lose it.",
         "synced",
         stored=True,
     )
     heartbeat_interval: int | None = _etcds(
-        integer("MILLISECONDS"),
+        types.MILLISECONDS,
         "Interval of the leader's heartbeats. Raise it if members are far apart.",
         DEFAULT_TIMING.heartbeat_ms,
     )
     election_timeout: int | None = _etcds(
-        integer("MILLISECONDS"),
+        types.MILLISECONDS,
         "How long followers wait for the leader before an election; at least five heartbeat intervals.",
         DEFAULT_TIMING.election_ms,
     )
@@ -334,7 +334,7 @@ class LaunchOptions:
         within=(1, versions.NEWEST),
     )
     gateways_in: str | None = option(
-        text("[actors|members]"), "Ignored: gateways are always actors of their own.", hidden=True
+        choice(("actors", "members")), "Ignored: gateways are always actors of their own.", hidden=True
     )
 
     # --- quotas and compaction ---
@@ -358,13 +358,13 @@ class LaunchOptions:
         changeable=True,
     )
     auto_compaction_mode: str | None = _etcds(
-        text("[periodic|revision]"),
+        choice(("periodic", "revision")),
         "Whether --auto-compaction-retention is a duration or a number of revisions.",
         "periodic",
         changeable=True,
     )
     auto_compaction_retention: str | None = _etcds(
-        text("RETENTION"),
+        text("RETENTION", off="0"),
         "What automatic compaction keeps: a duration (1h30m, or a number of hours) or a number of revisions; "
         "0 disables it. Compacted revisions remain in SQL.",
         "0",
@@ -465,12 +465,12 @@ class LaunchOptions:
         unset=False,
     )
     from_snapshot: str | None = option(
-        _FILE,
+        text("FILE"),
         "Restore a new cluster from a file of `etcdctl snapshot save` (plain, gzip or zip), or from a "
         "stopped etcd's member/snap/db.",
     )
     from_backup: BackupMoment | str | None = option(
-        types.Type("DIR", str, python=(tuple,)),
+        text("DIR", python=(tuple,)),
         "Restore a new cluster from the newest backup in a directory or at a URL of `etcray backup`.",
     )
     at: str | datetime | None = option(
@@ -578,7 +578,8 @@ def options_from(keywords: Mapping[str, Any], *, is_command: bool = False) -> La
     None counts as omitted. Raises OptionsError, or TypeError for an unknown name."""
     groups = {name: keywords[name] for name in _GROUPS if keywords.get(name) is not None}
     options = LaunchOptions(**groups, is_command=is_command)
-    for keyword, value in keywords.items():
+    grouped = [(row.keyword, value_of(options, row)) for row in OPTIONS.values() if row.path[0] in groups]
+    for keyword, value in (*grouped, *keywords.items()):
         if (row := _KEYWORDS.get(keyword)) is None and keyword not in _GROUPS:
             advice = "".join(f": did you mean {near}?" for near in get_close_matches(keyword, _KEYWORDS, 1))
             raise TypeError(f"unknown option {keyword!r}{advice}")

@@ -1,17 +1,22 @@
-"""The building blocks of `option_table`: types, which parse, merge and print values, and `Option` rows."""
+"""The building blocks of `option_table`: types, which parse, merge and print values, and `Option` rows.
+
+Every source gives its values to `Type.read`, which also accepts its own results. Stored values are not read.
+"""
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from etcray.config.tuning_options import parse_numbers
 from etcray.errors import OptionsError
 from etcray.protocol.spec import DEFAULT_UPKEEP, CatchUp, Transport
+from etcray.support import spellings
 from etcray.support.quantities import (
+    NUMBER_MAX,
     OFF,
     parse_bytes,
     parse_count,
@@ -21,6 +26,7 @@ from etcray.support.quantities import (
     show_duration,
     show_seconds,
 )
+from etcray.support.spellings import OFF_WORDS, parse_prefix, show_prefix, split_items
 from etcray_storage.limits import MIB
 
 AUTO: Final = "auto"
@@ -34,7 +40,6 @@ PREFIX_QUOTAS_MAX: Final = 32
 """The number of prefix quotas is limited because each put is checked against all of them."""
 REDACTED_PREFIXES_MAX: Final = 64
 
-_TRANSPORT_ALIASES: Final = {"calls": "ray", "streams": "direct"}
 _BOOLEANS: Final = dict.fromkeys(("true", "t", "yes", "on", "1"), True) | dict.fromkeys(
     ("false", "f", "no", "off", "0"), False
 )
@@ -55,15 +60,35 @@ class Type:
     is_repeated: bool = False
     merge: Callable[[Any, Any], Any] = lambda stored, given: given
     """Computes the value to store from the stored and the given one. Raises OptionsError."""
+    off: str = ""
+    """The text that `off` and `false` stand for, if `reset` is not `off` itself."""
+    separator: str = ""
+    """Joins the items of a list. Without one, lists are refused."""
+    has_pairs: bool = False
+    """A mapping stands for items of the form KEY=VALUE."""
+    is_free_text: bool = False
+    """`parse` would take a word such as `true` or `none` for a name, so those are refused."""
+
+    def text(self, value: object) -> str:
+        """Raises OptionsError."""
+        return spellings.as_text(value, "," if self.is_repeated else self.separator, has_pairs=self.has_pairs)
 
     def read(self, value: object) -> Any:
         """Raises OptionsError."""
+        if type(value) is int and abs(value) > NUMBER_MAX and self is not CLUSTER_ID:
+            raise OptionsError(f"must be at most {NUMBER_MAX}")
         if isinstance(value, self.python) and (bool in self.python or not isinstance(value, bool)):
             return value
+        text = f"{value:x}" if type(value) is int and self is CLUSTER_ID else self.text(value)
+        word, off = text.strip().lower(), OFF if self.reset == OFF else self.off
+        if off and word in OFF_WORDS:
+            text = word = off
+        elif word in spellings.SWITCH_WORDS and (off or self.is_free_text):
+            other = f", or {off or self.reset}" if off or self.reset else ", or left out"
+            raise OptionsError(f"must be {self.metavar}{other}, not {text!r}")
         if self.is_repeated:
-            return self.parse(list(map(str, value)) if isinstance(value, list | tuple) else [str(value)])
-        text = ",".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
-        return self.reset if self.reset and text.strip().lower() == self.reset else self.parse(text)
+            return self.parse(split_items(text) if value or text or value == "" else [])
+        return word if word and word in (self.reset, off) and word.isalpha() else self.parse(text)
 
 
 def _boolean(text: str) -> bool:
@@ -72,16 +97,22 @@ def _boolean(text: str) -> bool:
     return value
 
 
-def _integer(text: str) -> int:
-    return -parse_count(text[1:]) if re.fullmatch(r"-\d+", text) else parse_count(text)
+def _signed(parse: Callable[[str], int]) -> Callable[[str], int]:
+    return lambda text: -parse(text.strip()[1:]) if re.fullmatch(r"-\d+", text.strip()) else parse(text)
 
 
-def _quota(text: str) -> int:
-    return int(text) if re.fullmatch(r"-\d+", text) else parse_bytes(text)
+def _time_in(unit: str, per_second: int) -> Type:
+    """A whole number of this unit, as in etcd, or a duration."""
+
+    def parse(text: str) -> int:
+        has_unit = text.strip()[-1:].isalpha()
+        return parse_count(str(round(parse_duration(text) * per_second, 6)) if has_unit else text)
+
+    return Type(unit, _signed(parse), python=(int,))
 
 
 def _ports(text: str) -> tuple[int, int]:
-    found = re.fullmatch(r"(\d+)(?:[-,](\d+))?", text.strip())
+    found = re.fullmatch(r"(\d{1,5})(?:\s*-\s*(\d{1,5}))?", text.strip())
     first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
     if not 0 < first <= last <= 65535:
         raise OptionsError(f"{text!r} is not a range of ports, such as 2380-2389")
@@ -89,7 +120,7 @@ def _ports(text: str) -> tuple[int, int]:
 
 
 def _cluster_id(text: str) -> str:
-    if not re.fullmatch(r"[0-9a-fA-F]{1,16}", text.strip()):
+    if not re.fullmatch(r"(0x)?[0-9a-fA-F]{1,16}", text.strip()):
         raise OptionsError(f"{text!r} is not a cluster ID, which has up to 16 hexadecimal digits")
     return f"{int(text, 16):x}"
 
@@ -103,129 +134,134 @@ def _merge_quota(_stored: int, given: int | str) -> int:
     return given or DEFAULT_UPKEEP.quota_bytes
 
 
-def _prefix_quotas(stored: tuple[tuple[str, int], ...], given: Sequence[str]) -> tuple[tuple[str, int], ...]:
-    """Updates the quotas that are named as PREFIX=SIZE. PREFIX=off removes one, and `off` all."""
-    quotas = dict(stored)
-    for one in given:
-        if one == OFF:
-            quotas.clear()
-            continue
-        prefix, equals, size = one.rpartition("=")
-        if not equals or not prefix:
-            raise OptionsError(f"--quota-prefix must be PREFIX=SIZE, such as /jobs/=500M, not {one!r}")
-        quotas.pop(prefix, None)
-        if size != OFF:
-            quotas[prefix] = parse_bytes(size)
-            if not quotas[prefix]:
-                raise OptionsError(f"--quota-prefix {one} would reject every put: use a size above 0, or off")
-    if len(quotas) > PREFIX_QUOTAS_MAX:
-        raise OptionsError(
-            f"--quota-prefix: at most {PREFIX_QUOTAS_MAX} prefixes may have a quota, not {len(quotas)}"
-        )
-    return tuple(sorted(quotas.items()))
-
-
-def _redacted(stored: tuple[str, ...], given: Sequence[str]) -> tuple[str, ...]:
-    """Adds the given prefixes to the stored ones, so that redacting a new prefix never exposes an old one.
-    Raises OptionsError."""
-    prefixes = set(stored)
-    for word in (word for words in given for word in words.split(",")):
-        if word == OFF:
-            prefixes.clear()
-        elif word.endswith(f"={OFF}"):
-            prefixes.discard(word.removesuffix(f"={OFF}"))
-        elif not word or word != word.encode(errors="replace").decode():
-            raise OptionsError(f"--history-redact needs a prefix in UTF-8, such as /secrets/, not {word!r}")
+def _by_prefix(stored: dict[str, int], given: Iterable[str], *, has_sizes: bool) -> dict[str, int]:
+    """Adds prefixes to the stored ones, so that redacting a new prefix never exposes an old one. PREFIX=off
+    removes one, and `off` all. Raises OptionsError."""
+    for item in (item for text in given for item in split_items(text)):
+        prefix, _, value = map(str.strip, item.rpartition("="))
+        if item.lower() == OFF:
+            stored.clear()
+        elif prefix and value.lower() in OFF_WORDS:
+            stored.pop(parse_prefix(prefix, is_new=False), None)
+        elif not has_sizes:
+            stored[parse_prefix(item)] = 0
+        elif prefix and (size := parse_bytes(value)):
+            stored[parse_prefix(prefix)] = size
         else:
-            prefixes.add(word)
-    if len(prefixes) > REDACTED_PREFIXES_MAX:
-        raise OptionsError(f"--history-redact: at most {REDACTED_PREFIXES_MAX} prefixes, not {len(prefixes)}")
-    return tuple(sorted(prefixes))
+            raise OptionsError(f"must be PREFIX=SIZE above 0, such as /a/=500M,/b/=off, not {item!r}")
+    most, what = (PREFIX_QUOTAS_MAX, "a quota") if has_sizes else (REDACTED_PREFIXES_MAX, "no values")
+    if len(stored) > most:
+        raise OptionsError(f"at most {most} prefixes may have {what}, not {len(stored)}")
+    return dict(sorted(stored.items()))
 
 
-def _dropped(given: Sequence[str]) -> tuple[str, ...]:
-    prefixes = {word for words in given for word in words.split(",")}
-    for word in prefixes:
-        if not word or word != word.encode(errors="replace").decode():
-            raise OptionsError(f"{word!r} is not a prefix in UTF-8, such as /registry/secrets/")
-    if len(prefixes) > REDACTED_PREFIXES_MAX:
-        raise OptionsError(f"at most {REDACTED_PREFIXES_MAX} prefixes, not {len(prefixes)}")
-    return tuple(sorted(prefixes))
+def _prefixes(
+    metavar: str, merge: Callable[[Any, Any], Any], show: Callable[[Any], str], **more: Any
+) -> Type:
+    """The items stay text until they are merged, because they are changes to the stored prefixes."""
+
+    def parse(items: Sequence[str]) -> tuple[str, ...]:
+        merge((), items)
+        return tuple(items)
+
+    return Type(
+        metavar,
+        parse,
+        lambda items: ",".join(map(show, items)),
+        is_repeated=True,
+        merge=merge,
+        off=OFF,
+        **more,
+    )
 
 
-def _with_absolute_paths(setting: str) -> str:
-    """Makes the key paths in `--auth-token` absolute: every machine with a gateway reads the same path."""
+def _absolute(text: str) -> str:
+    return text and os.path.abspath(os.path.expanduser(spellings.parse_path(text)))
+
+
+def _auth_token(stored: str, setting: str) -> str:
+    """Makes the key paths absolute: every machine with a gateway reads the same path."""
     parts = []
-    for part in setting.split(","):
-        name, equals, value = part.partition("=")
-        is_file = name in ("pub-key", "priv-key") and bool(value)
-        parts.append(name + equals + (os.path.abspath(os.path.expanduser(value)) if is_file else value))
-    return ",".join(parts)
+    for part in split_items(setting):
+        name, equals, value = map(str.strip, part.partition("="))
+        if name == "ttl" and "M" in value:  # the gateways would read 6M as minutes
+            parse_duration(value)
+        parts.append(name + equals + (_absolute(value) if name in ("pub-key", "priv-key") else value))
+    return ",".join(parts) or stored
 
 
-def _nodes(_stored: tuple[str, ...], given: str) -> tuple[str, ...]:
-    return tuple(word for word in map(str.strip, given.split(",")) if word and word != ANY_NODE)
+def _unless_empty(stored: str, given: str) -> str:
+    return given or stored
 
 
-def _transport(_stored: Transport, given: str) -> Transport:
-    try:
-        return Transport(_TRANSPORT_ALIASES.get(given, given))
-    except ValueError:
-        raise OptionsError(f"--transport must be ray or direct, not {given!r}") from None
+def choice(words: Iterable[str], off: str = "", **aliases: str) -> Type:
+    """One of these words, in any case. One that can be `off` can also be empty."""
+    known = {word.lower(): word for word in words}
+
+    def parse(text: str) -> str:
+        if (word := (known | aliases).get(text.strip().lower(), "")) or (off and not text):
+            return word
+        raise OptionsError(f"must be {' or '.join(known.values())}, not {text!r}")
+
+    return Type(f"[{'|'.join(known.values())}]", parse, off=off)
 
 
-def _catch_up(text: str) -> CatchUp:
-    try:
-        return CatchUp(text)
-    except ValueError:
-        raise OptionsError(f"{text!r} is not one of {', '.join(CatchUp)}") from None
+def text(metavar: str, reset: str = "", **more: Any) -> Type:
+    """A path if `metavar` is FILE or DIR, a list if it ends with `,...`, and otherwise one name."""
+    is_list, is_path = metavar.endswith(",..."), metavar in ("FILE", "DIR")
+    parse = spellings.parse_names if is_list else spellings.parse_path if is_path else str.strip
+    return Type(metavar, parse, reset=reset, separator="," * is_list, is_free_text=True, **more)
 
 
 def nonempty_text(metavar: str) -> Type:
     """A string type for which an empty string keeps the stored value."""
-    return Type(metavar, str, merge=lambda stored, given: given or stored)
-
-
-def text(metavar: str, reset: str = "") -> Type:
-    return Type(metavar, str, reset=reset)
+    return text(metavar, off=OFF, merge=_unless_empty)
 
 
 def integer(metavar: str = "N", reset: str = "") -> Type:
-    return Type(metavar, _integer, python=(int,), reset=reset)
+    return Type(metavar, _signed(parse_count), python=(int,), reset=reset)
 
 
 SWITCH: Final = Type(None, _boolean, lambda value: str(value).lower(), (bool,))
-PATH: Final = Type("FILE", os.path.abspath, reset=OFF)
+PATH: Final = Type("FILE", _absolute, reset=OFF, merge=_unless_empty)
 SECONDS: Final = Type("DURATION", parse_duration, show_duration)
 """A Go duration, or a number of seconds."""
+SECONDS_OR_NEVER: Final = Type("DURATION", parse_duration, show_duration, off="0")
+WHOLE_SECONDS: Final = _time_in("SECONDS", 1)
+MILLISECONDS: Final = _time_in("MILLISECONDS", 1000)
 INTERVAL: Final = Type("DURATION", parse_seconds, show_seconds, (int,))
-SIZE: Final = Type("BYTES", parse_bytes, show_bytes, (int,))
+SIZE: Final = Type("BYTES", parse_bytes, show_bytes)
 AGE_LIMIT: Final = Type("DURATION", parse_seconds, show_seconds, (int,), OFF)
 COUNT_LIMIT: Final = Type("N", parse_count, str, (int,), OFF)
 SIZE_LIMIT: Final = Type("BYTES", parse_bytes, show_bytes, (int,), OFF)
 QUOTA: Final = Type(
-    "BYTES", _quota, lambda size: show_bytes(size) if size else OFF, (int,), OFF, merge=_merge_quota
+    "BYTES", _signed(parse_bytes), lambda n: show_bytes(n) if n else OFF, (int,), OFF, merge=_merge_quota
 )
-PORTS: Final = Type("FIRST-LAST", _ports, lambda ports: f"{ports[0]}-{ports[1]}", reset=OFF)
-NUMBERS: Final = Type("NAME=VALUE", parse_numbers, python=(Mapping,), is_repeated=True)
-PREFIXES: Final = Type("PREFIX", tuple, ",".join, is_repeated=True, merge=_redacted)
-DROPPED_PREFIXES: Final = Type(
-    "PREFIX", _dropped, ",".join, is_repeated=True, merge=lambda stored, given: given or stored
+PORTS: Final = Type("FIRST-LAST", _ports, lambda ports: f"{ports[0]}-{ports[1]}", reset=OFF, separator="-")
+NUMBERS: Final = Type("NAME=VALUE", parse_numbers, is_repeated=True, has_pairs=True)
+PREFIXES: Final = _prefixes(
+    "PREFIX", lambda old, given: tuple(_by_prefix(dict.fromkeys(old, 0), given, has_sizes=False)), show_prefix
 )
-PREFIX_SIZES: Final = Type(
+DROPPED_PREFIXES: Final = _prefixes(
+    "PREFIX", lambda stored, given: PREFIXES.merge((), given) if given else stored, show_prefix
+)
+PREFIX_SIZES: Final = _prefixes(
     "PREFIX=SIZE",
-    tuple,
-    lambda quotas: ",".join(f"{prefix}={show_bytes(size)}" for prefix, size in quotas),
-    is_repeated=True,
-    merge=_prefix_quotas,
+    lambda stored, given: tuple(_by_prefix(dict(stored), given, has_sizes=True).items()),
+    lambda quota: f"{show_prefix(quota[0])}={show_bytes(quota[1])}",
+    has_pairs=True,
 )
-NODES: Final = Type("NODE,...", str, lambda words: ",".join(words) or ANY_NODE, merge=_nodes)
+NODES: Final = text(
+    "NODE,...",
+    show=lambda words: ",".join(words) or ANY_NODE,
+    merge=lambda _, given: tuple(word for word in given.split(",") if word.lower() not in ("", ANY_NODE)),
+    off=ANY_NODE,
+    has_pairs=True,
+)
 CLUSTER_ID: Final = Type("ID", _cluster_id)
-TRANSPORT: Final = Type("[ray|direct]", str, merge=_transport)
-CATCH_UP: Final = Type(f"[{'|'.join(CatchUp)}]", _catch_up)
-AUTH_TOKEN: Final = Type(
-    "simple|jwt,...", str, merge=lambda stored, given: _with_absolute_paths(given) or stored
-)
+TRANSPORT: Final = choice((Transport.RAY, Transport.DIRECT), calls=Transport.RAY, streams=Transport.DIRECT)
+CATCH_UP: Final = choice(CatchUp)
+AUTH_TOKEN: Final = Type("simple|jwt,...", str, merge=_auth_token, off=OFF, separator=",", has_pairs=True)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -271,7 +307,8 @@ class Option:
             return self.type.read(value)
         except OptionsError as error:
             message = str(error)
-            raise OptionsError(message if message[:2] == "--" else f"--{self.name}: {message}") from error
+            flag = f"--{self.name} " if message.startswith("must ") else f"--{self.name}: "
+            raise OptionsError(message if message[:2] == "--" else flag + message) from error
 
     def check(self, value: Any) -> None:
         """Raises OptionsError if a value is out of range."""

@@ -171,6 +171,7 @@ def notes(spec: ClusterSpec, options: LaunchOptions) -> Iterator[str]:
     """Warnings about options that have no effect, or one that cannot be undone."""
     if spec.upkeep.cluster_version < versions.NEWEST and not spec.upkeep.is_version_held:
         yield raise_warning(spec.upkeep.cluster_version)
+    yield from history_options.notes(spec)
     yield from unused_choices(options.gateways_in, options.tune)
     if options.transport_ports not in (None, OFF) and spec.transport is Transport.RAY:
         yield "warning: --transport-ports has no effect with --transport ray, which uses only Ray's ports"
@@ -231,7 +232,7 @@ def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
             "which --follow would overwrite. Choose another --data-dir or --name"
         )
     if with_settings(stored, options).source.drop_values != stored.source.drop_values:
-        dropped = ", ".join(stored.source.drop_values) or "no values"
+        dropped = OPTIONS["follow-drop-values"].show(stored.source.drop_values) or "no values"
         raise OptionsError(
             f"--follow-drop-values cannot be changed: the cluster {stored.name!r} in "
             f"{persistent_path(options.data_dir)} drops {dropped}, and has stored all others. Choose another "

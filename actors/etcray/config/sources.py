@@ -12,6 +12,7 @@ import os
 import sys
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -23,6 +24,7 @@ from etcray.config.option_table import OPTIONS
 from etcray.config.option_types import SWITCH
 from etcray.errors import OptionsError
 from etcray.support.documents import DocumentError, read_yaml
+from etcray.support.spellings import SWITCH_WORDS
 from etcray.support.terminal import say
 
 CONFIG_FILE: Final = "config-file"
@@ -72,6 +74,9 @@ def _split(args: list[str]) -> tuple[list[str], dict[str, Setting]]:
     own: list[str] = []
     flags: dict[str, Setting] = {}
     rest = iter(args)
+    for flag, word in pairwise(args):
+        if word.lower() in SWITCH_WORDS and (row := OPTIONS.get(flag[2:])) and row.type is SWITCH:
+            raise OptionsError(f"a switch takes its value after an equals sign: write '{flag}={word}'")
     for word in rest:
         flag, equals, value = word.partition("=")
         name = flag.lstrip("-").removeprefix(EXPERIMENTAL)
@@ -83,11 +88,13 @@ def _split(args: list[str]) -> tuple[list[str], dict[str, Setting]]:
             flags[name] = Setting(value if equals else "true", flag)
             continue
         given = value if equals else next(rest, None)
-        if given is None:
+        if given is None or (given.startswith("--") and not equals):  # as after an empty shell variable
             raise OptionsError(f"{flag} needs a value")
         if row is None and name != CONFIG_FILE:
             flags[name] = Setting(given, flag)
         elif given or row is None or not row.etcd:  # etcd's templates leave unused flags empty
+            if row and row.type.separator and any(earlier.startswith(f"--{name}=") for earlier in own):
+                say(f"warning: only the last --{name} counts; separate several items by commas", sys.stderr)
             own.append(f"--{name}={given}")
     return own, flags
 
@@ -122,7 +129,7 @@ def _from_file(path: str) -> dict[str, Setting]:
 def _renamed(source: Mapping[str, Setting]) -> dict[str, Setting]:
     """Replaces etcd's option names with etcray's, and drops empty values. Raises OptionsError."""
     return {
-        ALIASES.get(name, name): Setting(etcd_flags.CONVERTED.get(name, str)(value), origin)
+        ALIASES.get(name, name): Setting(etcd_flags.listen_of(value) if name in ALIASES else value, origin)
         for name, (value, origin) in source.items()
         if value.strip()
     }
@@ -149,13 +156,17 @@ def _parameter(name: str, setting: Setting) -> Any:
     row = OPTIONS[name]
     if row.type is SWITCH:
         return row.read(setting.value)
-    return setting.value.split(",") if row.type.is_repeated else setting.value
+    return [setting.value] if row.type.is_repeated else setting.value
 
 
 def _read_file(path: Path) -> dict[Any, Any]:
     """Reads a configuration file in etcd's format: YAML, with flags as keys. Raises OptionsError."""
     try:
-        content = read_yaml(path.read_text(encoding="utf-8-sig"), as_text=True)
+        content = read_yaml(text := path.expanduser().read_text(encoding="utf-8-sig"), as_text=True)
+        if isinstance(content, dict) and isinstance(environment := content.get("runtime-env"), dict):
+            # Ray wants numbers and booleans with their types, except as the values of variables.
+            variables = {key: value for key, value in environment.items() if key == "env_vars"}
+            content["runtime-env"] = json.dumps(read_yaml(text)["runtime-env"] | variables, default=str)
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8"
         raise OptionsError(f"--{CONFIG_FILE} {path}: {reason}") from error
@@ -174,12 +185,12 @@ def _entries(content: dict[Any, Any], section: str = "") -> Iterator[tuple[str, 
             name = "client-cert-allowed-hostname"
         if name == CLIENT_SECTION and isinstance(value, dict):
             yield from _entries(value, f"{written}.")
-        elif isinstance(value, dict) and name == "runtime-env":
-            yield written, name, json.dumps(value)
-        elif isinstance(value, dict) and name in OPTIONS:
-            yield written, name, ",".join(f"{part}={_as_text(one)}" for part, one in value.items())
         elif value not in (None, "", []):
-            yield written, name, _as_text(value)
+            row = OPTIONS.get(ALIASES.get(name, name))
+            try:
+                yield written, name, row.type.text(value) if row else _as_text(value)
+            except OptionsError as error:
+                raise OptionsError(f"--{CONFIG_FILE}: {written}: {error}") from error
 
 
 def _as_text(value: object) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 
 from etcray.errors import OptionsError
 from etcray.protocol.tuning import KNOBS, Durability, Tuning
-from etcray.support.quantities import with_fields
+from etcray.support.quantities import parse_count, with_fields
 
 GATEWAY_PLACES: Final = ("actors", "members")
 """The values that `--gateways-in` accepts. All of them behave like the first."""
@@ -49,10 +49,10 @@ def parse_numbers(texts: Iterable[str]) -> dict[str, int]:
     """Parse NAME=VALUE texts. Raises OptionsError for another form; `tuned` checks the names and ranges."""
     numbers: dict[str, int] = {}
     for text in texts:
-        name, equals, value = text.partition("=")
+        name, equals, value = map(str.strip, text.partition("="))
         if not equals or not value.isdecimal():
             raise OptionsError(f"--tune must be NAME=VALUE with a whole number, not {text!r}")
         if name in numbers:
             raise OptionsError(f"--tune {name} is given twice")
-        numbers[name] = int(value)
+        numbers[name] = parse_count(value)
     return numbers

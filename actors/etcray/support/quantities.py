@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Callable
 from datetime import datetime
 from fractions import Fraction
 from typing import Any, Final, Literal, TypeVar
@@ -27,7 +27,13 @@ _UNITS: Final = {
     **{unit: Fraction(seconds) for unit, seconds in _SECONDS.items()},
 }
 _NUMBER: Final = r"\d+(?:\.\d*)?|\.\d+"
-_DURATION_LENGTH_MAX: Final = 40
+_UNIT_WORD: Final = re.compile(r"(?<![a-z])(sec|second|min|minute|hr|hour|day|week)s?(?![a-z])")
+_MONTHS_OR_YEARS: Final = re.compile(rf"({_NUMBER})\s*(M|(?i:mos?|months?|y|yrs?|years?))(?![A-Za-z])")
+_WHOLE: Final = r"\d+(?:_\d+)*(?:\.0)?|\d+(?:\.\d+)?e\+?\d\d?"
+"""Helm writes large numbers with an exponent. 1.000 is left out, because it is a thousand in many places."""
+_LENGTH_MAX: Final = 40
+NUMBER_MAX: Final = 2**63 - 1
+_SECONDS_MAX: Final = NUMBER_MAX // 10**6
 _BYTES: Final = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
@@ -55,32 +61,45 @@ def parse_seconds(text: str) -> int:
 
 
 def _duration(text: str) -> Fraction | None:
-    part, text = rf"({_NUMBER})({'|'.join(_UNITS)})", "".join(text.lower().split())
-    if len(text) > _DURATION_LENGTH_MAX or not re.fullmatch(f"(?:{part})+", text):
+    """Raises OptionsError for months and years. M counts as minutes only after hours, as in 1H30M."""
+    if len(text) > _LENGTH_MAX:
         return None
-    return sum((Fraction(count) * _UNITS[unit] for count, unit in re.findall(part, text)), Fraction())
+    if (found := _MONTHS_OR_YEARS.search(text)) and "h" not in text[: found.start()].lower():
+        days = math.ceil(Fraction(found[1]) * (366 if found[2][0] in "yY" else 31))
+        minutes = f" for months, or '{found[1]}m' for minutes" if found[2] == "M" else ""
+        raise OptionsError(
+            f"durations have no months or years: instead of {found[0]!r}, write '{days}d'{minutes}"
+        )
+    part = rf"({_NUMBER})\s*({'|'.join(_UNITS)})\s*"
+    text = _UNIT_WORD.sub(lambda unit: unit[1][0], text.strip().lower())
+    if not re.fullmatch(f"(?:{part})+", text):
+        return None
+    seconds = sum((Fraction(count) * _UNITS[unit] for count, unit in re.findall(part, text)), Fraction())
+    return seconds if seconds <= _SECONDS_MAX else None
 
 
 def parse_bytes(text: str) -> int:
-    """500M, 20G, or a plain number; units are powers of 1024. Raises OptionsError."""
-    found = re.fullmatch(r"(\d+)([kmgt]?)(?:i?b)?", text.strip().lower())
-    if found is None:
+    """500M, 1.5 GB, 8Gi, or a plain number; all units are powers of 1024. Raises OptionsError."""
+    word = text.strip().lower()
+    found = len(word) <= _LENGTH_MAX and re.fullmatch(rf"({_NUMBER})\s*([kmgt])i?b?", word)
+    count = math.ceil(Fraction(found[1]) * _BYTES[found[2]]) if found else _whole(word.removesuffix("b"))
+    if count is None or count > NUMBER_MAX:
         raise OptionsError(f"{text!r} is not a size: use a form such as 500M or 20G, or a number of bytes")
-    return int(found[1]) * _BYTES[found[2]]
+    return count
 
 
 def parse_count(text: str) -> int:
-    """Parse a plain number. Raises OptionsError."""
-    if not text.strip().isdecimal():
+    """1000000, 1_000_000 or 1e6. Raises OptionsError."""
+    if (count := _whole(text)) is None:
         raise OptionsError(f"{text!r} is not a whole number, such as 1000000")
-    return int(text)
+    return count
 
 
-def parse_limit(text: str | None, parse: Callable[[str], int]) -> Limit:
-    """Parse `off` as OFF, and any other text with `parse`. Raises OptionsError."""
-    if text is None:
+def _whole(text: str) -> int | None:
+    if len(text) > _LENGTH_MAX or not re.fullmatch(_WHOLE, text.strip().lower()):
         return None
-    return OFF if text.strip().lower() == OFF else parse(text)
+    number = Fraction(text)
+    return None if number % 1 or number > NUMBER_MAX else int(number)
 
 
 def show_seconds(seconds: int) -> str:

@@ -10,21 +10,20 @@ from etcray.errors import OptionsError
 from etcray.support.quantities import parse_seconds
 
 _TIME_OF_DAY: Final = re.compile(r"\d\d?:\d\d.*")
-_UTC: Final = re.compile(r"\s*(utc|gmt|z)$")
-_AGE: Final = re.compile(r"now\s*-(.*)|(.*) ago|([^-:]*[a-y])")
-_UNIT: Final = re.compile(r"(?<![a-z])(sec|second|min|minute|hr|hour|day|week)s?(?![a-z])")
+_UTC: Final = re.compile(r"\s*(utc|gmt|z)$", re.IGNORECASE)
+_AGE: Final = re.compile(r"now\s*-(.*)|(.*) ago|([^-:]*[a-y])", re.IGNORECASE)
 _DAY: Final = timedelta(days=1)
 
 
 def parse_time(text: str, now: datetime, not_before: datetime | None = None) -> datetime:
     """A date and time, a time of day, an age or `now`, in the local zone. A time without a zone is local. A
     time of day is its first occurrence from `not_before` on, or else its last one. Raises ValueError."""
-    text = _UTC.sub("+00:00", text.strip().lower())
+    text = _UTC.sub("+00:00", text.strip())
     try:
-        if text == "now":
+        if text.lower() == "now":
             return now.astimezone()
         if age := _AGE.fullmatch(text):
-            duration = _UNIT.sub(lambda unit: unit[1][0], "".join(age.groups("")))
+            duration = "".join(age.groups(""))
             return (now.astimezone() - timedelta(seconds=parse_seconds(duration))).astimezone()
         if not _TIME_OF_DAY.fullmatch(text):
             return datetime.fromisoformat(text.upper()).astimezone()

@@ -404,7 +404,7 @@ def test_the_dropped_prefixes_of_a_copy_stay(tmp_path):
     ("keywords", "message"),
     [
         ({"follow_drop_values": "/a/,"}, "--follow-drop-values: '' is not a prefix"),
-        ({"follow_catch_up": "fast"}, "--follow-catch-up: 'fast' is not one of auto, snapshot"),
+        ({"follow_catch_up": "fast"}, "--follow-catch-up must be auto or snapshot or .*, not 'fast'"),
         ({"from_backup": "b", "bump_revision": 5, "mark_compacted": True}, "leave --bump-revision out"),
     ],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterable
 from pathlib import Path
@@ -137,6 +138,10 @@ def parse_settings(words: Iterable[str]) -> LaunchOptions:
             raise OptionsError(f"{urls.shown(name)!r} {problem}. These can be changed: {CHANGEABLE}")
         if not (value := value if equals else next(rest, "")):
             raise OptionsError(f"{name} needs a value")
+        if not equals and value.lstrip("-").partition("=")[0] in OPTIONS and re.search("^--|=", value):
+            raise OptionsError(f"{name} needs a value: write {name}=VALUE")
+        if not row.type.is_repeated and values.get(row.keyword, value) != value:
+            raise OptionsError(f"{name} has two values; keep one")
         values[row.keyword] = [*values.get(row.keyword, ()), value] if row.type.is_repeated else value
     return options_from(values)
 

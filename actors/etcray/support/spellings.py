@@ -1,0 +1,114 @@
+"""Reads the lists, paths and key prefixes that people type. All functions raise OptionsError.
+
+Almost any text is a valid path or prefix, so a mistake would name another one without an error. Text that
+looks like a pattern, a variable or several values is therefore refused, with a spelling for each meaning.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Mapping
+from datetime import timedelta
+from typing import Final
+
+from etcray.errors import OptionsError
+
+OFF_WORDS: Final = ("off", "false", "no")
+"""Tools that read and write YAML 1.1, such as Helm and Ansible, turn `off` into `false`."""
+SWITCH_WORDS: Final = (*OFF_WORDS, "on", "true", "yes", "none", "null", "nil", "never", "enabled", "disabled")
+"""Whoever writes one of these does not mean a file, a host or a prefix of that name."""
+
+_QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d"
+_ESCAPE: Final = re.compile(rb"\\x([0-9a-fA-F]{2})")
+_SWITCH: Final = f"(?i:{'|'.join(SWITCH_WORDS)})"
+_DOUBTFUL_IN_PREFIX: Final = re.compile(
+    rf"[,;|*?\[\]{{}}$\\\uff0c\u2026{_QUOTES}]|^\^|%$|(?<=\.\.)\.$|(?<!\w) | (?!\w)"
+    rf"|^(?={_SWITCH}$).|=(?={_SWITCH}$)"
+)
+_DOUBTFUL_PATHS: Final = {
+    r"^\s|\s$": "begins or ends with white space: remove that",
+    f"^[{_QUOTES}]": "begins with a quote: remove the quotes",
+    r"\$[{(]|^\$\w|/\$[A-Z]": "has a variable, which is not expanded here: write its value",
+    r"(?i)^(s3|gs|gcs|abfss?)(:[^/]|//)": "is not a URL: write one as in s3://BUCKET/PATH",
+}
+
+
+def as_text(value: object, separator: str = "", *, has_pairs: bool = False) -> str:
+    """A value from Python or YAML, as it would be written after a flag. A collection needs a `separator`,
+    and a mapping also `has_pairs`."""
+    if isinstance(value, str | bytes | os.PathLike):
+        return os.fsdecode(value)
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds():f}s"
+    if value is None:
+        raise OptionsError("an item is empty: remove it, or put it in quotes if it begins with #")
+    if isinstance(value, Mapping):
+        for key, item in value.items():
+            if item is None or not (has_pairs or str(item).lower() in OFF_WORDS):
+                text = f"{as_text(key)}:{'' if item is None else ' ...'}"
+                raise OptionsError(f"{text} is read as a mapping: put it in quotes, as in '{text}'")
+        value = [f"{as_text(key)}={as_text(item)}" for key, item in value.items()]
+    if not isinstance(value, Iterable):
+        return str(value)
+    items = [as_text(item, separator, has_pairs=has_pairs) for item in value]
+    if len(items) > 1 and not separator:
+        raise OptionsError(f"give one value, not a list of {len(items)}")
+    return separator.join(items)
+
+
+def split_items(text: str) -> list[str]:
+    """Splits at commas and line ends, and drops the white space around items."""
+    return [item.strip() for item in re.split(r",\s*|\n\s*", text.strip())]
+
+
+def parse_names(text: str) -> str:
+    """Hosts, URLs or other names, separated by commas alone."""
+    given = ",".join(filter(None, split_items(text)))
+    bare = given if re.fullmatch(r"\[[0-9a-fA-F]*:.*", given) else re.sub(r"^\[(.*)\]$", r"\1", given)
+    meant = ",".join(re.findall(rf"[^\s,;{_QUOTES}]+", bare))
+    if meant != given:
+        raise OptionsError(f"separate the items by commas, without quotes or brackets: write '{meant}'")
+    return given
+
+
+def parse_path(text: str) -> str:
+    """A path that exists is always accepted. Errors omit the text, because a URL may have credentials."""
+    for pattern, problem in _DOUBTFUL_PATHS.items():
+        if re.search(pattern, text) and not os.path.exists(text):
+            raise OptionsError(f"the path {problem}. If that is its real name, create it first")
+    return text
+
+
+def show_prefix(prefix: str) -> str:
+    """The spelling that `parse_prefix` reads as exactly this prefix."""
+
+    def escape(text: str) -> str:
+        return "".join(f"\\x{byte:02x}" for byte in text.encode())
+
+    shown = _DOUBTFUL_IN_PREFIX.sub(lambda found: escape(found[0]), prefix)
+    if not prefix.startswith("/"):  # `/my keys/` is one prefix, but `keys tokens` may be two
+        shown = shown.replace(" ", escape(" "))
+    return "".join(letter if letter.isprintable() else escape(letter) for letter in shown)
+
+
+def parse_prefix(text: str, *, is_new: bool = True) -> str:
+    r"""A key prefix, in which \xNN is a byte. One that is not new is taken literally, so that a mistake that
+    was stored can be removed as it was typed."""
+    try:
+        prefix = _ESCAPE.sub(lambda found: bytes([int(found[1], 16)]), text.encode()).decode()
+    except UnicodeError:
+        prefix = ""
+    if not prefix:
+        raise OptionsError(f"{text!r} is not a prefix in UTF-8, such as /secrets/")
+    unescaped = _ESCAPE.sub(b"_", text.encode()).decode()
+    if is_new and show_prefix(unescaped) != unescaped:
+        parts = re.findall(rf"[^\s;|^\[\]\uff0c{_QUOTES}]+", re.sub(r"\s#.*", "", text))
+        parts = [re.sub(r"(\.?\*+|%|\.\.\.)$", "", part) for part in parts]
+        is_clear = parts and all(part.strip("-") and show_prefix(part) == part for part in parts)
+        advice = f"write '{','.join(parts)}'" if is_clear else "give the keys' beginning, such as /secrets/"
+        raise OptionsError(
+            f"prefixes are plain text, separated by commas, so instead of {text!r}, {advice}. If keys do "
+            f"begin with exactly that, write '{show_prefix(prefix)}'"
+        )
+    return prefix
