@@ -36,6 +36,7 @@ Each of these imports only from those below it:
     catalog        the built-in experiments
     experiments    the framework: variables, faults, and how a parameter sweep runs
     systems        etcray and etcd clusters for experiments, behind one interface
+    injection      hung disks, stuck threads and partitions for unmodified processes
     network        an emulated network between the actors: delay, jitter, loss, bandwidth, partitions
     load           the load generator
     processes      CPU time and memory of processes

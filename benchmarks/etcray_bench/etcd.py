@@ -14,7 +14,7 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import ClassVar, Final, Self
@@ -83,8 +83,11 @@ class EtcdCluster:
         binary: Path | None = None,
         process_group: int | None = None,
         options: Mapping[str, str] | None = None,
+        prefix: Sequence[str] = (),
     ) -> None:
-        """The members join `process_group` (default: this process's). `options` are further etcd flags."""
+        """The members join `process_group` (default: this process's). `options` are further etcd flags.
+        `prefix` is a command that executes etcd."""
+        self._prefix = prefix
         self._options = options or {}
         self._process_group = process_group
         self._directory = directory
@@ -134,7 +137,7 @@ class EtcdCluster:
         }
         with log.open("wb") as output:
             return subprocess.Popen(
-                [str(self._binary), *(word for pair in arguments.items() for word in pair)],
+                [*self._prefix, str(self._binary), *(word for pair in arguments.items() for word in pair)],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
@@ -192,6 +195,16 @@ class EtcdCluster:
                 continue
             return
         raise TimeoutError(f"the new etcd member has not caught up; its log is in {self._directory}")
+
+    def add_learner(self) -> None:
+        """Returns when it knows the leader. Raises TimeoutError."""
+        deadline = time.monotonic() + START_SECONDS_MAX
+        client_port, peer_port = free_ports(2)
+        self.endpoints.append(f"127.0.0.1:{client_port}")
+        self._peers.append(f"http://127.0.0.1:{peer_port}")
+        self._change_members(0, "add", {"peerURLs": self._peers[-1:], "isLearner": True}, deadline)
+        self._processes.append(self._start_member(len(self._processes), joins=True))
+        self._await_leader(self.endpoints[-1], deadline)
 
     def _change_members(
         self, asked: int, change: str, request: Mapping[str, object], deadline: float

@@ -6,6 +6,7 @@ because `lab` depends on the reports, and the reports look up an experiment's pl
     performance          the published table: etcray's deployments beside etcd
     loads, keys, geo     one workload, with a varying cluster, load, store size or network
     faults, overload     failover, slow members, and recovery from overload
+    sick                 the matrix of `failover`; sick_rows: its rows; sick_faults: their faults
     start, data_size     start-up time and large stores; probes: their measurements
     footprint            an idle cluster, and the first minutes after a clone
     parts                the cost of an fsync, a log append and an apply

@@ -1,7 +1,9 @@
 """Faults under load: the leader's process is killed, or one member is slow for a while."""
 
+from collections.abc import Collection
 from typing import Final
 
+from etcray_bench.catalog.sick import Matrix
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot
 from etcray_bench.experiments.schedule import kill, slow_disk, slow_peer
@@ -23,7 +25,12 @@ def failed_puts(trial: Trial) -> float:
     return trial.sample.failures
 
 
-FAILOVER = Experiment(
+class _Failover(Experiment):
+    def variant(self, names: Collection[str]) -> Experiment:
+        return Matrix() if "who" in names or "fault" in names else self
+
+
+FAILOVER = _Failover(
     "failover",
     "How long do writes pause after the leader's process is killed with SIGKILL?",
     variables={"system": ["etcray", "etcd"], "writers": 8},

@@ -61,6 +61,7 @@ def run(name: str, texts: Sequence[str], options: RunOptions, address: str) -> N
     experiment = files.load(name) if files.is_file(name) else find(name)
     if experiment.command:
         raise LaboratoryError(f"{name} has a command of its own: etcray experiment {experiment.command}")
+    experiment = experiment.variant([text.partition("=")[0] for text in texts])
     words = ["run", name, *(word for text in texts for word in ("--set", text))]
     request = Request(**asdict(options), address=address, words=words)
     _run_and_print(experiment, parse_settings(experiment, texts), request)

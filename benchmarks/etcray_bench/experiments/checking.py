@@ -96,6 +96,8 @@ def _check_point(experiment: Experiment, point: PointValues, settings: Settings)
     throttling.check(options)
     if settings.address and (limits := table.of_kind(options, table.CPU)):
         raise LaboratoryError(f"{', '.join(limits)} works on this machine only: leave out --address")
+    if settings.address and spec.is_intercepted:
+        raise LaboratoryError("this fault works on this machine only: leave out --address")
     if not settings.address and (places := [name for name in options if name.endswith("_on")]):
         raise LaboratoryError(f"{places[0]} needs the nodes of a Ray cluster: add --address")
     network = experiment.network_at(point)

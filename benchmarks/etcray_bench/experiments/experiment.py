@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import KW_ONLY, dataclass, replace
 from itertools import product
@@ -198,6 +198,10 @@ class Experiment:
             )
 
     # --- points -----------------------------------------------------------------------------------
+
+    def variant(self, names: Collection[str]) -> Experiment:
+        """The experiment that runs, under the same name, if these variables are chosen."""
+        return self
 
     def points(self, chosen: Mapping[str, Sequence[Value]], *, quick: bool) -> list[dict[str, Value]]:
         """All combinations. `chosen` replaces the values of variables, or adds variables."""

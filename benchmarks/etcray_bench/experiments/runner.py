@@ -66,6 +66,7 @@ class Request:
 def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> Run:
     """Sweep over all points, and return the run as it is stored. Raises LaboratoryError before anything
     starts, and KeyboardInterrupt after everything has stopped."""
+    experiment = experiment.variant(chosen)
     checking.check_names(experiment, chosen)
     points = experiment.points(chosen, quick=request.quick)
     settings = _settings_of(experiment, request)

@@ -41,7 +41,7 @@ RESERVED: Final = {
     "tune": f"each tuning parameter is a variable: {', '.join(KNOBS)}",
 }
 """Options that are not variables, and why."""
-INTERNAL: Final = ("can_be_slowed", "purpose")
+INTERNAL: Final = ("can_be_slowed", "is_intercepted", "purpose")
 """`etcray experiment variables` does not list these."""
 
 
@@ -104,11 +104,12 @@ def _table() -> Iterator[tuple[str, Setting]]:
     yield "system", Setting(CLUSTER, _system, ETCRAY)
     yield "members", Setting(CLUSTER, partial(_plain, int), "3")
     yield "gateways", Setting(CLUSTER, partial(_plain, int), "1", False)
-    yield "learners", Setting(CLUSTER, partial(_plain, int), "0", False)
+    yield "learners", Setting(CLUSTER, partial(_plain, int), "0")
     yield "preload_keys", Setting(CLUSTER, partial(_plain, int), "0")
     yield "data_dir", Setting(CLUSTER, str, "that of --data-dir")
     yield "generators_on", Setting(CLUSTER, _listed, "any", False)
     yield "can_be_slowed", Setting(CLUSTER, partial(_plain, bool))
+    yield "is_intercepted", Setting(CLUSTER, partial(_plain, bool))
     yield "purpose", Setting(CLUSTER, str)
     for field in msgspec.structs.fields(Load):
         if field.name not in RESERVED:
@@ -173,6 +174,7 @@ def cluster_conditions(spec: SystemSpec) -> dict[str, Value]:
     """Every option of the cluster. etcd's defaults are those of its version, and are left out."""
     chosen = dict((*spec.tune, *spec.options))
     if spec.system == ETCD:
+        chosen |= {"learners": spec.learners} if spec.learners else {}
         return {"system": ETCD, "members": spec.members, "preload_keys": spec.preload_keys, **chosen}
     own = {name: value for name, value in asdict(spec).items() if name in SETTINGS and value != ""}
     return {name: value for name, value in (_defaults() | own | chosen).items() if name not in INTERNAL}

@@ -49,7 +49,7 @@ def built_in(run: Run) -> Experiment | None:
     if run.plan.question:
         return None
     try:
-        return find(run.experiment)
+        return find(run.experiment).variant(names_of(run))
     except LaboratoryError:
         return None
 

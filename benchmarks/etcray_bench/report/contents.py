@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from etcray_bench.experiments.experiment import shown
-from etcray_bench.report import comparison, conditions, performance, plots, predictions, versus
+from etcray_bench.report import comparison, conditions, failover, performance, plots, predictions, versus
 from etcray_bench.report.cautions import Caution, cautions_of
 from etcray_bench.report.charts import Chart, built_in, charts_of
 from etcray_bench.report.findings import cells_of
@@ -74,6 +74,8 @@ def describe(run: Run) -> RunReport:
         tables = [*versus.tables_of(run), *tables]
     if performance.is_of(run):
         tables = [performance.table(run), *tables]
+    if failover.is_of(run):
+        tables = [failover.table(run), *tables]
     return RunReport(
         id=run.run_id,
         experiment=run.experiment,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from etcray_bench.experiments.experiment import shown
-from etcray_bench.report import performance, predictions
+from etcray_bench.report import failover, performance, predictions
 from etcray_bench.report.cautions import cautions_of
 from etcray_bench.report.charts import charts_of
 from etcray_bench.report.intervals import estimate
@@ -23,6 +23,8 @@ def table_of(run: Run) -> Table:
     """Every measure at every point, with the values that the headlines have."""
     if performance.is_of(run):
         return performance.table(run)
+    if failover.is_of(run):
+        return failover.table(run)
     variables, points = names_of(run), [point for point in in_order(run) if point.samples]
     samples = [sample for point in points for sample in point.samples]
     names = [name for name in (*STANDARD, *figures_of(samples)) if values(samples, name)]

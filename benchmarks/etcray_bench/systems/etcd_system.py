@@ -9,8 +9,9 @@ from signal import Signals
 from etcray.client import Client, EtcrayError
 from etcray.config.option_table import OPTIONS
 from etcray_bench.etcd import EtcdCluster
+from etcray_bench.injection.interceptor import command_prefix
 from etcray_bench.systems.spec import SystemSpec
-from etcray_bench.systems.system import Process, System, SystemFailedError, answers
+from etcray_bench.systems.system import Actor, Process, System, SystemFailedError, answers
 
 
 def flags_of(spec: SystemSpec) -> dict[str, str]:
@@ -37,22 +38,29 @@ class EtcdSystem(System):
         self._guard = subprocess.Popen(
             ["sh", "-c", "read end; kill -KILL 0"], stdin=subprocess.PIPE, process_group=0
         )
+        self.rules = directory / "rules"
         self._cluster = EtcdCluster(
             directory,
             members=spec.members,
             binary=binary,
             process_group=self._guard.pid,
-            options=flags_of(spec),
+            options=flags_of(spec) | ({"--max-learners": str(spec.learners)} if spec.learners > 1 else {}),
+            # Go listens with Multipath TCP, whose sockets take no packet filter.
+            prefix=[*command_prefix(self.rules), "env", "GODEBUG=multipathtcp=0"]
+            if spec.is_intercepted
+            else (),
         )
         self._killed: set[int] = set()
         try:
             self._cluster.start()
+            for _ in range(spec.learners):
+                self._cluster.add_learner()
         except BaseException as error:
             self.stop()
             if isinstance(error, TimeoutError):
                 raise SystemFailedError(str(error)) from error
             raise
-        self.endpoints = tuple(self._cluster.endpoints)
+        self.endpoints = tuple(self._cluster.endpoints[: spec.members])  # a learner refuses most requests
 
     def refresh_roles(self) -> None:
         leader = self._leader()
@@ -61,6 +69,12 @@ class EtcdSystem(System):
             "leader": [processes[leader]],
             "followers": [process for number, process in enumerate(processes) if number != leader],
         }
+
+    def actors(self) -> list[Actor]:
+        roles = ["follower"] * self.spec.members + ["replica"] * self.spec.learners
+        roles[self._leader()] = "leader"
+        found = zip(roles, self._cluster.process_ids, self._cluster.endpoints, strict=True)
+        return [Actor(f"member{number}", *one) for number, one in enumerate(found)]
 
     def _leader(self) -> int:
         """The number of the member that reports itself as the leader."""

@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from etcray_bench import failures
+from etcray_bench.injection.interceptor import command_prefix
 from etcray_bench.load import Load, LoadError, Part, Progress
 from etcray_bench.load.processes import Job, OnEdge, OnProgress
 from etcray_bench.network import Network
@@ -21,7 +22,7 @@ from etcray_bench.results.records import RoleUse
 from etcray_bench.systems.hosted import HostedProcess, packed, unpacked
 from etcray_bench.systems.machines import Reading, read_machine
 from etcray_bench.systems.spec import SystemSpec
-from etcray_bench.systems.system import WORKING_ROLES, Process, System, SystemFailedError
+from etcray_bench.systems.system import WORKING_ROLES, Actor, Process, System, SystemFailedError
 
 START_SECONDS_MAX: Final = 180.0
 """This limits the wait for what a launch does not wait for: the history, and members beyond a quorum."""
@@ -53,8 +54,10 @@ class EtcraySystem(System):
         }
         arguments = [msgspec.json.encode(each).decode() for each in (asdict(spec), where)]
         environment = {"ETCRAY_RUN_DIR": str(directory.absolute() / "run")}
+        self.rules = directory / "rules"
+        prefix = command_prefix(self.rules) if spec.is_intercepted else []
         self._host = HostedProcess(
-            "etcray_bench.systems.host", arguments, environment, directory / "host.log"
+            "etcray_bench.systems.host", arguments, environment, directory / "host.log", prefix=prefix
         )
         try:
             started = self._host.read_response()
@@ -99,6 +102,24 @@ class EtcraySystem(System):
         workers = [one for role in WORKING_ROLES for one in self._roles.get(role, ())]
         found = self.ask("readings", workers=workers, others=self._roles["supervisor"])["readings"]
         return [*(Reading(**one) for one in found), read_machine([os.getpid(), self._host.process.pid], 0)]
+
+    def actors(self) -> list[Actor]:
+        status = self.status()
+        found = [Actor("supervisor", "supervisor", status["supervisor"]["process_id"])]
+        for one in status["members"]:
+            role = "replica" if one["learner"] else "leader" if one["id"] == status["leader"] else "follower"
+            found.append(Actor(one["name"], role, one["process_id"]))
+        for one, endpoint in zip(status["gateways"], self.endpoints, strict=True):
+            found.append(Actor(one["name"], "gateway", one["process_id"], endpoint))
+        found += [Actor(one["name"], "history", one["process_id"]) for one in _histories_in(status)]
+        return [one for one in found if one.process]
+
+    def threads(self) -> list[tuple[int, int, str]]:
+        return [tuple(one) for one in self.ask("threads")["threads"]]
+
+    def conditions(self) -> list[tuple[str, str, str]]:
+        found = self.ask("conditions")["conditions"]
+        return [("no answer", "", "")] if found is None else [tuple(one) for one in found]
 
     def places(self) -> str:
         if not self._address:

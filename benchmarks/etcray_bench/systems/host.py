@@ -35,7 +35,7 @@ from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_connection, ray_runtime
 from etcray.runtime.log_readers import ClusterLogs
 from etcray.supervisor.placement.matching import ANY, pin_of, suited
-from etcray_bench.systems import agents
+from etcray_bench.systems import actors, agents
 from etcray_bench.systems.hosted import answer_lines, own_stdout, packed, send_error, send_response
 from etcray_bench.systems.spec import SystemSpec
 from etcray_bench.systems.system import Process, SystemFailedError
@@ -47,6 +47,7 @@ READY_SECONDS: Final = 120.0
 CALL_SECONDS_MAX: Final = 120.0
 COLLECT_SECONDS_MAX: Final = 600.0
 REMOVE_SECONDS_MAX: Final = 30.0
+LOOK_SECONDS_MAX: Final = 2.0
 POLL_SECONDS: Final = 0.2
 
 
@@ -73,6 +74,15 @@ class Host:
     def do_status(self) -> dict[str, Any]:
         """The cluster's status, and the processes of its own Ray."""
         return {"status": msgspec.to_builtins(self._cluster.status()), "ray": own_ray_processes()}
+
+    def do_conditions(self) -> dict[str, Any]:
+        """The conditions that need attention; None if the supervisor does not answer in time."""
+        status = self._cluster.look(LOOK_SECONDS_MAX)
+        found = status and [(c.name, c.subject, c.message) for c in status.conditions if c.needs_person]
+        return {"conditions": found}
+
+    def do_threads(self) -> dict[str, Any]:
+        return {"threads": actors.threads_of(self._cluster.name)}
 
     def do_events(self) -> dict[str, Any]:
         """The new lines of the event log, from all nodes."""

@@ -24,7 +24,8 @@ from etcray_bench.systems.system import SystemFailedError
 class HostedProcess:
     """Runs `python -m MODULE ARGUMENTS` in its own session, so that Ctrl-C reaches only the parent.
 
-    Its standard error goes to `log_path`. It runs in `directory`, by default the parent's.
+    Its standard error goes to `log_path`. It runs in `directory`, by default the parent's. `prefix` is a
+    command that executes it.
     """
 
     def __init__(
@@ -34,12 +35,13 @@ class HostedProcess:
         environment: Mapping[str, str],
         log_path: Path,
         directory: Path | None = None,
+        prefix: Sequence[str] = (),
     ) -> None:
         self._log_path = log_path
         self._lock = threading.Lock()
         with log_path.open("a") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", module, *arguments],
+                [*prefix, sys.executable, "-m", module, *arguments],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,

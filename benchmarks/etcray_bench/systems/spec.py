@@ -17,7 +17,7 @@ class SystemSpec:
     """Points of a sweep with equal specs share one cluster."""
 
     system: str = ETCRAY
-    """etcray or etcd. etcd takes only `members`, `preload_keys` and the `options` that it has too."""
+    """etcray or etcd. etcd takes only `members`, `learners`, `preload_keys` and its own `options`."""
     members: int = 3
     gateways: int = 1
     learners: int = 0
@@ -34,6 +34,8 @@ class SystemSpec:
     data_dir: str = ""
     """The parent of the cluster's temporary directory; empty: the run's directory."""
     can_be_slowed: bool = False
+    is_intercepted: bool = False
+    """Its processes run under `injection.interceptor`."""
     purpose: str = ""
     """Specs that differ in it get separate clusters, for data that no other point may change."""
     preload_keys: int = 0
@@ -53,9 +55,9 @@ class SystemSpec:
     def name(self) -> str:
         """The system, and what differs from the defaults."""
         parts = [self.system, f"{self.members} member{'s' * (self.members > 1)}"]
+        parts += [f"{self.learners} learners"] if self.learners else []
         if self.system != ETCD:
             parts += [f"{self.gateways} gateways"] if self.gateways > 1 else []
-            parts += [f"{self.learners} learners"] if self.learners else []
             parts += [] if self.history else ["no history"]
             parts += [self.transport] if self.transport != "ray" else []
             parts += [self.durability] if self.durability != "synced" else []

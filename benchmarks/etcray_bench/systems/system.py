@@ -6,6 +6,7 @@ import os
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from signal import Signals
 from typing import Any, Final, NamedTuple, Self
 
@@ -38,8 +39,21 @@ class Process(NamedTuple):
     """The process's Ray node, if it has one."""
 
 
+class Actor(NamedTuple):
+    """A process of a cluster on this machine."""
+
+    name: str
+    role: str
+    """One of leader, follower, replica, gateway, history and supervisor."""
+    process: int
+    endpoint: str = ""
+
+
 class System(ABC):
     """A running cluster. `stop` ends everything that belongs to it, and is called in any case."""
+
+    rules: Path
+    """The directory of its interceptor, if the spec has `is_intercepted`."""
 
     def __init__(self, spec: SystemSpec) -> None:
         self.spec = spec
@@ -101,6 +115,18 @@ class System(ABC):
         """The memory that each role's processes share with no other process. It is known only if they run on
         this machine."""
         return {role: sum(map(private_bytes, processes)) for role, processes in self.processes().items()}
+
+    def actors(self) -> list[Actor]:
+        """The processes with the roles that they have now."""
+        raise SystemFailedError(f"the processes of {self.name} are not known")
+
+    def threads(self) -> list[tuple[int, int, str]]:
+        """See `actors.threads_of`."""
+        raise SystemFailedError(f"the threads of {self.name} have no names")
+
+    def conditions(self) -> list[tuple[str, str, str]]:
+        """The name, subject and message of each warning and critical condition in etcray's status."""
+        return []
 
     def places(self) -> str:
         """What runs on which node, in words; empty if everything is on this machine."""

@@ -6,7 +6,8 @@ Quotas are cgroups, as with `docker run --cpus`, and need root. Pinning needs no
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+import subprocess
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -59,6 +60,19 @@ def limited(processes: Mapping[str, Sequence[int]], variables: Variables) -> Ite
         yield
 
 
+@contextmanager
+def starved(process: int, cores: float) -> Iterator[Callable[[], bool]]:
+    """A fault like those of `injection`: the process shares a quota with a busy loop, so that it has to wait
+    even if it needs little. It has an effect once the kernel has throttled them. Raises LaboratoryError."""
+    with ExitStack() as undo:
+        group = _throttle(process, cores, undo)
+        loop = undo.enter_context(subprocess.Popen(["sh", "-c", "while kill -0 $PPID; do :; done"]))
+        undo.callback(loop.kill)
+        os.setpriority(os.PRIO_PROCESS, loop.pid, 19)  # the process goes first while there is quota left
+        (group / "cgroup.procs").write_text(str(loop.pid))
+        yield lambda: "nr_throttled 0\n" not in (group / "cpu.stat").read_text()
+
+
 def _pin(process: int, cores: set[int]) -> None:
     with suppress(psutil.NoSuchProcess):
         for thread in psutil.Process(process).threads():
@@ -66,7 +80,7 @@ def _pin(process: int, cores: set[int]) -> None:
                 os.sched_setaffinity(thread.id, cores)
 
 
-def _throttle(process: int, cores: float, undo: ExitStack) -> None:
+def _throttle(process: int, cores: float, undo: ExitStack) -> Path:
     period = round(PERIOD_SECONDS * 1e6)
     quota = round(cores * period)
     try:
@@ -84,6 +98,7 @@ def _throttle(process: int, cores: float, undo: ExitStack) -> None:
         (group / "cgroup.procs").write_text(str(process))
     except OSError as error:
         raise LaboratoryError(f"a CPU quota needs root and the cgroup controller cpu: {error}") from error
+    return group
 
 
 def _cgroup_of(process: int) -> tuple[bool, Path]:

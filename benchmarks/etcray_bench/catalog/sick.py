@@ -1,0 +1,166 @@
+"""The failover matrix: one process is half alive for some seconds, while clients use the others."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from threading import Event as Flag
+from time import perf_counter
+from typing import Final
+
+from etcray_bench import failures
+from etcray_bench.catalog import sick_faults
+from etcray_bench.catalog.sick_rows import ALL, FAULTS, WHO, is_row, why_not
+from etcray_bench.errors import LaboratoryError
+from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
+from etcray_bench.load import Load
+from etcray_bench.load.availability import KINDS, LEASE_SECONDS, TICK_SECONDS, Prober, longest_pause
+from etcray_bench.load.loops import run_loop
+from etcray_bench.results.records import HEALED, Event, Sample, Value
+from etcray_bench.results.store import now
+from etcray_bench.systems import machines
+from etcray_bench.systems.spec import ETCD, ETCRAY
+from etcray_bench.systems.system import HEAL_SECONDS_MAX, System
+
+LEASES_PER_ENDPOINT: Final = 3
+LOOK_SECONDS: Final = 0.5
+EFFECT_SECONDS_MAX: Final = 30.0
+STATUS: Final = "status"
+"""The name of an event whose detail is a condition that the status began to show."""
+
+
+class Matrix(Experiment):
+    name = "failover"
+    question = "How long do clients pause while one process is half alive?"
+    caption = "A pause is the longest time without an answer at any one endpoint that is well."
+    variables = (
+        Variable("system", (ETCRAY, ETCD)),
+        Variable("who", (ALL, *WHO), quick=("leader",)),
+        Variable("fault", (ALL, *FAULTS), quick=("hung-writes",)),
+    )
+    workload = None
+    repetitions = 1
+    seconds = 7.0
+    quick_seconds = 3.0
+    lower_is_better = ("lost_leases", "elections")
+    plots = (Plot("bars", x="fault", lines=("system",), y="put_pause_ms", y_label="write pause, ms"),)
+    is_built_in = True
+
+    def points(self, chosen: Mapping[str, Sequence[Value]], *, quick: bool) -> list[dict[str, Value]]:
+        whole = {
+            name: every for name, every in (("who", WHO), ("fault", FAULTS)) if ALL in chosen.get(name, ())
+        }
+        rows = super().points({**chosen, **whole}, quick=quick)
+        reasons = [why_not(str(one["system"]), str(one["who"]), str(one["fault"])) for one in rows]
+        if rows and all(reasons):
+            raise LaboratoryError(f"{rows[0]['fault']} does not apply to the {rows[0]['who']}: {reasons[0]}")
+        return [row for row, reason in zip(rows, reasons, strict=True) if not reason]
+
+    def makes_sense(self, point: PointValues) -> bool:
+        who, fault = str(point["who"]), str(point["fault"])
+        return who in WHO and fault in FAULTS and is_row(who, fault)
+
+    def options_at(self, point: PointValues) -> dict[str, Value]:
+        options: dict[str, Value] = {"is_intercepted": True}
+        if point["system"] == ETCRAY:
+            options |= {"gateways": 2, "cache_bytes": sick_faults.CACHE_BYTES}
+        if point["who"] == "relay":
+            options["relay_above_gateways"] = 0
+        if point["who"] == "replica":
+            options["learners" if point["system"] == ETCD else "replicas"] = 1
+        return options | super().options_at(point)
+
+    def measure(self, system: System, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
+        who, fault, started_at = str(point["who"]), str(point["fault"]), now()
+        if fault == "hung-reads":
+            sick_faults.prepare_reads(system, who)
+        _await(lambda: system.is_whole() and not system.conditions(), "the cluster is not healthy")
+        load = Load(endpoints=system.endpoints)
+        with system.client() as client:
+            leases = {
+                endpoint: [client.lease(LEASE_SECONDS).id for _ in range(LEASES_PER_ENDPOINT)]
+                for endpoint in system.endpoints
+            }
+            with _probing(leases) as probers:
+                sickness = sick_faults.plan(system, who, fault)
+                well = [probers[endpoint] for endpoint in sickness.well]
+                term, before, begun = client.status().raft_term, system.readings(load), perf_counter()
+                tell("the fault is active")
+                events = _suffer(system, sickness, who, fault, settings.seconds)
+                healed, after = perf_counter(), system.readings(load)
+                tell("waiting for the cluster to recover")
+                system.await_whole()
+                _await(lambda: all(one.has_served_since(healed) for one in well), "clients are not served")
+                ended = perf_counter()
+                alive = set(client.leases())
+            figures = {
+                f"{kind}_pause_ms": 1e3 * max(longest_pause(one.served[kind], begun, ended) for one in well)
+                for kind in KINDS
+            }
+            figures["lost_leases"] = sum(lease not in alive for one in sickness.well for lease in leases[one])
+            figures["elections"] = client.status().raft_term - term
+        return Sample(
+            system=system.name,
+            started_at=started_at,
+            seconds=ended - begun,
+            events=tuple(events),
+            figures=figures | machines.conditions(before, after),
+        )
+
+
+def _suffer(
+    system: System, sickness: sick_faults.Sickness, who: str, fault: str, seconds: float
+) -> list[Event]:
+    """Keep the fault for `seconds` from its first effect. Raises LaboratoryError if it has none."""
+    for victim in sickness.victims:
+        failures.expect("died", process=victim.process)  # the supervisor may restart it
+    names = [victim.name for victim in sickness.victims]
+    shown: dict[str, float] = {}
+    with sickness.injection as has_effect:
+        begun = perf_counter()
+        sick_faults.provoke(system, who, fault)
+        _await(has_effect, "the fault has had no effect", EFFECT_SECONDS_MAX)
+        end = perf_counter() + seconds
+        while (left := end - perf_counter()) > 0:
+            time.sleep(min(left, LOOK_SECONDS))
+            for name, subject, message in system.conditions():
+                is_of_other = subject and not any(one in f"{subject} {message}" for one in names)
+                shown.setdefault(f"{name} of another" if is_of_other else name, perf_counter() - begun)
+    return [
+        Event(at_seconds=0.0, name=fault, detail=names[0]),
+        *(Event(at_seconds=at, name=STATUS, detail=name) for name, at in shown.items()),
+        Event(at_seconds=perf_counter() - begun, name=HEALED),
+    ]
+
+
+@contextmanager
+def _probing(leases: Mapping[str, Sequence[int]]) -> Iterator[dict[str, Prober]]:
+    """Run a prober for each endpoint, on another thread. The block begins when all of them are served."""
+    probers, is_over = {endpoint: Prober(endpoint, own) for endpoint, own in leases.items()}, Flag()
+
+    async def run() -> None:
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(prober.run()) for prober in probers.values()]
+            await asyncio.to_thread(is_over.wait)
+            for task in tasks:
+                task.cancel()
+
+    with ThreadPoolExecutor(1, "probers") as thread:
+        running, warm = thread.submit(run_loop, run()), perf_counter() + 3 * TICK_SECONDS
+        try:
+            _await(lambda: all(one.has_served_since(warm) for one in probers.values()), "nothing is served")
+            yield probers
+        finally:
+            is_over.set()
+            running.result()
+
+
+def _await(is_done: Callable[[], bool], problem: str, seconds_max: float = HEAL_SECONDS_MAX) -> None:
+    deadline = perf_counter() + seconds_max
+    while not is_done():
+        if perf_counter() > deadline:
+            raise LaboratoryError(f"{problem} after {seconds_max:.0f} s")
+        time.sleep(TICK_SECONDS)
