@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
+import os
 from pathlib import Path
 
 from typer.testing import CliRunner, Result
@@ -77,3 +80,24 @@ def test_foreign_files_inside_a_members_directory_are_kept_and_named(tmp_path: P
     assert {path.read_text() for path in mine} == {"mine"}
     assert names(member) == ["backups", "log", "tables", "todo"]
     assert names(disk) == ["notes"]
+
+
+def test_deleting_follows_the_rules_of_nfs(tmp_path: Path, monkeypatch) -> None:
+    """An exclusive lock needs write access, and a deleted file fills its folder until it is closed."""
+    flock, rmdir = fcntl.flock, Path.rmdir
+
+    def lock(file, how):
+        if how & fcntl.LOCK_EX and fcntl.fcntl(file, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
+            raise OSError(errno.EBADF, "Bad file descriptor")
+        flock(file, how)
+
+    def remove(folder):
+        if any(Path(os.path.realpath(link)).parent == folder for link in Path("/proc/self/fd").iterdir()):
+            raise OSError(errno.ENOTEMPTY, "Directory not empty")
+        rmdir(folder)
+
+    monkeypatch.setattr(fcntl, "flock", lock)
+    monkeypatch.setattr(Path, "rmdir", remove)
+    state_file.save(tmp_path / "a", store(tmp_path / "a", "t", "member1"))
+    assert delete(tmp_path, "--yes").stdout == "deleted\n"
+    assert not (tmp_path / "a").exists()

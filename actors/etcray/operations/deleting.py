@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -79,6 +79,9 @@ def delete(
                 directory
             ):
                 run_file.remove(directory.name)
+            held.close()  # NFS keeps the deleted lock file under another name while it is open
+            with suppress(OSError):
+                directory.rmdir()
         return kept
 
 

@@ -221,10 +221,10 @@ def _mover() -> Callable[[str, list[tuple[str, str | None]], bool], list[str]]:
                 continue
             with contextlib.ExitStack() as held:
                 if (path / "LOCK").exists():
+                    # On NFS, an exclusive lock needs a file that is open for writing.
+                    lock = held.enter_context(open(path / "LOCK", "r+b"))
                     try:
-                        fcntl.flock(
-                            held.enter_context(open(path / "LOCK", "rb")), fcntl.LOCK_EX | fcntl.LOCK_NB
-                        )
+                        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                     except BlockingIOError:
                         raise OSError(f"{path} is in use: stop its cluster first") from None
                 if is_dry_run:
@@ -237,6 +237,9 @@ def _mover() -> Callable[[str, list[tuple[str, str | None]], bool], list[str]]:
                     path.rename(new)
                 elif path.is_dir():
                     empty(path, "")
+                    held.close()  # NFS keeps a deleted file under another name while it is open
+                    with contextlib.suppress(OSError):
+                        path.rmdir()
                 else:
                     path.unlink()
             for parent in {root, path.parent, (root / (target or name)).parent}:
