@@ -76,7 +76,6 @@ def test_a_wildcard_address_is_never_advertised(host: str) -> None:
     ):
         pass  # it is an address of this machine
     assert own.reached == outer_address(is_ipv6=":" in host)
-    assert (own.also == "0.0.0.0") == (":" in host)
 
 
 def test_with_an_explicit_address_all_gateways_run_on_its_machine() -> None:

@@ -3,33 +3,16 @@
 from __future__ import annotations
 
 import itertools
-import socket
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import Final
 
 import msgspec
 
-from etcray.protocol.spec import (
-    GatewayPlan,
-    GatewaySpec,
-    NodePin,
-    client_urls,
-    endpoint_of,
-)
+from etcray.protocol.spec import GatewayPlan, GatewaySpec, NodePin, client_urls, endpoint_of
+from etcray.support.listening import is_every_address
 from etcray.support.own_address import is_loopback, outer_address
 
 LOOPBACK: Final = "127.0.0.1"
-EVERY_IPV4: Final = "0.0.0.0"
-
-
-def is_every_address(host: str) -> bool:
-    """Whether the host is a wildcard address, such as 0.0.0.0 or ::, in any spelling."""
-    with suppress(OSError):
-        return not any(socket.inet_pton(socket.AF_INET6, host))
-    with suppress(OSError):
-        return not any(socket.inet_aton(host))
-    return False
 
 
 def gateways_on(
@@ -57,9 +40,7 @@ def compose_gateway(
 ) -> GatewaySpec:
     reached, also = host, ""
     if is_every_address(host):
-        is_ipv6 = ":" in host
-        reached = pin.address if pin is not None else outer_address(is_ipv6=is_ipv6)
-        also = EVERY_IPV4 if is_ipv6 else ""
+        reached = pin.address if pin is not None else outer_address(is_ipv6=":" in host)
     elif pin is not None and pin.is_exact and not is_loopback(host):
         also = LOOPBACK
     told = urls[index % len(urls)] if urls else ""

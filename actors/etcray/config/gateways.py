@@ -13,20 +13,14 @@ from __future__ import annotations
 import errno
 import re
 import secrets
-import socket
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from typing import Final
 
 import msgspec
 
-from etcray.config.gateway_plan import (
-    EVERY_IPV4,
-    LOOPBACK,
-    compose_gateway,
-    gateways_on,
-    is_every_address,
-)
+from etcray.config.gateway_plan import LOOPBACK, compose_gateway, gateways_on
 from etcray.config.option_types import AUTO
 from etcray.errors import OptionsError, PortInUseError
 from etcray.protocol.spec import (
@@ -39,6 +33,7 @@ from etcray.protocol.spec import (
     client_urls,
     endpoint_of,
 )
+from etcray.support.listening import bound_socket, is_every_address
 from etcray.support.own_address import is_loopback
 from etcray_storage.limits import GATEWAYS_MAX
 
@@ -77,12 +72,8 @@ def _addresses(flag: str, text: str, gateways: int = 1) -> list[ListenAddress]:
         is_secure = not url.startswith("http://")
         found.append(ListenAddress(host=host.strip("[]"), port=port, is_secure=is_secure))
     return sorted(
-        found, key=lambda one: (not one.is_secure, not is_every_address(one.host), _is_local(one.host))
+        found, key=lambda one: (not one.is_secure, not is_every_address(one.host), is_loopback(one.host))
     )
-
-
-def _is_local(host: str) -> bool:
-    return host == "localhost" or is_loopback(host)
 
 
 def extra_addresses(api: ClientApi) -> tuple[ListenAddress, ...]:
@@ -109,7 +100,7 @@ def extra_addresses(api: ClientApi) -> tuple[ListenAddress, ...]:
 
 def _covers(wide: ListenAddress, narrow: ListenAddress) -> bool:
     """Whether a socket at the first address serves the second as well."""
-    has_host = wide.host == narrow.host or (wide.host == EVERY_IPV4 and ":" not in narrow.host)
+    has_host = wide.host == narrow.host or is_every_address(wide.host)
     return has_host and msgspec.structs.replace(wide, host=narrow.host) == narrow
 
 
@@ -192,14 +183,9 @@ def free_ports(count: int, host: str) -> list[int]:
     for port in chain(range(first, FREE_PORTS.stop), range(FREE_PORTS.start, first)):
         if len(found) == count:
             break
-        with socket.socket(_family(host), socket.SOCK_STREAM) as probe:
-            try:
-                probe.bind((host, port))
-            except OSError as error:
-                if error.errno != errno.EADDRINUSE:
-                    raise OptionsError(f"cannot listen on {host}: {error.strerror or error}") from error
-            else:
-                found.append(port)
+        with suppress(PortInUseError):
+            _try_port(host, port, reuses_address=False)
+            found.append(port)
     if len(found) < count:
         raise OptionsError(f"too few ports from {FREE_PORTS[0]} to {FREE_PORTS[-1]} are free on {host}")
     return found
@@ -208,7 +194,7 @@ def free_ports(count: int, host: str) -> list[int]:
 def check_extra_addresses(spec: ClusterSpec, here: Sequence[GatewaySpec]) -> None:
     """Checks the additional addresses of `here`, this machine's gateways. Raises like `check_ports`."""
     for one in spec.extra_addresses if spec.gateway_plan is not None else ():
-        if not is_every_address(one.host) and not _is_local(one.host):
+        if not is_every_address(one.host) and not is_loopback(one.host):
             raise OptionsError(
                 f"each machine has a gateway, and only one of them can listen on {one.endpoint}: use "
                 "0.0.0.0 or 127.0.0.1, or give --listen an address of this machine"
@@ -227,19 +213,15 @@ def check_ports(gateways: Iterable[GatewaySpec | ListenAddress]) -> None:
     """Tries to bind each address on this machine. Raises PortInUseError if a port is taken, and OptionsError
     for any other failure."""
     for gateway in gateways:
-        where = endpoint_of(gateway.host, gateway.port)
-        with socket.socket(_family(gateway.host), socket.SOCK_STREAM) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((gateway.host, gateway.port))
-            except OSError as error:
-                if error.errno == errno.EADDRINUSE:
-                    raise PortInUseError(
-                        f"another process listens on {where}. Stop it, or choose other ports with "
-                        "--listen HOST:PORT"
-                    ) from error
-                raise OptionsError(f"cannot listen on {where}: {error.strerror or error}") from error
+        _try_port(gateway.host, gateway.port, reuses_address=True)
 
 
-def _family(host: str) -> socket.AddressFamily:
-    return socket.AF_INET6 if ":" in host else socket.AF_INET
+def _try_port(host: str, port: int, *, reuses_address: bool) -> None:
+    try:
+        bound_socket(host, port, reuses_address=reuses_address).close()
+    except OSError as error:
+        where = endpoint_of(host, port)
+        if error.errno == errno.EADDRINUSE:
+            advice = "Stop it, or choose other ports with --listen HOST:PORT"
+            raise PortInUseError(f"another process listens on {where}. {advice}") from error
+        raise OptionsError(f"cannot listen on {where}: {error.strerror or error}") from error

@@ -9,8 +9,10 @@ cpus           how many CPUs this process may use
 documents      reads the YAML and JSON that users write
 job_paths      keeps data out of Ray's package cache
 older_pickles  lets a class with slots gain fields
+listening      binds the sockets that clients connect to
 own_address    this machine's network address
 quantities     parses and prints sizes and durations
+spellings      reads the lists, paths and key prefixes that people type
 times          parses the times that options take
 release        the version of etcray that this process runs
 clean_output   keeps Ray's messages out of a command's standard output

@@ -20,7 +20,7 @@ _GLOBAL: Final = "00"
 def outer_address(*, is_ipv6: bool) -> str:
     """The address of the interface with the default route, else of any other, else loopback. With `is_ipv6`,
     an IPv6 address is preferred."""
-    return (_ipv6_address() if is_ipv6 else "") or _ipv4_address() or ("::1" if is_ipv6 else "127.0.0.1")
+    return (_ipv6_address() if is_ipv6 else "") or _ipv4_address() or _ipv6_address() or "127.0.0.1"
 
 
 def _ipv4_address() -> str:

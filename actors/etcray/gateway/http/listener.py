@@ -18,6 +18,7 @@ from etcray.gateway.http.peer import Peer
 from etcray.gateway.http.tls import HandshakeQueue, SecureConnection
 from etcray.gateway.tls.reload import ServerTls
 from etcray.protocol.spec import endpoint_of
+from etcray.support.listening import listen, peer_address
 from etcray_storage.errors import ListenError
 
 CONNECTIONS_MAX: Final = 16_384
@@ -125,10 +126,9 @@ class Connection(asyncio.Protocol):
 
     def _find_peer(self) -> Peer:
         assert self._transport is not None, "something came from a connection that is gone"
-        address = self._transport.get_extra_info("peername")
         named = self._server.knows_users_by_name
         name = self._transport.get_extra_info("common_name", "") if named else ""
-        return Peer(address[0] if address else "", name)
+        return Peer(peer_address(self._transport), name)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.cancel_timer()
@@ -259,9 +259,7 @@ class HttpServer:
         assert self._listener is None, "already listening"
         loop = asyncio.get_running_loop()
         try:
-            self._listener = await loop.create_server(
-                self._accept, host, port, reuse_address=True, backlog=1024
-            )
+            self._listener = await listen(self._accept, host, port)
         except OSError as error:
             raise ListenError(listen_advice(host, port, error)) from error
         self._polling = loop.create_task(self._poll_for_vanished())

@@ -19,6 +19,7 @@ from etcray.gateway import unauthenticated_limits as limits
 from etcray.gateway.tls.context import common_name_in, is_named, names_in
 from etcray.gateway.tls.reload import ServerTls
 from etcray.protocol import http2_frames as frames
+from etcray.support.listening import peer_address
 from etcray.support.tls_session import TlsSession
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
@@ -122,7 +123,7 @@ class SecureConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast(asyncio.Transport, transport)  # uvloop's has the methods, not the base class
-        self._address = (transport.get_extra_info("peername") or ("",))[0]
+        self._address = peer_address(transport)
         self._timer = self._loop.call_later(HANDSHAKE_SECONDS_MAX, self.abort)
         self._connection.connection_made(cast(asyncio.Transport, self))
 

@@ -28,6 +28,7 @@ from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.tls.reload import ServerTls
 from etcray.gateway.unauthenticated_limits import LOGIN_BYTES_MAX
 from etcray.protocol.spec import ListenAddress
+from etcray.support.listening import listen
 from etcray_storage.commands import By
 from etcray_storage.errors import Code, EtcdError, ListenError
 
@@ -77,9 +78,7 @@ class PostgresServer:
         """Returns the port; raises `ListenError`."""
         opened = partial(self._opened, self._tls if address.is_secure else None)
         try:
-            listener = await asyncio.get_running_loop().create_server(
-                lambda: Stream(self._traffic, opened), address.host, address.port, reuse_address=True
-            )
+            listener = await listen(lambda: Stream(self._traffic, opened), address.host, address.port)
         except OSError as error:
             raise ListenError(listen_advice(address.host, address.port, error)) from error
         self._listeners.append(listener)

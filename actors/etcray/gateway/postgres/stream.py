@@ -11,6 +11,7 @@ from typing import Final, cast
 from etcray.gateway.http import vanished
 from etcray.gateway.http.listener import Traffic
 from etcray.gateway.postgres.messages import INT32, PROTOCOL_VIOLATION, PostgresError
+from etcray.support.listening import peer_address
 from etcray_storage.limits import KIB
 
 BUFFER_BYTES: Final = 64 * KIB
@@ -40,7 +41,7 @@ class Stream(asyncio.Protocol):
         """Called a second time when TLS begins."""
         self.transport = cast(asyncio.Transport, transport)
         if self._task is None:
-            self.address = (transport.get_extra_info("peername") or ("",))[0]
+            self.address = peer_address(transport)
             sock = transport.get_extra_info("socket")
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             vanished.probe(sock)
