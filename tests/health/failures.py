@@ -175,6 +175,12 @@ def restart_ray(cluster):
     cluster.heal()
 
 
+def restart_supervisor(cluster, *silent):
+    for member in silent:
+        member.host.is_paused = True
+    cluster.crash_supervisor(cluster.head)
+
+
 def lose_drains(cluster):
     def fail():
         raise MissingNameError("this Ray has no such call")
@@ -307,7 +313,11 @@ FAILURES = (
     Failure("", "source differs", reports(History, follow=source("diverged", True)), 3, "FollowDiverged"),
     Failure("", "Secrets", serve_secrets, 3, "SecretsExposed"),
     Failure("", "compaction", reports(Member, compaction_due=9), 63, "CompactionOverdue"),
-    Failure("", "certificate", reports(Gateway, tls_warnings=("it expired",)), 3, "TlsFilesNeedRenewal"),
+    Failure("", "certificate", reports(Gateway, tls_warnings=("it expires",)), 3, "TlsFilesNeedRenewal"),
+    Failure("", "expired certificate", reports(Gateway, certificate_problem="it expired"), 3,
+            "CertificateExpired", state="has a server certificate that clients refuse"),
+    Failure("", "supervisor without answers", lambda c: restart_supervisor(c, c.victim, c.other), 20, "",
+            "serving", "is starting", info="Starting ActorStarting HistoryStarting"),
     Failure("", "settings", without_settings, 35, "SettingsNotApplied"),
     Failure("", "cluster version", reports(Member, cluster_version=1), 63, "ClusterVersionPending"),
     Failure("", "resize", resize_without_success, 610, f"MemberDown {CHANGING}", "healing"),

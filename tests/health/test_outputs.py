@@ -110,7 +110,8 @@ def test_every_output_says_the_same(failure, served, monkeypatch):
     assert (names(conditions), names(conditions, needs_person=False)) == (failure.conditions, failure.info)
     assert all(one.since_ms and (one.advice or not one.needs_person) for one in conditions)
     assert failure.host is None or conditions[0].host == failure.host(cluster)
-    assert (status.ready, status.healthy) == (failure.state == "is ready", not failure.conditions)
+    assert status.ready == (failure.state == "is ready")
+    assert status.healthy == (exit_code(failure, "healthy") == 0)
 
     connected = SimpleNamespace(status=lambda: status, close=lambda: None)
     monkeypatch.setattr("etcray.cluster.Cluster.connect", lambda *_: connected)
@@ -140,7 +141,8 @@ def test_every_output_says_the_same(failure, served, monkeypatch):
 def exit_code(failure, required):
     if failure.fails == "serving":
         return 3
-    return 4 * (bool(failure.conditions) if required == "healthy" else required in failure.fails.split())
+    is_unhealthy = bool(failure.conditions) or "Starting" in failure.info
+    return 4 * (is_unhealthy if required == "healthy" else required in failure.fails.split())
 
 
 def check_command(failure, status):
@@ -161,7 +163,7 @@ def test_the_table_has_every_failure_of_the_manual():
 
 def test_the_table_has_every_kind_and_every_job():
     in_table = {name for one in FAILURES for name in (*one.conditions.split(), *one.info.split())}
-    elsewhere = {"SupervisorDown", "Unknown", "VersionsDiffer", "HistoryStarting", "NoBackupsScheduled"}
+    elsewhere = {"SupervisorDown", "Unknown", "VersionsDiffer", "NoBackupsScheduled"}
     assert in_table | elsewhere == kinds.KINDS.keys()
     options = {option for group in JOBS for option in group.split()}
     assert {row.name for row in OPTIONS.values() if row.changeable} <= options <= OPTIONS.keys()

@@ -252,6 +252,7 @@ class GatewayActor:
                 unreachable={int(member): problem for member, problem in self._links.problems().items()},
                 leader_silence_seconds=self._leader_silence(),
                 tls_warnings=() if self._server is None else self._server.tls_warnings,
+                certificate_problem="" if self._server is None else self._server.certificate_problem,
                 audit_problem="" if self._requests is None else self._requests.problem,
             )
         )

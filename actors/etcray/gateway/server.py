@@ -168,6 +168,10 @@ class GatewayServer:
     def tls_warnings(self) -> tuple[str, ...]:
         return () if self._tls is None else self._tls.warnings
 
+    @property
+    def certificate_problem(self) -> str:
+        return "" if self._tls is None else self._tls.certificate_problem
+
     def log_to(self, note: Note) -> Refusals:
         """Send events to this log. The caller has to poll the result regularly."""
         self.dispatcher.note = self._passwords.note = note

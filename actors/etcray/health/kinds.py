@@ -32,6 +32,7 @@ class Kind:
     """The condition is normal for a while, and has the severity `info` until it has lasted this long."""
     state: str = NOT_READY
     """What the first line of the status says about a cluster whose worst condition is this critical one."""
+    is_pending: bool = False
 
     def __post_init__(self) -> None:
         KINDS[self.name] = self
@@ -45,6 +46,7 @@ class Kind:
             message=message or self.meaning,
             advice=advice or self.advice,
             degrades=self.degrades,
+            is_pending=self.is_pending,
         )
 
     def among(self, conditions: Iterable[Condition]) -> list[Condition]:
@@ -101,6 +103,13 @@ NO_SPACE: Final = Kind(
     "Free disk space, or compact",
     (HEALING,),
     state="refuses puts",
+)
+CERTIFICATE_EXPIRED: Final = Kind(
+    "CertificateExpired",
+    CRITICAL,
+    "a gateway's server certificate has expired or is not valid yet, so clients refuse new connections",
+    "Replace the file, which the gateway reloads, or correct that machine's clock",
+    state="has a server certificate that clients refuse",
 )
 HISTORY_DOWN: Final = Kind(
     "HistoryDown",
@@ -345,19 +354,35 @@ UNKNOWN: Final = Kind(
     "Unknown", WARNING, "part of the cluster cannot be checked", "Remove the cause, and check again"
 )
 
+STARTING: Final = Kind(
+    "Starting",
+    INFO,
+    "the supervisor has just started, and has not seen the cluster serve yet",
+    degrades=(HEALING,),
+    is_pending=True,
+)
+ACTOR_STARTING: Final = Kind(
+    "ActorStarting",
+    INFO,
+    "a member or a gateway has neither opened nor failed yet",
+    degrades=(HEALING,),
+    is_pending=True,
+)
+HISTORY_STARTING: Final = Kind(
+    "HistoryStarting", INFO, "a copy of the history does not answer queries yet", is_pending=True
+)
 VERSIONS_DIFFER: Final = Kind(
     "VersionsDiffer",
     INFO,
     "the actors run different versions of etcray",
     "`etcray restart` starts the installed version",
 )
-HISTORY_STARTING: Final = Kind("HistoryStarting", INFO, "the history does not answer queries yet")
 NO_BACKUPS_SCHEDULED: Final = Kind(
     "NoBackupsScheduled", INFO, "no backups are scheduled", "See --backup-dir", (BACKUPS,)
 )
 
-STOPS_SERVING: Final = (NO_QUORUM.name, NO_LEADER.name, NO_GATEWAY.name)
-"""These conditions mean that linearizable reads fail at an endpoint that clients depend on."""
+STOPS_SERVING: Final = (NO_QUORUM.name, NO_LEADER.name, NO_GATEWAY.name, STARTING.name)
+"""These conditions mean that linearizable reads fail, or may fail, at an endpoint that clients depend on."""
 
 _RANKS: Final = {name: rank for rank, name in enumerate(KINDS)}
 _SEVERITIES: Final = tuple(Severity)
@@ -381,13 +406,15 @@ def serves(conditions: Iterable[Condition]) -> bool:
 
 
 def is_ready(conditions: Iterable[Condition]) -> bool:
-    return not any(one.severity is CRITICAL for one in conditions)
+    return not any(one.severity is CRITICAL or one.name == STARTING.name for one in conditions)
 
 
 def state_of(conditions: Sequence[Condition]) -> str:
     """Return the state that is shown after the cluster's name. `conditions` must be sorted worst first."""
     if is_ready(conditions):
         return "is ready"
+    if conditions[0].severity is not CRITICAL:
+        return "is starting"
     worst = KINDS.get(conditions[0].name)
     cut_off = ", ".join(one.subject for one in GATEWAY_CUT_OFF.among(conditions) if one.subject)
     if cut_off and worst in (GATEWAY_CUT_OFF, NO_GATEWAY):

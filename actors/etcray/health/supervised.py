@@ -107,7 +107,7 @@ def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus
         is_assessed=True,
         # Silent members still count with their last status, which may name a leader.
         leader=status.leader if first(kinds.NO_QUORUM) is None else NOBODY,
-        serving=status.serving and first(kinds.NO_QUORUM) is None,
+        serving=status.serving and first(kinds.NO_QUORUM, kinds.STARTING) is None,
         ready=kinds.is_ready(conditions),
         warning="" if soon is None else soon.text,
         quorum_warning=message(kinds.NO_QUORUM, kinds.NO_LEADER, kinds.QUORUM_AT_RISK),
@@ -223,6 +223,8 @@ def _of_gateways(status: ClusterStatus, *, are_fixed: bool) -> Iterator[Conditio
 
 def _of_gateway_jobs(gateways: Mapping[str, GatewayStatus]) -> Iterator[Condition]:
     for name, status in gateways.items():
+        if status.certificate_problem:
+            yield kinds.CERTIFICATE_EXPIRED.found(status.certificate_problem, name)
         if status.tls_warnings:
             yield kinds.TLS_FILES.found("; ".join(status.tls_warnings), name)
         if status.audit_problem:
@@ -245,9 +247,9 @@ def _of_history(status: ClusterStatus, copies: Copies) -> Iterator[Condition]:
         message = "; ".join([kinds.HISTORY_DOWN.meaning, *(why for _, why in unusable)])
         yield kinds.HISTORY_DOWN.found(message, host=host)
         return
-    if not copies.usable:
-        yield kinds.HISTORY_STARTING.found(host=active.node)
-    elif copies.usable < copies.wanted and not copies.is_starting:
+    if copies.is_starting and copies.usable < max(copies.wanted, 1):
+        yield kinds.HISTORY_STARTING.found(host=host)
+    elif copies.usable < copies.wanted:
         count = f"{copies.usable} of {copies.wanted} copies of the history"
         message = f"only {count} {'is' if copies.usable == 1 else 'are'} complete"
         yield kinds.HISTORY_COPIES_MISSING.found(message, host=host)

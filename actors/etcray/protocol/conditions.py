@@ -37,10 +37,16 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     """What an operator should do."""
     degrades: tuple[str, ...] = ()
     """Which of `etcray status --require healing` and `--require backups` it fails."""
+    is_pending: bool = False
+    """Whether something works is not known yet. That is no alarm, but it is not healthy either."""
 
     @property
     def needs_person(self) -> bool:
         return self.severity is not Severity.INFO
+
+    @property
+    def is_unhealthy(self) -> bool:
+        return self.needs_person or self.is_pending
 
     @property
     def text(self) -> str:
@@ -48,4 +54,4 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_healthy(conditions: Iterable[Condition]) -> bool:
-    return not any(one.needs_person for one in conditions)
+    return not any(one.is_unhealthy for one in conditions)

@@ -6,6 +6,7 @@ import dataclasses
 
 import msgspec
 
+from etcray.health.starting import Start
 from etcray.health.supervised import assess, conclude
 from etcray.health.timeline import Timeline
 from etcray.protocol.spec import ClusterSpec
@@ -48,6 +49,7 @@ class ControlLoop:
         self.leftovers = Leftovers(runtime, self.lifecycle, store, self.machines, note)
         self._links = Links()
         self._timeline = Timeline()
+        self._start = Start(self.lifecycle.clock())
         self._pusher = Pusher(self.lifecycle, store, self._histories)
 
     def turn(self, usage: Usage | None = None) -> None:
@@ -85,9 +87,9 @@ class ControlLoop:
             drain_problem=self.machines.warning,
             on_nodes=self.leftovers.conditions,
         )
-        return conclude(
-            report, self._timeline.update(assess(report, seen), self.lifecycle.clock(), wall_ms())
-        )
+        now = self.lifecycle.clock()
+        found = self._start.without_false_alarms(assess(report, seen), report, now)
+        return conclude(report, self._timeline.update(found, now, wall_ms()))
 
     def stop(self) -> None:
         """Stop the gateways first, so that the history's last backup has every acknowledged write."""

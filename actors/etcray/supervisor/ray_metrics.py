@@ -19,8 +19,8 @@ EXPORT_SECONDS: Final = 5.0
 """Ray reports every 10 s, and drops a gauge that was not set since."""
 
 GAUGES: Final = {
-    "etcray_ready": "1 while no condition is critical, else 0.",
-    "etcray_healthy": "1 while no condition needs a person, else 0.",
+    "etcray_ready": "1 while the cluster serves and no condition is critical, else 0.",
+    "etcray_healthy": "0 while a condition needs a person or a start is not over, else 1.",
     "etcray_condition": "1 while the condition holds.",
     "etcray_actor_up": "1 while the actor serves, else 0.",
     "etcd_server_is_leader": "1 if the member is the leader, else 0.",

@@ -169,8 +169,12 @@ def test_expiry_is_logged_before_and_after_and_repeated(tmp_path: Path) -> None:
     expired = ["the CA certificate ca.pem expired on", "the revocation list ca.crl expired on"]
     assert warnings(2.1) == warnings(2.2) == warnings(350) == expired
     assert warnings(352) == ["the server certificate server.pem expires on", *expired]
+    assert not files.certificate_problem
     assert warnings(366) == ["the server certificate server.pem expired on", *expired]
+    assert "expired on" in files.certificate_problem
     assert warnings(-1)[0] == "the server certificate server.pem is not valid before"
+    assert "not valid before" in files.certificate_problem
+    assert (warnings(0), files.certificate_problem) == ([], "")
 
 
 def test_dates_are_read_from_every_certificate_of_a_chain(authority: Authority, tmp_path: Path) -> None:

@@ -77,7 +77,11 @@ def add_conditions(page: Page, conditions: Sequence[Condition]) -> None:
         (labels(name=one.name, severity=one.severity, subject=one.subject, host=one.host), one.since_ms)
         for one in conditions
     ]
-    page.gauge("etcray_healthy", "1 while no condition needs a person, else 0.", int(is_healthy(conditions)))
+    page.gauge(
+        "etcray_healthy",
+        "0 while a condition needs a person or a start is not over, else 1.",
+        int(is_healthy(conditions)),
+    )
     page.gauges("etcray_condition", "1 for each condition that holds.", [(of, 1) for of, _ in named])
     page.gauges(
         "etcray_condition_since_timestamp_seconds",

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from etcray.gateway.tls.context import expiry_warnings, parts_of, read_files, server_context
+from etcray.gateway.tls.validity import server_problem
 from etcray.protocol.spec import ClientTls
 from etcray.support.event_log import Note
 from etcray.support.tls_files import TlsFileError, stamps_of
@@ -44,6 +45,7 @@ class ServerTls:
         self._reloaded: set[str] = set()
         """Reloaded paths that are not logged yet."""
         self._expiry: list[str] = []
+        self.certificate_problem = server_problem(self._contents.cert, clock())
         self._polled_at = self._dated_at = float("-inf")
         self._warned_at: dict[str, float] = {}
 
@@ -75,6 +77,7 @@ class ServerTls:
             note("tls_reloaded", files=",".join(sorted(reloaded)))
         if reloaded or not 0 <= now - self._dated_at < EXPIRY_SECONDS:
             self._expiry, self._dated_at = expiry_warnings(self.settings, contents, now), now
+            self.certificate_problem = server_problem(contents.cert, now)
         warned_at = {}
         for warning in (*problems, *self._expiry):
             warned_at[warning] = self._warned_at.get(warning, float("-inf"))

@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
@@ -41,6 +42,18 @@ def warnings(name: str, content: bytes, label: str, now: float) -> Iterator[str]
                 yield f"{which} expired on {_shown(end)}"
             elif end - now < min((end - begin) / 10, WARNING_SECONDS_MAX):
                 yield f"{which} expires on {_shown(end)}"
+
+
+def server_problem(chain: bytes, now: float) -> str:
+    """Why every client refuses the chain's dates, or an empty string. Only the first certificate counts,
+    because a client may have its own copies of the others."""
+    with suppress(ValueError, IndexError):  # `warnings` reports unreadable dates
+        begin, end = _validity(base64.b64decode(pem_blocks(chain, CERTIFICATE)[0]), CERTIFICATE)
+        if now < begin:
+            return f"the server certificate is not valid before {_shown(begin)}"
+        if now >= end:
+            return f"the server certificate expired on {_shown(end)}"
+    return ""
 
 
 def _validity(der: bytes, label: str) -> list[float]:

@@ -98,7 +98,8 @@ class HistoryController:
         self._seen = seen = [self._observe(one, places) for one in copies.values()]
         self._activate(choose_active(seen, self._active))
         usable = sum(copy.is_usable for copy in seen)
-        self._has_served |= usable > 0
+        # A copy that has just opened is usable until it learns that it has to catch up.
+        self._has_served |= any(copy.is_current for copy in seen)
         self.roles = {self._discarding: CopyRole("lost")} if self._discarding else {}
         for copy in seen:
             is_replaced = not copy.has_process and usable > 0 and (copy.is_lost or usable >= history.replicas)
