@@ -8,22 +8,19 @@ from __future__ import annotations
 
 import asyncio
 import html
-import http.client
+import http
 import importlib
 import json
 import random
-import socket
-import threading
 import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from etcray.client.core import forks
 from etcray.client.core.http2 import Metadata
+from etcray.client.core.plain_http import Exchange, Request
 from etcray.client.core.retry import EndpointRotation, pause_seconds
-from etcray.client.core.sockets import authority
 from etcray.client.core.tls import Tls, explain
 from etcray.client.errors import CallError, EtcrayError, Reach, SqlError, UnavailableError, error_for
 from etcray.client.time_zone import local_time_zone
@@ -189,8 +186,7 @@ class SqlCall:
                 "time_zone": time_zone or local_time_zone(),
             }
         )
-        self._lock = threading.Lock()
-        self._connection: http.client.HTTPConnection | None = None
+        self._exchange: Exchange | None = None
         self._aborted = False
 
     def run(
@@ -224,23 +220,16 @@ class SqlCall:
 
     def abort(self) -> None:
         """Close the connection, which cancels the query."""
-        with self._lock:
-            self._aborted = True
-            sock = None if self._connection is None else self._connection.sock
-        if sock is not None:
-            try:
-                sock.shutdown(socket.SHUT_RDWR)
-            except OSError:
-                return  # it is over already
+        self._aborted = True
+        if self._exchange is not None:
+            self._exchange.abort()
 
     def _attempt(self, endpoint: str, tls: Tls, token: Metadata) -> SqlResult:
-        connection = connect(endpoint, tls, self._seconds + ANSWER_MARGIN_SECONDS)
-        with self._lock:
-            self._connection = connection
+        self._exchange = exchange = Exchange(endpoint, tls, self._seconds + ANSWER_MARGIN_SECONDS)
         if self._aborted:
             raise EtcrayError(Code.CANCELED, "the query was cancelled")
         headers = {"Content-Type": "application/json", "Accept": ARROW}
-        metadata, data = answer_of(connection, "POST", "/sql", token, self._body, headers)
+        metadata, data = answer_of(exchange, "POST", "/sql", token, self._body, headers)
         return SqlResult(
             int(metadata["etcray-revision"]),
             metadata["etcray-stale"] == "true",
@@ -249,39 +238,28 @@ class SqlCall:
         )
 
 
-def connect(endpoint: str, tls: Tls, seconds: float) -> http.client.HTTPConnection:
-    context = tls.context(endpoint, "http/1.1")
-    if context is None:
-        return http.client.HTTPConnection(endpoint, timeout=seconds)
-    return http.client.HTTPSConnection(authority(endpoint), timeout=seconds, context=context)
-
-
 def answer_of(
-    connection: http.client.HTTPConnection,
+    exchange: Exchange,
     method: str,
     path: str,
     token: Metadata,
-    body: bytes | None = None,
+    body: bytes = b"",
     headers: Mapping[str, str] | None = None,
-) -> tuple[http.client.HTTPMessage, bytes]:
+) -> tuple[Mapping[str, str], bytes]:
     """Send a request, and return the response's headers and body. Raises UnavailableError, or the error that
     the gateway reports."""
+    login = {"Authorization": token[0][1]} if token else {}
     try:
-        connection.connect()
-        forks.register_file(connection.sock)
-        login = {"Authorization": token[0][1]} if token else {}
-        connection.request(method, path, body, {**(headers or {}), **login})
-        response = connection.getresponse()
-        data = response.read()
-    except (OSError, http.client.HTTPException) as error:
-        host = f"[{connection.host}]" if ":" in connection.host else connection.host
-        where = f"{host}:{connection.port}"
-        raise UnavailableError(Code.UNAVAILABLE, f"no response from {where}: {explain(error)}") from error
-    finally:
-        connection.close()
+        response = exchange.send(Request(method, path, {**(headers or {}), **login}, body))
+    except (OSError, ValueError) as error:
+        message = f"no response from {exchange.authority}: {explain(error)}"
+        raise UnavailableError(Code.UNAVAILABLE, message) from error
+    if "grpc-status" in response.headers or response.status == http.HTTPStatus.UNSUPPORTED_MEDIA_TYPE:
+        message = f"{exchange.authority} serves only gRPC, and not {method} {path}: use a gateway's address"
+        raise UnavailableError(Code.UNAVAILABLE, message)
     if response.status != http.HTTPStatus.OK:
-        raise error_of(response.status, data)
-    return response.headers, data
+        raise error_of(response.status, response.body)
+    return response.headers, response.body
 
 
 class _ErrorBody(msgspec.Struct):

@@ -10,9 +10,10 @@ from typing import Final
 import msgspec
 
 from etcray.client.core.http2 import Metadata
+from etcray.client.core.plain_http import Exchange
 from etcray.client.core.tls import Tls
 from etcray.client.errors import EtcrayError, UnavailableError
-from etcray.client.sql import answer_of, connect
+from etcray.client.sql import answer_of
 
 SECONDS_MAX: Final = 2.0
 """The timeout for one gateway."""
@@ -36,7 +37,7 @@ class WatchersCall:
         failure: EtcrayError | None = None
         for endpoint in self._endpoints:
             try:
-                _, data = answer_of(connect(endpoint, tls, SECONDS_MAX), "GET", self._path, token)
+                _, data = answer_of(Exchange(endpoint, tls, SECONDS_MAX), "GET", self._path, token)
                 answer = msgspec.json.decode(data, type=_Answer)
                 answers[answer.gateway] = answer
             except UnavailableError as error:

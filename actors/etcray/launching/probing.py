@@ -5,12 +5,12 @@ from __future__ import annotations
 import http.client
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
 
-from etcray.client.core import sockets
+from etcray.client.core.plain_http import Exchange, Request
 from etcray.client.core.tls import Tls, TlsOptions, explain
 from etcray.protocol.conditions import Condition
 
@@ -120,18 +120,8 @@ def _labels(endpoint: str, tls: Tls) -> list[dict[str, str]] | None:
 def _get(endpoint: str, path: str, tls: Tls) -> tuple[int, bytes]:
     """The status and the body. Raises _NoAnswerError."""
     try:
-        host, port = sockets.host_and_port(endpoint)
-        context = tls.context(endpoint, "http/1.1")
-        connection = (
-            http.client.HTTPConnection(host, port, timeout=CONNECT_SECONDS)
-            if context is None
-            else http.client.HTTPSConnection(host, port, timeout=CONNECT_SECONDS, context=context)
-        )
-        with closing(connection):
-            connection.connect()
-            connection.sock.settimeout(ANSWER_SECONDS)
-            connection.request("GET", path)
-            with connection.getresponse() as response:
-                return response.status, response.read(ANSWER_BYTES_MAX)
-    except (OSError, ValueError, http.client.HTTPException) as error:
+        exchange = Exchange(endpoint, tls, ANSWER_SECONDS, CONNECT_SECONDS)
+        status, _, body = exchange.send(Request("GET", path, response_bytes_max=ANSWER_BYTES_MAX))
+        return status, body
+    except (OSError, ValueError) as error:
         raise _NoAnswerError(explain(error)) from error

@@ -25,10 +25,11 @@ from etcray.cli.options import Requirement, Running
 from etcray.cli.output import columns
 from etcray.client import Client
 from etcray.client.core import sockets
+from etcray.client.core.plain_http import Exchange
 from etcray.client.core.retry import parse_endpoints
 from etcray.client.core.tls import TlsOptions
 from etcray.client.errors import EtcrayError
-from etcray.client.sql import answer_of, connect
+from etcray.client.sql import answer_of
 from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, OptionsError, RayError
 from etcray.health import kinds, supervised, unsupervised
 from etcray.health.alarms import KIND_OF_ALARM
@@ -68,7 +69,7 @@ def status(at: Running, endpoints: str | None, required: Collection[str], login:
     failed = [f"degraded {what}: {why}" for what in degraded if what in required for why in degraded[what]]
     if Requirement.HEALTHY in required and not is_healthy(conditions):
         failed.append(
-            f"not healthy: {', '.join(dict.fromkeys(c.name for c in conditions if c.needs_person))}"
+            f"not healthy: {', '.join(dict.fromkeys(c.name for c in conditions if c.is_unhealthy))}"
         )
     judged = {"conditions": msgspec.to_builtins(conditions), "healthy": is_healthy(conditions)}
     at.answer({**content, **judged, "degraded": degraded}, [*lines, *failed])
@@ -173,7 +174,9 @@ def _ask(endpoint: str, options: dict[str, Any]) -> GatewayView:
 
 def _view_at(client: Client, endpoint: str) -> GatewayView:
     _, body = client._as_user(
-        lambda token: answer_of(connect(endpoint, client._tls, VIEW_SECONDS), "GET", gateway_view.PATH, token)
+        lambda token: answer_of(
+            Exchange(endpoint, client._tls, VIEW_SECONDS), "GET", gateway_view.PATH, token
+        )
     )
     return gateway_view.decode_view(body)
 

@@ -3,6 +3,7 @@
     calls, requests   a call as data: method, request bytes, response parser, and whether it writes
     retry             endpoint rotation and backoff; gateways: finding the current endpoints
     http2             gRPC on one connection; sockets: addresses; tls: certificates
+    plain_http        requests that are not gRPC, by HTTP/1.1 or HTTP/2
     identity          the client's user and token
     watching          watches that resume, all on one stream
     caching           a cached prefix at one revision; known_writes: tells it what this process knows

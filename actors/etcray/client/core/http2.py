@@ -67,7 +67,10 @@ def no_listener() -> None:
 class Call:
     """One call, with its unsent requests and its received responses."""
 
-    def __init__(self, path: str, metadata: Metadata = ()) -> None:
+    def __init__(self, path: str, metadata: Metadata = (), plain_method: str = "") -> None:
+        self.plain_method = plain_method
+        """The method of a request that is not gRPC. Its response is `headers`, and all of `incoming`."""
+        self.headers: dict[str, str] = {}
         self.path = path
         self.metadata = metadata
         self.number = 0
@@ -172,7 +175,8 @@ class Http2:
         assert not call.is_half_closed, f"a request of {call.path} behind the last one"
         call.is_half_closed = is_last
         if not call.is_over:
-            call.unsent.append(memoryview(b"\0" + len(message).to_bytes(4, "big") + message))
+            prefix = b"" if call.plain_method else b"\0" + len(message).to_bytes(4, "big")
+            call.unsent.append(memoryview(prefix + message))
             if call.number:
                 self._send_unsent(call)
 
@@ -227,12 +231,10 @@ class Http2:
     def _head(self, call: Call) -> bytes:
         block = self._heads.get((call.path, call.metadata))
         if block is None:
-            fields = [(":method", "POST"), (":scheme", self._scheme), (":path", call.path)]
-            fields += [
-                (":authority", self._authority),
-                ("te", "trailers"),
-                ("content-type", "application/grpc"),
-            ]
+            fields = [(":method", call.plain_method or "POST"), (":scheme", self._scheme)]
+            fields += [(":path", call.path), (":authority", self._authority)]
+            if not call.plain_method:
+                fields += [("te", "trailers"), ("content-type", "application/grpc")]
             block = self._encoder.encode([*fields, *call.metadata], huffman=False)
             if _is_indexed_only(block):
                 self._heads[call.path, call.metadata] = block
@@ -323,7 +325,7 @@ class Http2:
             return  # it was cancelled
         call.received_bytes += len(payload)
         call.incoming += _without_padding(flags, payload)
-        while len(call.incoming) >= _PREFIX_BYTES:
+        while len(call.incoming) >= _PREFIX_BYTES and not call.plain_method:
             end = _PREFIX_BYTES + int.from_bytes(call.incoming[1:_PREFIX_BYTES], "big")
             if call.incoming[0]:
                 raise Fault(frames.PROTOCOL_ERROR, "unexpected compressed message")
@@ -335,7 +337,7 @@ class Http2:
             call.kept_bytes += len(message)
             call.changed()
         if flags & frames.END_STREAM:
-            self._end(call, CallError(Code.INTERNAL, "the response has no gRPC status", Reach.UNKNOWN))
+            self._end(call, None if call.plain_method else _failure_in({}))
         else:
             self._return_credit(call)
 
@@ -357,13 +359,15 @@ class Http2:
         call = self._calls.get(number)
         if call is None or fields.get(":status", "").startswith("1"):
             return
-        if not call.is_answered and fields.get(":status") != "200":
+        if call.plain_method:
+            call.headers |= fields
+        elif not call.is_answered and fields.get(":status") != "200":
             code = _HTTP_CODES.get(fields.get(":status", ""), Code.UNKNOWN)
             self._reset(call, CallError(code, f"HTTP status {fields.get(':status')}", Reach.UNKNOWN))
             return
         call.is_answered = True
         if flags & frames.END_STREAM:
-            self._end(call, _failure_in(fields))
+            self._end(call, None if call.plain_method else _failure_in(fields))
 
     def _decode(self, block: bytes) -> dict[str, str]:
         fields = self._fields.get(block)
