@@ -126,6 +126,11 @@ def crash_repeatedly(cluster):
         cluster.run(8)
 
 
+def slow_down(cluster, field):
+    cluster.report(Member, **{field: 0.001})
+    cluster.report(Member, cluster.victim, **{field: 0.1})
+
+
 def halt(cluster, *members):
     for member in members:
         cluster.world.halt(member.host)
@@ -241,8 +246,13 @@ FAILURES = (
     Failure("Out of memory", "killed again and again", crash_repeatedly, 0, "CrashLoop", "healing"),
     Failure("A machine fails", "silent", lambda c: setattr(c.victim.host, "is_paused", True), 12,
             f"{DOWN} GatewayDown", "healing", host=victim, info=CHANGING),
-    Failure("A machine fails", "hung disk", lambda c: c.report(Member, c.victim, writing_seconds=6.0), 3,
-            "DiskStalled", "healing", host=victim),
+    Failure("A machine is sick", "hung disk",
+            lambda c: c.report(Member, c.victim, stall="a write to its log", stalled_seconds=3.0), 3,
+            "MemberStalled", "healing", host=victim),
+    Failure("A machine is sick", "slow disk", lambda c: slow_down(c, "write_seconds"), 3, "",
+            info="MemberSlow"),
+    Failure("A machine is sick", "little CPU", lambda c: slow_down(c, "cpu_delay_seconds"), 3, "",
+            info="MemberSlow"),
     Failure("A machine fails", "no node for a successor",
             lambda c: (c.change_spec(placement=Placement(members_on=("none",))), halt(c, c.victim)), 45,
             f"MemberNotReplaced {DOWN}", "healing", host=victim, info=CHANGING),

@@ -114,7 +114,13 @@ class Bench:
         raft = Raft(config, self.disk, HardState(), Membership(voters), Index(0), random.Random(1), 0.0)
         fence = Fence(ClusterId(1), ME, Incarnation(1), lambda _: False, lambda: SelfReport(Index(0), 0, 0))
         self.fence = fence
-        self.peers = Peers(NoLinks(), fence, LinkEvents(*[no_failure] * 4))
+        self.peers = Peers(
+            NoLinks(),
+            fence,
+            LinkEvents(
+                no_failure, no_failure, lambda member: self.driver.peer_unreachable(member), no_failure
+            ),
+        )
         self.peers.connect({OTHER: None})
         self.driver = Driver(
             raft,
@@ -185,18 +191,19 @@ def test_a_deadline_that_comes_closer_wakes_the_timer() -> None:
 def test_a_follower_suspects_its_leader_for_a_failed_call_but_not_for_a_late_one(is_late, leader) -> None:
     bench = Bench(ME, OTHER, MemberId(3))
     bench.driver.step([append(1, 1)])
-    bench.driver.peer_unreachable(OTHER, is_late=is_late)
+    bench.driver._peers.peer(OTHER).lost(is_late)
     assert bench.driver.soft_state.leader == leader
 
 
-def test_a_leader_probes_a_peer_whose_reply_is_late() -> None:
+def test_a_leader_sends_entries_again_after_a_failed_call_but_not_after_a_late_one() -> None:
     bench = Bench(ME, OTHER)
     bench.win_election()
     bench.driver.step(
         [AppendResponse(OTHER, ME, Term(1), Index(1), Index(0), Index(0), Index(0), Term(0), 0)]
     )
+    bench.driver._peers.peer(OTHER).lost(is_late=True)
     assert bench.driver.status().peers[0].state is ProgressState.REPLICATE
-    bench.driver.peer_unreachable(OTHER, is_late=True)
+    bench.driver._peers.peer(OTHER).lost()
     assert bench.driver.status().peers[0].state is ProgressState.PROBE
 
 

@@ -287,10 +287,10 @@ def test_a_leader_whose_log_hangs_gives_way_reports_it_and_catches_up(tmp_path, 
         monkeypatch.setattr(log, "append", lambda record: recovered.wait() and append(record))
         try:
             pool.submit(cluster.put, SESSION, 1, b"first", b"1")
-            wait_for(lambda: sick.status().writing_seconds or None, "the report")
+            wait_for(lambda: sick.status().stall == "a write to its log" or None, "the report")
             wait_for(lambda: sick.status().leader not in (0, sick.spec.id) or None, "another leader")
             cluster.put(SESSION, 2, b"second", b"2")
         finally:
             recovered.set()
         assert cluster.wait_until_equal() == {b"first": b"1", b"second": b"2"}
-        wait_for(lambda: not sick.status().writing_seconds or None, "the end of the report")
+        wait_for(lambda: not sick.status().stall or None, "the end of the report")

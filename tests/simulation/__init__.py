@@ -31,6 +31,7 @@ What is checked
     leader's time, whatever the clocks of earlier leaders said.
     Watchers get every event once and in order, from any member, across compactions and snapshots.
     A user whose permissions change (`users`) is never checked against older ones than were already observed.
+    While one member is half alive (`sickness`), requests wait at most three election timeouts.
     After the faults end, within a bound of virtual time: every request is answered, damaged members are
     replaced, alarms clear, and all members have the same state.
     At the end: the clients' history is strictly serializable (`tests.consistency`), and no lease expired

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable
+from math import inf
 from typing import Any
 
 from etcray_storage.errors import QuarantinedError, StorageFatalError, StorageFullError
@@ -106,7 +107,8 @@ class Disk:
         self.crashes_next = 0
         """So many writes from now the process dies in the middle of one; 0: never."""
         self.write_seconds = 0.001
-        self.slow_until = 0.0
+        self.slow_until = self.writes_hang_until = self.reads_hang_until = 0.0
+        self.hung_since = inf
         self.installed = 0
         """Snapshots that were taken over."""
         self._unsynced: list[Callable[[], None]] = []
@@ -125,6 +127,11 @@ class Disk:
         """Before anything is read."""
         if the.process.is_dead:
             raise Killed
+
+    def hang(self, until: float) -> None:
+        if the.world.now < until:
+            self.hung_since = min(self.hung_since, the.world.now)
+            the.world.sleep(until - the.world.now)
 
     def write(self, commit: Callable[[], None], *, needs_space: bool = True) -> None:
         """Make something durable: it is when this returns. `commit` changes the durable state."""
@@ -151,6 +158,7 @@ class Disk:
         seconds = self.write_seconds * (0.5 + world.rng.random())
         if world.now < self.slow_until:
             seconds += world.rng.random() * 0.8
+        self.hang(self.writes_hang_until)
         world.sleep(seconds)
         self.check_holder()
         self._unsynced.remove(commit)

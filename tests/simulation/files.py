@@ -360,6 +360,7 @@ class Tables:
 
     def rows(self, points: list[Point]) -> list[RevisionRow]:
         self._disk.read()
+        self._disk.hang(self._disk.reads_hang_until)
         known: dict[tuple[bytes, int], RevisionRow] = {}
         for rows in (self._durable.rows, *(flush.rows for flush in self._staged)):
             known.update(((row.key, row.main), row) for row in rows)

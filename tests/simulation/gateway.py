@@ -176,6 +176,7 @@ class Gateway:
             self._complete(self.linearizable_reads.answered(self._world.now, send.batch_id, reply))
 
     def _poll(self, members: Sequence[MemberId]) -> None:
+        request = self.router.probe_request(self._world.now) if members else b""
         for host in self._hosts.hosts.values():
             process = host.process
             if process is not None and host.id in members:
@@ -184,7 +185,7 @@ class Gateway:
                     self.name,
                     host.name,
                     process,
-                    lambda p=process: open_member(p).status(),  # type: ignore[misc]
+                    lambda p=process: open_member(p).call(Kind.STATUS, request),  # type: ignore[misc]
                     self._heard,
                 )
 

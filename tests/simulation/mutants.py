@@ -12,7 +12,7 @@ from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.merging import Merged
 from etcray.member.leases.expiry import LeaseManager
 from etcray.member.relay.relay import Relay
-from etcray.raft import leader, membership
+from etcray.raft import leader, membership, own_disk
 from etcray.raft.messages import AppendResponse, Message, VoteResponse
 from etcray.raft.read_index import ReadState
 from etcray.raft.ready import Role
@@ -167,7 +167,17 @@ def _dead_are_believed(replacements: Replacements) -> None:
     replacements.limit("REPORT_VALID_SECONDS", 1e9)
 
 
+def _hung_leader_stays(replacements: Replacements) -> None:
+    replacements.set(own_disk, "watch", lambda state, leading: None)
+
+
+def _stalled_leader_stays(replacements: Replacements) -> None:
+    replacements.set(Driver, "give_way", lambda self, why, unfit: None)
+
+
 MUTANTS: dict[str, Planted] = {
+    "a leader whose log hangs goes on leading": Planted(_hung_leader_stays, "sick"),
+    "a stalled leader goes on leading": Planted(_stalled_leader_stays, "sick"),
     "vote answered before its sync": Planted(_leaves_at_once(VoteResponse), "storm"),
     "ack before its sync": Planted(_leaves_at_once(AppendResponse), "disks"),
     "commit of an old term by counting": Planted(_commit_by_counting, "storm"),

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field
 
+from tests.simulation.sickness import WHAT, WHO
+
 
 @dataclass(frozen=True)
 class Profile:
@@ -46,6 +48,8 @@ class Profile:
     """Wait in the end until every lease has ended by itself."""
     is_uncached: bool = False
     """Members cache at most one value, and clients also send what needs stored values."""
+    sick: tuple[tuple[str, ...], tuple[str, ...]] | None = None
+    """The roles and the faults from which one `sickness` is drawn, in place of `faults`."""
 
 
 _SMALL_LOG: dict[str, float] = {
@@ -58,6 +62,18 @@ _GROUPS: dict[str, float] = {"LOADED_REQUESTS_MIN": 1, "SHARED_GAP_SECONDS": 1.0
 
 PROFILES: tuple[tuple[float, Profile], ...] = (
     (1, Profile("calm", seconds=4, faults_per_second=0.0, clients=6, watchers=2)),
+    (
+        8,
+        Profile(
+            "sick",
+            seconds=6,
+            clients=1,
+            think_seconds=0.3,
+            watchers=0,
+            limits={"BUSY_CALLS": 0.0},
+            sick=(("leader", "leader", *WHO), (*["stuck_thread"] * 4, *WHAT)),
+        ),
+    ),
     (
         3,
         Profile(

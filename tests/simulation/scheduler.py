@@ -154,6 +154,7 @@ class World:
         self.trace = 0
         """Of everything that was decided, in order: two runs of a seed have the same."""
         self.slices = 0
+        self.on_primitive: Callable[[Task], None] | None = None
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._number = 0
         self._preemption_mean = preemption_mean
@@ -264,6 +265,8 @@ class World:
 
     def step_aside(self) -> None:
         """Called by the primitives: perhaps another task goes on here."""
+        if self.on_primitive is not None and self.current is not None:
+            self.on_primitive(self.current)
         self._calls_left -= 1
         if self._calls_left > 0:
             return

@@ -37,6 +37,7 @@ from tests.simulation.network import Network
 from tests.simulation.primitives import the
 from tests.simulation.profiles import ROUNDS, Profile, draw_profile
 from tests.simulation.scheduler import Process, World
+from tests.simulation.sickness import Sickness
 from tests.simulation.substitution import Replacements, substituted
 from tests.simulation.users import Warden
 from tests.simulation.watchers import Watcher
@@ -57,6 +58,13 @@ class Outcome(NamedTuple):
 
 class Simulation:
     def __init__(self, seed: int, profile: Profile, rng: random.Random) -> None:
+        sick = [rng.choice(choices) for choices in profile.sick or ()]
+        if sick:
+            gateways = (
+                RELAY_ABOVE_GATEWAYS + 1 if "relay" in sick or rng.random() < 0.2 else rng.choice((1, 3))
+            )
+            is_uncached = profile.is_uncached or "hung_reads" in sick
+            profile = dataclasses.replace(profile, gateways=gateways, is_uncached=is_uncached)
         self.profile = profile
         self.world = world = World(rng.getrandbits(64))
         the.world = world
@@ -93,6 +101,7 @@ class Simulation:
         self._set_up(rng)
         self.controller = Controller(self)
         self.faults = Faults(self)
+        self.sickness = Sickness(self, *sick) if sick else None
 
     def _set_up(self, rng: random.Random) -> None:
         profile = self.profile
@@ -165,8 +174,12 @@ class Simulation:
         self.begin()
         self.controller.start()
         self.faults.start()
+        if self.sickness is not None:
+            self.sickness.run()
         self.world.run(until=1.0 + self.profile.seconds)
         self._heal()
+        if self.sickness is not None:
+            self.sickness.check_pauses()
         assert not leader_log.failed_requests, leader_log.failed_requests[0]
         self._check_history()
         self._check_leases()

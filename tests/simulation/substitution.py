@@ -14,7 +14,7 @@ import sys
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import etcray.member.member  # so that every module of a member is loaded
@@ -24,6 +24,7 @@ from etcray.member.maintenance import disk_use
 from etcray.raft.config import RaftConfig
 from etcray.raft.raft import Raft
 from etcray.support.event_log import EventLog
+from etcray.support.process_usage import this_thread
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.files.disk_space import Ballast
@@ -87,6 +88,9 @@ class Replacements:
             self._undo.pop()()
 
 
+_IDLE_THREAD = SimpleNamespace(used=lambda: (0.0, 0))
+"""Computing takes no virtual time, so a thread that is in a step for long is waiting."""
+
 MEMBER = (
     "etcray.member",
     "etcray_storage.log.writer",
@@ -111,6 +115,7 @@ def substituted(
         for real, simulated in (
             (DataDirectory, files.DataDirectory),
             (wall_ms, lambda: primitives.Time.time_ns() // 1_000_000),
+            (this_thread, lambda: _IDLE_THREAD),
             (Log, files.Log),
             (Tables, files.Tables),
             (StreamReceiver, snapshot_files.StreamReceiver),

@@ -143,6 +143,17 @@ def test_a_silent_peer_is_reported_and_tried_again():
             link.call(Kind.STATUS, b"", 0.01)
 
 
+def test_a_peer_is_heard_although_each_of_its_replies_is_late():
+    callee, observer = Silent(), Observer()
+    with closing(CallTransport(0.01).link(2, callee, observer)) as link:
+        for number in range(3):
+            link.send(b"envelope", reply_to=1)
+            wait_for(lambda: link.is_ready or None, "a link that is ready")
+            callee.begun.get().future.set_result(EMPTY_REPLY + b"%d" % number)
+        received = [event[1] for event in observer.events if event[0] == "received"]
+        assert received[:2] == [b"0", b"1"]
+
+
 def test_a_call_that_fails_is_not_reported_as_late():
     callee, observer = Silent(), Observer()
     with closing(CallTransport(60.0).link(2, callee, observer)) as link:

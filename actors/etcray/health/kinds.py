@@ -184,12 +184,18 @@ MEMBER_DOWN: Final = Kind(
     "If this lasts, check its machine, and see `etcray logs`",
     (HEALING,),
 )
-DISK_STALLED: Final = Kind(
-    "DiskStalled",
+MEMBER_STALLED: Final = Kind(
+    "MemberStalled",
     WARNING,
-    "a write to a member's log has not returned for 5 s",
-    "Check its disk. If that does not recover, stop the machine, so that the member is replaced",
+    "a member runs, but its disk or one of its threads makes no progress",
+    "Check its machine and its disk. If this lasts, the member is restarted, and then replaced",
     (HEALING,),
+)
+MEMBER_SLOW: Final = Kind(
+    "MemberSlow",
+    INFO,
+    "a member's disk or CPU is ten times slower than that of most members",
+    "Check what else runs on its machine. If it leads, run `etcray move-leader MEMBER`",
 )
 QUORUM_AT_RISK: Final = Kind(
     "QuorumAtRisk",

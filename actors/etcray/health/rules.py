@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from statistics import median_low
 from typing import Final
 
 from etcray.health import kinds
@@ -14,7 +15,9 @@ from etcray.protocol.member import MemberStatus
 from etcray.support.quantities import show_time
 from etcray_storage.versions import CLOCK_STEPS
 
-STALLED_SECONDS: Final = 5
+STALLED_SECONDS: Final = 2.0
+SLOW_SECONDS_MIN: Final = 0.02
+SLOW_FACTOR: Final = 10
 
 CLOCKS_APART_MS_MAX: Final = 60_000
 """Far more than the skew that lookups allow, because the statuses are not taken at the same instant."""
@@ -44,14 +47,23 @@ def of_quorum(running: int, voters: int, *, has_leader: bool) -> Iterator[Condit
 
 def of_members(members: Sequence[MemberStatus]) -> Iterator[Condition]:
     for status in members:
-        if status.writing_seconds >= STALLED_SECONDS:
-            message = f"the disk of {status.name} has not finished a write for {STALLED_SECONDS} s or more"
-            yield kinds.DISK_STALLED.found(message, status.name, status.host)
+        if status.stalled_seconds >= STALLED_SECONDS:
+            message = f"{status.name} has stalled: {status.stall} makes no progress"
+            yield kinds.MEMBER_STALLED.found(message, status.name, status.host)
+        elif _is_slow(status.cpu_delay_seconds, [other.cpu_delay_seconds for other in members]):
+            yield kinds.MEMBER_SLOW.found(f"{status.name} is short of CPU", status.name, status.host)
+        elif _is_slow(status.write_seconds, [other.write_seconds for other in members]):
+            yield kinds.MEMBER_SLOW.found(f"the disk of {status.name} is slow", status.name, status.host)
         if status.role == "leader" and status.compaction_due > max(status.compact_revision, 0):
             yield kinds.COMPACTION_OVERDUE.found(
                 f"the automatic compaction to revision {status.compaction_due} has not been applied",
                 host=status.host,
             )
+
+
+def _is_slow(seconds: float, of_all: list[float]) -> bool:
+    """A time of 0 is unknown."""
+    return seconds >= SLOW_SECONDS_MIN and seconds >= SLOW_FACTOR * median_low(filter(None, of_all))
 
 
 def of_clocks(members: Sequence[MemberStatus]) -> Iterator[Condition]:

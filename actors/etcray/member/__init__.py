@@ -12,6 +12,7 @@ Guarantees:
 
 `actor` is the Ray shell. `member` has the table that routes each kind of call to the part that answers it.
 `opened` creates those parts and their threads, on the tables and the log (`storage`) that `recovery` opens.
+`watchdog` takes a member out of service when any of its `work` `stalls`.
 
     consensus/    the path of a put, from the gateway's call to its answer; start here
     relay/        merges the calls of many gateways into few calls to the leader
@@ -32,6 +33,7 @@ interleave with the first.
     relay threads      send merged calls to the leader; only in a cluster with many gateways
     flusher            short periodic jobs: flushes, free space, alarms, event logs
     maintainer         long jobs: table rewrites, checkpoints, snapshots, scrubbing
+    watchdog           checks that all of these make progress
 
 Shared state, and what guards it:
 

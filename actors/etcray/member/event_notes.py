@@ -48,6 +48,9 @@ class EventNotes:
         """See `Applier`."""
         self._log.note("slow_apply", seconds=seconds, bytes=size)
 
+    def stalled(self, what: str) -> None:
+        self._log.note("stalled", what=what)
+
     def disk_is_full(self) -> None:
         self._log.note("disk_full")
 

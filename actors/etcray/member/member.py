@@ -10,7 +10,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -18,9 +18,9 @@ from typing import Any, Final
 import msgspec
 
 from etcray.member.opened import OpenMember
-from etcray.protocol.member import (
-    MemberStatus,
-)
+from etcray.member.watchdog import StalledError
+from etcray.member.work import Activity, Work
+from etcray.protocol.member import SEEKS_LEADER, MemberStatus
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import ClusterSpec
 from etcray.support.waiters import Steps, run
@@ -35,6 +35,11 @@ from etcray_storage.types import NOBODY, Incarnation, Index, MemberId, Membershi
 
 SWITCH_INTERVAL_SECONDS: Final = 0.0005
 """The GIL's switch interval. Python's default of 5 ms is longer than a whole round of consensus."""
+
+_FOR_ANY_MEMBER: Final = frozenset({Kind.RELAY, Kind.WATCH, Kind.PAST_EVENTS, Kind.HISTORY_ROWS})
+"""A stalled member refuses these. Gateways move their other calls by its status."""
+_PROMPT: Final = frozenset({Kind.STATUS, Kind.TERM, Kind.PIECE, Kind.PAST_EVENTS})
+"""The blocking calls that wait for nothing but locks and the disk."""
 
 
 class Member:
@@ -100,7 +105,7 @@ class Member:
             Kind.WATCH: opened.watching.watch,
         }
         blocking: dict[int, Callable[[bytes], object]] = {
-            Kind.STATUS: lambda _empty: self.status(),
+            Kind.STATUS: self._polled,
             Kind.TERM: lambda _empty: opened.driver.term(),
             Kind.TRANSFER_LEADERSHIP: lambda request: run(opened.calls.transfer_leadership(request)),
             Kind.PIECE: opened.calls.piece,
@@ -112,8 +117,10 @@ class Member:
             Kind.DEFRAGMENT: opened.defragment,
             Kind.LOG_ENTRIES: opened.log_entries,
         }
-        self.waiting_calls = {kind: partial(self._guarded_steps, call) for kind, call in waiting.items()}
-        self.calls = {kind: partial(self._guarded, call) for kind, call in blocking.items()}
+        self.waiting_calls = {
+            kind: partial(self._guarded_steps, kind, call) for kind, call in waiting.items()
+        }
+        self.calls = {kind: partial(self._guarded, kind, call) for kind, call in blocking.items()}
 
     def configure(self, newer: ClusterSpec) -> None:
         """Apply the quota and compaction settings of a newer spec."""
@@ -160,12 +167,19 @@ class Member:
     # --- calls --------------------------------------------------------------------------------
 
     @contextmanager
-    def _handling_errors(self) -> Generator[None]:
+    def _serving(self, kind: int, activity: Activity) -> Generator[Work]:
         """Damaged storage, or a failed write to it, ends the process. Any other error fails only this call,
         and is logged."""
-        opened = self._require_open()
+        opened, work = self._require_open(), Work(activity)
+        watchdog = opened.watchdog
+        if kind in _FOR_ANY_MEMBER and watchdog.is_withdrawn:
+            raise StalledError(f"member {self.spec.name} has stalled")
+        if activity is Activity.REQUEST:
+            watchdog.receiving.end()
+        work.begin()
+        watchdog.calls.add(work)
         try:
-            yield
+            yield work
         except (*STORAGE_FAILURES, DataDirectoryError) as e:
             opened.fail(e)
             raise
@@ -175,14 +189,29 @@ class Member:
             if self._opened is opened:
                 opened.request_failed(e)
             raise
+        finally:
+            watchdog.calls.discard(work)
 
-    def _guarded(self, call: Callable[[bytes], object], request: bytes) -> object:
-        with self._handling_errors():
+    def _guarded(self, kind: int, call: Callable[[bytes], object], request: bytes) -> object:
+        with self._serving(kind, Activity.REQUEST if kind in _PROMPT else Activity.LONG_JOB):
             return call(request)
 
-    def _guarded_steps(self, call: Callable[[bytes], Steps[Any]], request: bytes) -> Steps[Any]:
-        with self._handling_errors():
-            return (yield from call(request))
+    def _guarded_steps(self, kind: int, call: Callable[[bytes], Steps[Any]], request: bytes) -> Steps[Any]:
+        with self._serving(kind, Activity.REQUEST) as work, closing(call(request)) as steps:
+            while True:
+                try:
+                    wait = next(steps)
+                except StopIteration as end:
+                    return end.value
+                work.is_due = partial(getattr, wait.waiter, "is_resolved")
+                work.end()
+                yield wait
+                work.begin()
+
+    def _polled(self, request: bytes) -> MemberStatus:
+        if request == SEEKS_LEADER:
+            self._require_open().watchdog.leader_sought()
+        return self.status()
 
     def call(self, kind: Kind, request: bytes) -> Any:
         """Serve a call on the calling thread, whatever the transport. The reply is not encoded."""

@@ -36,7 +36,10 @@ from etcray.member.relay.relay import Relay
 from etcray.member.snapshots.backups import Backups
 from etcray.member.snapshots.installer import SnapshotInstaller
 from etcray.member.snapshots.sender import SnapshotSender
+from etcray.member.stalls import BACKGROUND_TIMEOUTS
 from etcray.member.storage import MemberStorage
+from etcray.member.watchdog import Watchdog
+from etcray.member.work import Activity, Work
 from etcray.protocol.counts import MemberCounts, PeerCounts, durations
 from etcray.protocol.envelope import Envelope
 from etcray.protocol.log_entries import LogEntriesReply, LogEntriesRequest
@@ -51,7 +54,7 @@ from etcray.protocol.member import (
 from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport, waiting_polls_max
 from etcray.raft.config import RaftConfig
 from etcray.raft.raft import Raft
-from etcray.raft.ready import SoftState
+from etcray.raft.ready import Role, SoftState
 from etcray.support.process_usage import own_usage
 from etcray.support.tick_clock import TickClock, wall_ms
 from etcray.support.waiters import Waiter, run
@@ -64,7 +67,7 @@ from etcray_storage.log.table import read_piece
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.progress import Job
 from etcray_storage.proto.rpc_pb2 import CORRUPT
-from etcray_storage.types import Entry, Index, MemberId, Membership
+from etcray_storage.types import NOBODY, Entry, Index, MemberId, Membership
 
 APPEND_DELAY_SECONDS: Final = {Transport.DIRECT: 0.025, Transport.RAY: 0.075}
 """`RaftConfig.append_delay_s` for each transport. After a late response, every entry goes to all followers
@@ -134,6 +137,8 @@ class OpenMember:
         self.driver.start_timer(self.clock.tick_seconds / 2)
         self.leases.start()
         self._catch_up()
+        self._last_status = self._current_status()
+        self.watchdog.start()
         self._notes.opened(time.monotonic() - begun)
 
     def _create_consensus(
@@ -163,12 +168,12 @@ class OpenMember:
             self.member,
             self.directory.incarnation,
             lambda member: self.applier.machine.is_removed(member),
-            lambda: SelfReport(*self.hashes.newest, self.storage.free_bytes),
+            self._self_report,
         )
         events = LinkEvents(
             received=lambda envelope: self.exchange.receive([envelope]),
             rejected=lambda envelope: self.exchange.rejected(envelope),
-            lost=lambda member, is_late: self.driver.peer_unreachable(member, is_late=is_late),
+            lost=lambda member: self.driver.peer_unreachable(member),
             failed=self.fail,
         )
         self.peers = Peers(transport, self.fence, events)
@@ -225,6 +230,7 @@ class OpenMember:
             lambda: self.storage.tables.size_in_use_bytes,
             cluster.upkeep.quota_bytes,
             clock,
+            election_seconds,
         )
         self.duties = LeaderDuties(member, applier, commands, self.alarms, cluster, clock)
         write_seconds_max = PROPOSAL_WRITE_SECONDS_MAX[cluster.transport]
@@ -274,6 +280,9 @@ class OpenMember:
         self.row_feed: RowFeed = RowFeed(member, storage, applier, driver, self.clock)
         backups = self.directory.path / "backups"
         self.backups = Backups(member, storage, driver, founders_of(cluster), backups, self.clock)
+        self.watchdog: Watchdog = Watchdog(
+            driver, self._works, self.calls.working.__len__, cluster.timing.election_seconds, self._stalled
+        )
 
     def _catch_up(self) -> None:
         """Wait until the committed entries that the tables lack are applied, so that serializable reads do
@@ -321,7 +330,20 @@ class OpenMember:
         for member in machine.removed_ids:
             self.peers.remove(member)
 
+    def _works(self) -> list[Work]:
+        loops = (self.applier.work, self.leases.work, self.flusher.work, self.maintainer.work)
+        return [self.driver.writing, self.driver.ticking, *loops, *self.applier.values.reads.copy()]
+
+    def _stalled(self, activity: Activity) -> None:
+        self._notes.stalled(activity.value)
+        self.applier.events.end_polls()
+
+    def _self_report(self) -> SelfReport:
+        is_stalled, is_sought = self.watchdog.stall is not None, self.watchdog.is_leader_sought
+        return SelfReport(*self.hashes.newest, self.storage.free_bytes, is_stalled, is_sought)
+
     def _record_report(self, envelope: Envelope) -> None:
+        self.watchdog.record(envelope)
         now = self.clock()
         self.reports.record_free_bytes(envelope.sender, envelope.free_bytes, now)
         self.duties.versions.record(envelope.sender, envelope.version, now)
@@ -429,6 +451,28 @@ class OpenMember:
     # --- status and shutdown --------------------------------------------------------------------
 
     def status(self) -> MemberStatus:
+        """A stalled member amends its last status, because any lock may be stuck, and so may the disk."""
+        stall, status = self.watchdog.stall, self._last_status
+        if stall is None or stall in BACKGROUND_TIMEOUTS:
+            self._last_status = status = self._current_status()
+        if stall is None:
+            return status
+        state, is_withdrawn = self.driver.soft_state, self.watchdog.is_withdrawn
+        if is_withdrawn and state.role is Role.LEADER:
+            state = SoftState(role=Role.FOLLOWER, leader=NOBODY, term=state.term)
+        return msgspec.structs.replace(
+            status,
+            stall=stall.value,
+            stalled_seconds=self.watchdog.stalled_seconds,
+            role=str(state.role),
+            term=state.term,
+            leader=state.leader,
+            peers=() if is_withdrawn else status.peers,
+            working_on=() if is_withdrawn else tuple(self.calls.working),
+            wall_ms=wall_ms(),
+        )
+
+    def _current_status(self) -> MemberStatus:
         raft = self.driver.status()
         with self.applier.state:
             machine = self.applier.machine
@@ -477,7 +521,8 @@ class OpenMember:
             cluster_version=machine.cluster_version,
             settings_version=control.settings_version,
             settings=control.settings,
-            writing_seconds=self.writer.writing_seconds,
+            write_seconds=self.writer.write_seconds,
+            cpu_delay_seconds=self.watchdog.cpu_delay_seconds,
             supported_version=versions.NEWEST,
             host=os.uname().nodename,
             is_auth_disabled=machine.is_open,
@@ -537,6 +582,7 @@ class OpenMember:
 
     def close(self) -> None:
         """Leave consensus, flush everything applied, and close all files."""
+        self.watchdog.close()
         self.backups.close()
         self.relay.close()
         self.leases.close()

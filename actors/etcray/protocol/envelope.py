@@ -36,6 +36,9 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A reply sets this if the caller was permanently removed from the cluster."""
     version: int = versions.FIRST
     """The newest cluster version that the sender supports."""
+    is_stalled: bool = False
+    is_leader_sought: bool = False
+    """A gateway has just polled the sender because the leader does not answer it. See `member.watchdog`."""
 
 
 class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):

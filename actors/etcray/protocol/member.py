@@ -155,7 +155,7 @@ class PieceReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class KeepAliveRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Renewals that a gateway gathered. Only the leader renews, after it has confirmed its leadership."""
+    """Renewals that a gateway gathered. Only the leader renews."""
 
     leases: list[int]
     by: list[By | None] = []
@@ -534,8 +534,17 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     settings_version: int = 0
     settings: bytes = b""
     """The applied settings; see `logged_settings`."""
-    writing_seconds: float = 0.0
-    """How long the current write to the log has taken so far."""
+    stall: str = ""
+    """What has stopped making progress, as in "a write to its log"; empty if nothing has. The other fields of
+    a stalled member may be old."""
+    stalled_seconds: float = 0.0
+    write_seconds: float = 0.0
+    cpu_delay_seconds: float = 0.0
+    """Recent medians: the duration of a write to the log, and how long a thread waits for a CPU."""
+
+
+SEEKS_LEADER: Final = b"\1"
+"""The request of a status call from a gateway whose batches wait for the leader. Others are empty."""
 
 
 encode = msgspec.msgpack.Encoder().encode

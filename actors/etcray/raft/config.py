@@ -33,6 +33,11 @@ IDLE_HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 3.0
 timeouts, so a leader that fails while it is idle is replaced no later than a busy one."""
 
 
+def beyond_heartbeats(seconds: float, election_s: float) -> float:
+    """Raise a limit on the silence between two members, so that no gap between heartbeats reaches it."""
+    return max(seconds, 2 * election_s)
+
+
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """All times are in seconds, on the clock that the caller passes as `now`."""
 

@@ -24,7 +24,7 @@ _DOUBLINGS_MAX: Final = 16
 """Limits the exponential backoff after a rejected vote. By then the election timeout is shorter anyway."""
 
 
-def tick(state: State) -> None:
+def tick(state: State, may_campaign: bool) -> None:
     """Once the election timeout has expired, forget the leader and start an election. A member that cannot
     campaign forgets the leader too: gateways take its word that there is one."""
     if state.now < state.election_deadline:
@@ -34,7 +34,7 @@ def tick(state: State) -> None:
         state.cause = Cause(f"leader was silent for {1000 * (state.now - state.leader_heard_at):.0f} ms")
         state.leader = NOBODY
     state.campaign_wanted_at = Index(0)
-    if not state.is_voter or state.installing is not None:
+    if not state.is_voter or state.installing is not None or not may_campaign:
         state.draw_election_timeout()
     elif state.newest_committed_change():
         # Do not campaign under the old membership (see membership.py). The change will be applied shortly.

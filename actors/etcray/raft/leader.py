@@ -289,7 +289,9 @@ def tick(state: State, leading: Leadership) -> None:
         state.become_follower(state.term, NOBODY)
         return
     if state.now >= leading.disk_deadline:
-        own_disk.step_down(state, leading)
+        own_disk.step_down(
+            state, leading, f"its disk has not written the committed entry {leading.awaited_index} in time"
+        )
         return
     if transfer.is_over(state, leading):
         return

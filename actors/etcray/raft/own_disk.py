@@ -27,7 +27,7 @@ def watch(state: State, leading: Leadership) -> None:
             leading.disk_deadline = state.now + state.silence_s() + leading.commit_s
 
 
-def step_down(state: State, leading: Leadership) -> None:
+def step_down(state: State, leading: Leadership, why: str) -> None:
     """Tell the follower with the longest log to campaign. If that fails, the election timeout applies."""
     successors = [
         (progress.next_index, progress.match_index, peer)
@@ -37,5 +37,5 @@ def step_down(state: State, leading: Leadership) -> None:
     if successors and not state.log.changes:
         next_index, _, successor = max(successors)
         state.send(TimeoutNow(state.member, successor, state.term, Index(next_index - 1)))
-    state.cause = Cause(f"its disk has not written the committed entry {leading.awaited_index} in time")
+    state.cause = Cause(why)
     state.become_follower(state.term, NOBODY)

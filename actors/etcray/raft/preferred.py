@@ -71,6 +71,7 @@ def nearest_quorum(state: State, leading: Leadership) -> tuple[MemberId, ...]:
         (progress.round_trip_s, peer)
         for peer, progress in leading.progress.items()
         if peer in voters and progress.state is ProgressState.REPLICATE and state.now >= progress.slow_until
+        if state.now < progress.asked_at + state.config.election_s
     ]
     return tuple([peer for _, peer in sorted(usable)[:needed]]) if len(usable) >= needed else ()
 
@@ -103,6 +104,7 @@ def _is_quick(state: State, progress: Progress, delay_s: float) -> bool:
         progress.state is ProgressState.REPLICATE
         and state.now >= progress.slow_until
         and state.now < progress.asked_at + delay_s
+        and not progress.is_overdue(state.now - state.config.election_s)
     )
 
 

@@ -121,6 +121,10 @@ class Progress:
                 seconds, self.round_trip_s + ROUND_TRIP_GAIN * (seconds - self.round_trip_s)
             )
 
+    def is_overdue(self, sent_before: float) -> bool:
+        """Whether the timed message is older than this. A peer whose disk hangs still answers heartbeats."""
+        return self._timed_at < sent_before
+
     def is_paused(self, messages_max: int, bytes_max: int) -> bool:
         """Whether flow control forbids sending entries now."""
         if self.state is ProgressState.REPLICATE:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Collection
 from typing import Final
 
 from etcray.raft import election, follower, leader, membership, own_disk, preferred, transfer
@@ -21,6 +22,7 @@ from etcray.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
+from etcray.raft.progress import ProgressState
 from etcray.raft.ready import NO_CAUSE, Cause, PeerStatus, Ready, ReadyRecord, Role, SoftState, Status
 from etcray.raft.state import Leadership, State
 from etcray.raft.well_formed import is_well_formed
@@ -148,14 +150,15 @@ class Raft:
         elif isinstance(message, VoteRequest):
             state.send(VoteResponse(state.member, message.sender, state.term, False))
 
-    def tick(self, now: float) -> None:
-        """Call at `next_deadline()` or later; earlier calls do nothing."""
+    def tick(self, now: float, may_campaign: bool = True) -> None:
+        """Call at `next_deadline()` or later; earlier calls do nothing. A member whose log hangs should not
+        campaign: it cannot win, and its new term would disturb those that can."""
         state = self.state
         state.advance_clock(now)
         if state.leading is not None:
             leader.tick(state, state.leading)
         else:
-            election.tick(state)
+            election.tick(state, may_campaign)
 
     def next_deadline(self) -> float:
         """When to tick next, in the clock of `now`. Ask again after every other call."""
@@ -208,6 +211,24 @@ class Raft:
         nothing.
         """
         transfer.begin(self.state, self._leading(now), to)
+
+    def give_way(self, why: str, unfit: Collection[MemberId], now: float) -> None:
+        """If this member leads, hand over to a voter that responds and is not `unfit`, if there is one."""
+        state, leading = self.state, self.state.leading
+        state.advance_clock(now)
+        if leading is None or leading.transfer is not None:
+            return
+        successors = [
+            (progress.match_index, progress.heard_at, peer)
+            for peer, progress in leading.progress.items()
+            if peer in state.membership.voters and peer not in unfit
+            if progress.state is ProgressState.REPLICATE
+            and state.now < progress.heard_at + state.config.election_s
+        ]
+        if successors and state.log.changes:  # a transfer would wait until this member has applied them
+            own_disk.step_down(state, leading, why)
+        elif successors:
+            transfer.begin(state, leading, max(successors)[2])
 
     def _leading(self, now: float) -> Leadership:
         """The leader state, if this member accepts new work. Raises NotLeaderError."""

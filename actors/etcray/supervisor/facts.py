@@ -48,7 +48,7 @@ class ObservedMember:
     is_quarantined: bool = False
     """The member's disk is damaged or lost, so it will not open again."""
     gone_since: float | None = None
-    """Since when no live Ray node has the member's directory."""
+    """Since when no live Ray node has the member's directory, or the member has stayed sick."""
     is_leaving: bool = False
     """Whether the member's Ray node is being drained, or ended after a drain and has not returned."""
     may_lead: bool = True

@@ -28,7 +28,8 @@ from etcray.protocol.tuning import Durability
 from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
 from etcray.supervisor import calls
 from etcray.supervisor.calls import CallError, Location, Method
-from etcray.supervisor.minimum_state import raised
+from etcray.supervisor.links import SILENT_SECONDS
+from etcray.supervisor.minimum_state import is_heard, raised
 from etcray.supervisor.pacing import Pace
 from etcray.supervisor.placement.locating import SearchingError, locate
 from etcray.supervisor.placement.matching import pin_of
@@ -235,6 +236,7 @@ class Lifecycle:
         """Create, open and poll the actors that are due."""
         now, self._live_nodes = self.clock(), None
         self._follow_spec()
+        self._restart_sick(now)
         self._create_due(now)
         for record in self.records.values():
             if record.locate_again_at <= now:
@@ -262,6 +264,25 @@ class Lifecycle:
                 record.spec = members.get(record.name, record.spec)
             elif isinstance(record, HistoryRecord):
                 record.spec = cluster.history or record.spec
+
+    def _restart_sick(self, now: float) -> None:
+        """See `sickness`."""
+        members, election_seconds = members_of(self.records), self._cluster().timing.election_seconds
+        answers = [member.status for member in members if member.silent_seconds(now) < SILENT_SECONDS]
+        leaders = [status for status in answers if status and status.role == "leader" and not status.stall]
+        for member in members:
+            if member.status is None:
+                is_stuck = member.sickness.was_restarted and not member.has_progressed
+                symptom = "it does not open" if is_stuck else ""
+            elif member.status.stall:
+                symptom = f"{member.status.stall} has stalled"
+            else:
+                is_silent = member.silent_seconds(now) >= SILENT_SECONDS
+                is_silent = is_silent and not is_heard(member.spec.id, leaders, election_seconds)
+                symptom = "it answers neither the supervisor nor the leader" if is_silent else ""
+            member.has_progressed = False
+            if member.sickness.observe(now, bool(symptom and leaders), election_seconds):
+                self._on_death(member, f"it was restarted because {symptom}")
 
     def _create_due(self, now: float) -> None:
         due = [one for one in self.records.values() if not one.state.is_alive and one.state.due <= now]

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from etcray.protocol.member import MemberStatus
+from etcray.raft.config import beyond_heartbeats
 from etcray.supervisor.records import MemberRecord
 from etcray_storage.types import MemberId
 
@@ -19,7 +20,8 @@ BROKEN_SECONDS: Final = 5.0
 class Links:
     """Used only by the control loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, election_seconds: float) -> None:
+        self._silent_seconds = beyond_heartbeats(SILENT_SECONDS, election_seconds)
         self.broken: dict[str, list[str]] = {}
         """For each member, the members that it cannot reach."""
         self._failing_since: dict[tuple[str, str], float] = {}
@@ -31,7 +33,11 @@ class Links:
             link: self._failing_since.get(link, now)
             for one in running
             if one.status is not None
-            for link in [(one.name, names[peer]) for peer in _unreached(one.status) if peer in names]
+            for link in [
+                (one.name, names[peer])
+                for peer in _unreached(one.status, self._silent_seconds)
+                if peer in names
+            ]
         }
         self.broken = {}
         for (member, peer), since in sorted(self._failing_since.items()):
@@ -39,7 +45,7 @@ class Links:
                 self.broken.setdefault(member, []).append(peer)
 
 
-def _unreached(status: MemberStatus) -> Iterator[MemberId]:
-    yield from (peer.member for peer in status.peers if peer.heard_seconds_ago >= SILENT_SECONDS)
+def _unreached(status: MemberStatus, silent_seconds: float) -> Iterator[MemberId]:
+    yield from (peer.member for peer in status.peers if peer.heard_seconds_ago >= silent_seconds)
     if status.counts is not None:
         yield from (peer.member for peer in status.counts.peers if not peer.is_connected)

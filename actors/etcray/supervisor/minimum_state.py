@@ -23,6 +23,7 @@ from typing import Final
 
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.spec import MinimumState
+from etcray.raft.config import beyond_heartbeats
 from etcray_storage.types import MemberId
 
 STORE_SECONDS: Final = 30.0
@@ -59,10 +60,10 @@ def implied_index(
     return newest.commit_index if member in voters and 2 * len(lacking & voters) > len(voters) else 0
 
 
-def is_heard(member: MemberId, statuses: Iterable[MemberStatus]) -> bool:
+def is_heard(member: MemberId, statuses: Iterable[MemberStatus], election_seconds: float) -> bool:
     """Whether a leader still gets messages from the member, as when a partition only cuts off Ray's head."""
     return any(
-        peer.member == member and peer.heard_seconds_ago < HEARD_SECONDS
+        peer.member == member and peer.heard_seconds_ago < beyond_heartbeats(HEARD_SECONDS, election_seconds)
         for status in statuses
         for peer in status.peers
     )

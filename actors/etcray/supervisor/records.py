@@ -33,6 +33,7 @@ from etcray.protocol.spec import (
 )
 from etcray.protocol.status import ActorReport, GatewayReport, HistoryReport, MemberReport
 from etcray.supervisor.placement.disks import Copy, DiskSearch
+from etcray.supervisor.sickness import Sickness
 from etcray.supervisor.supervision import ActorState, Phase
 from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
@@ -169,6 +170,9 @@ class MemberRecord(ActorRecord):
         """The member's latest status; None until it has opened."""
         self.opening: Progress | None = None
         """The progress of the actor's start."""
+        self.sickness: Final = Sickness()
+        self.has_progressed = False
+        """Whether the start has made progress since the last turn."""
         self.is_quarantined = False
         """The member refused to open because its disk is damaged or lacks acknowledged data."""
         self.directory = spec.data_directory
@@ -189,6 +193,7 @@ class MemberRecord(ActorRecord):
     def forget_process(self) -> None:
         super().forget_process()
         self.status = self.opening = None
+        self.has_progressed = False
 
     @property
     def has_had_directory(self) -> bool:
@@ -235,11 +240,12 @@ class MemberRecord(ActorRecord):
         self.is_quarantined = self.may_have_voted = False
 
     def answered(self, status: bytes) -> None:
-        """Replies can arrive out of order, so an older status never replaces a newer one."""
+        """Replies can arrive out of order. An older status replaces a newer one only to report a stall."""
         reply = decode_status(status)
         if self.status is None:
+            self.has_progressed = self.opening not in (None, reply.opening)
             self.opening = reply.opening
-        elif reply.role != "closed" and reply.applied_index >= self.status.applied_index:
+        elif reply.stall or (reply.role != "closed" and reply.applied_index >= self.status.applied_index):
             self.status = reply
 
     def note_leadership(self, now: float) -> None:

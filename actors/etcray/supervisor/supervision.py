@@ -9,8 +9,8 @@
 An actor is restarted at once after its first death, and with exponential backoff after further ones. A
 refusal (a damaged directory, a full disk) is reported and retried rarely, in case it was repaired.
 
-An unresponsive actor is reported but not restarted: a paused process still locks its directory, so a second
-one could not open it. Only an ended process, or Ray's report that the actor is dead, counts as a death.
+An ended process, or Ray's report that the actor is dead, counts as a death. An unresponsive actor is only
+reported, unless it is a member: see `sickness`.
 """
 
 from __future__ import annotations

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import resource
+import threading
 import time
+from contextlib import suppress
 from functools import cache
 from typing import Final
 
@@ -44,3 +46,33 @@ def own_usage() -> ProcessUsage:
 def _started_at(ticks: int) -> float:
     """Cached, because a wall clock adjustment would change the result and look like a restart."""
     return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + ticks / _TICKS
+
+
+class ThreadUsage:
+    """Lets any thread read the usage of the thread that has created this object."""
+
+    def __init__(self) -> None:
+        self._clock = time.pthread_getcpuclockid(threading.get_ident())
+        self._id = threading.get_native_id()
+
+    def used(self) -> tuple[float, int]:
+        """The CPU seconds so far, and the bytes read and written. What is not available is 0: the thread may
+        have ended, and not every kernel counts bytes."""
+        cpu_seconds, io_bytes = 0.0, 0
+        with suppress(OSError):
+            cpu_seconds = time.clock_gettime(self._clock)
+            with open(f"/proc/self/task/{self._id}/io", "rb") as file:
+                io_bytes = sum(int(line.split()[1]) for line in file if line.startswith((b"rchar", b"wchar")))
+        return cpu_seconds, io_bytes
+
+
+class _Local(threading.local):
+    def __init__(self) -> None:
+        self.usage = ThreadUsage()
+
+
+_LOCAL: Final = _Local()
+
+
+def this_thread() -> ThreadUsage:
+    return _LOCAL.usage

@@ -7,8 +7,10 @@ A Ray call costs about a millisecond of CPU whatever it carries, so this makes a
 - A follower's reply (an ack, a vote) is the return value of the call that asked for it. Only if its disk is
   slow does the call return first, and the ack follow in a call of its own.
 
-Ray has no timeout for a call, and reports a silent node late. So a call that takes too long is abandoned, and
-the peer reported as lost. The call may still run: Raft and the sessions of gateways allow for that.
+Ray has no timeout for a call, and reports a silent node late. So after a call that takes too long, the next
+one begins. The first may still run: Raft and the sessions of gateways allow for that. Its Raft messages are
+used whenever they arrive, and its entries are not sent again unless the peer rejects a later append.
+Otherwise a peer that is short of CPU would get every entry twice, and would never be heard.
 """
 
 from __future__ import annotations
@@ -17,7 +19,8 @@ import queue
 import struct
 import threading
 import time
-from collections.abc import Awaitable, Mapping
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
@@ -40,6 +43,9 @@ PING_SECONDS: Final = 5.0
 POLL_SECONDS: Final = 1.0
 """How often an idle link checks whether its peer was removed, and tries a peer that it has not reached."""
 
+LATE_CALLS_MAX: Final = 4
+"""Calls that have timed out, and whose replies a link still looks for."""
+
 TICKS_PER_CALL: Final = 6
 TICK_SECONDS_MAX: Final = 0.5
 """A waiting call wakes twice per tick of its timeout's clock, so a long poll has longer ticks."""
@@ -57,7 +63,7 @@ class Pending(Protocol):
         """Return the reply, or None if it does not arrive in time. Raises MemberUnreachableError."""
 
     def abandon(self) -> None:
-        """Give up on the reply."""
+        """Stop waiting for the reply. `answer` still returns it once it has arrived."""
 
 
 class Callee(Protocol):
@@ -163,6 +169,7 @@ class CallLink(_Calling):
         self.is_ready = observer is not None
         self._exchanges: queue.SimpleQueue[_Exchange | None] = queue.SimpleQueue()
         """Holds at most one call. None wakes the thread."""
+        self._late: deque[Pending] = deque(maxlen=LATE_CALLS_MAX)
         self._ping_at = 0.0
         self._thread: threading.Thread | None = None
         if observer is not None:
@@ -198,13 +205,16 @@ class CallLink(_Calling):
         except MemberUnreachableError:
             return _Exchange(callee, None, began, 0)
 
-    def _wait(self, callee: Callee, pending: Pending, seconds: float) -> bytes:
+    def _wait(
+        self, callee: Callee, pending: Pending, seconds: float, meanwhile: Callable[[], None] = lambda: None
+    ) -> bytes:
         """A pause of this whole machine does not count towards the timeout."""
         answer: bytes | None = None
 
         def is_over(seconds: float) -> bool:
             nonlocal answer
             answer = pending.answer(seconds)
+            meanwhile()
             return answer is not None or self._is_closed or callee is not self._callee
 
         tick_seconds = min(max(seconds / TICKS_PER_CALL, TICK_SECONDS), TICK_SECONDS_MAX)
@@ -234,28 +244,51 @@ class CallLink(_Calling):
         if self._is_closed:
             return
         if reply is None and exchange.callee is self._callee:
-            observer.lost(time.monotonic() >= exchange.began + self._timeout_seconds)
+            is_late = time.monotonic() >= exchange.began + self._timeout_seconds
+            if is_late and exchange.pending is not None:
+                self._late.append(exchange.pending)
+            observer.lost(is_late)
             time.sleep(RETRY_PAUSE_SECONDS)
         # Set this before processing the reply, so that Raft's response is sent with the waiting messages.
         self.is_ready = True
-        if reply is not None and len(reply) > _REPLY.size:
-            _, is_rejection = _REPLY.unpack_from(reply)
-            (observer.rejected if is_rejection else observer.received)(envelope_in_reply(reply))
+        self._take_late(observer)
+        if reply is not None:
+            _deliver(reply, observer)
         observer.flush()
+
+    def _take_late(self, observer: Observer) -> None:
+        """Deliver the late replies that have arrived. Raft keeps calling a peer that owes it one, so it is
+        enough to look during and after each call."""
+        for _ in range(len(self._late)):
+            pending = self._late.popleft()
+            with suppress(MemberUnreachableError):
+                if (reply := pending.answer(0.0)) is None:
+                    self._late.append(pending)
+                else:
+                    _deliver(reply, observer)
 
     def _reply(self, exchange: _Exchange, observer: Observer) -> bytes | None:
         reply = None
         if exchange.pending is not None:
             with suppress(MemberUnreachableError):
                 seconds = self._timeout_seconds + exchange.size / BYTES_PER_SECOND_MIN
-                reply = self._wait(exchange.callee, exchange.pending, seconds)
+                reply = self._wait(
+                    exchange.callee, exchange.pending, seconds, lambda: self._take_late(observer)
+                )
         now = time.monotonic()
         self._ping_at = now + (POLL_SECONDS if reply is None else PING_SECONDS)
         observer.reached(reply is not None)
         if reply is not None:
+            self._late.clear()  # this reply is newer
             seconds_in_peer, _ = _REPLY.unpack_from(reply)
             observer.round_trip(max(0.0, now - exchange.began - seconds_in_peer))
         return reply
+
+
+def _deliver(reply: bytes, observer: Observer) -> None:
+    if len(reply) > _REPLY.size:
+        _, is_rejection = _REPLY.unpack_from(reply)
+        (observer.rejected if is_rejection else observer.received)(envelope_in_reply(reply))
 
 
 def envelope_in_request(request: bytes) -> memoryview:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from etcray.protocol.methods import Kind
+from etcray.transport.link import MemberUnreachableError
 
 Handler = Callable[[int, bytes], bytes]
 """`Member.answer`, or a wrapper that loses and delays calls."""
@@ -28,13 +29,17 @@ class MemoryAddress:
         return asyncio.get_running_loop().run_in_executor(None, self.handler, kind, request)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _MemoryCall:
     handler: Handler
     kind: Kind
     request: bytes
+    has_run: bool = False
 
     def answer(self, seconds: float) -> bytes:
+        if self.has_run:
+            raise MemberUnreachableError("the call has failed")
+        self.has_run = True
         return self.handler(self.kind, self.request)
 
     def abandon(self) -> None:

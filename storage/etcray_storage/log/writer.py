@@ -26,6 +26,8 @@ LOG_QUEUE_RECORDS_MAX: Final = 65_536
 """The most records that may wait for the writer. The byte limit on proposals applies long before this."""
 
 
+RECENT_WRITES: Final = 15
+
 SLOW_WRITE_SECONDS: Final = 0.02
 """A write that takes longer is reported to `on_slow`."""
 
@@ -73,9 +75,8 @@ class LogWriter:
         self._jobs: Final[deque[_Job]] = deque()
         self._turn = threading.Lock()
         """The one thread that takes jobs and writes holds this lock."""
-        self._last_seconds = 0.0
-        """The duration of the last write."""
-        self._writing_since: float | None = None
+        self._recent_seconds = deque([0.0] * RECENT_WRITES, maxlen=RECENT_WRITES)
+        """The durations of the last writes, oldest first."""
         self.writes: Final = disk_histogram()
         """The durations of the writes, including their syncs."""
         self.written_bytes = 0
@@ -88,10 +89,9 @@ class LogWriter:
         self._runner.start()
 
     @property
-    def writing_seconds(self) -> float:
-        """How long the current write has taken so far; 0 if there is none. Any thread may ask."""
-        since = self._writing_since
-        return 0.0 if since is None else time.monotonic() - since
+    def write_seconds(self) -> float:
+        """The median duration of the last writes. Any thread may ask."""
+        return sorted(self._recent_seconds)[RECENT_WRITES // 2]
 
     def submit(self, record: Record, on_durable: Callable[[], None]) -> None:
         """Queue a record. It waits for the next `write` or `wake`."""
@@ -118,7 +118,7 @@ class LogWriter:
 
         If B submits after A's check, the turn is free when B tries to take it.
         """
-        if self._last_seconds <= seconds_max and self._jobs:
+        if self._recent_seconds[-1] <= seconds_max and self._jobs:
             if not self._turn.acquire(blocking=False):
                 return
             self._write_next()
@@ -152,11 +152,10 @@ class LogWriter:
         try:
             jobs = [] if self._has_failed else self._gather()
             if jobs:
-                self._writing_since = begun = time.monotonic()
+                begun = time.monotonic()
                 self._store(jobs)
-                self._writing_since = None
                 seconds = time.monotonic() - begun
-                self._last_seconds = seconds
+                self._recent_seconds.append(seconds)
                 self.writes.note(seconds)
                 self.written_bytes += sum([each.bytes for each in jobs])
                 if seconds > SLOW_WRITE_SECONDS:

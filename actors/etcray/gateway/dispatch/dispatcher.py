@@ -470,21 +470,21 @@ class Dispatcher:
     async def _probe(self, member: MemberId) -> None:
         """A member gets no second poll before it has answered the first, and `pause_after_poll` is over."""
         began = self.clock()
-        if await self.status_of(member, RESEND_SECONDS) is not None:
+        if await self.status_of(member, RESEND_SECONDS, self.router.probe_request(began)) is not None:
             self._schedule_advance()
             await asyncio.sleep(pause_after_poll(self.clock() - began))
         self._probed.discard(member)
         self._schedule_advance()
 
     async def status_of(
-        self, member: MemberId, seconds: float = PROBE_SECONDS_MAX
+        self, member: MemberId, seconds: float = PROBE_SECONDS_MAX, request: bytes = b""
     ) -> api.MemberStatus | None:
         """Return a member's status, or None if it does not answer in time."""
         link = self._links.get(member)
         try:
             if link is None:
                 return None
-            status = api.decode_status(await self.clock.within(seconds, link.call(Kind.STATUS, b"")))
+            status = api.decode_status(await self.clock.within(seconds, link.call(Kind.STATUS, request)))
         except (MemberUnreachableError, TimeoutError):
             return None
         self.router.polled(self.clock(), status)

@@ -67,6 +67,8 @@ PROBE_DELAY_SHARE: Final = 0.125
 PROBE_PAUSE_FACTOR: Final = 5.0
 """See `pause_after_poll`."""
 RESEND_SECONDS: Final = 2.0
+REROUTE_SECONDS: Final = 1.4
+"""The same if relays offer another way to the leader, and no poll has shown that the call arrived."""
 SENT_BYTES_PER_SECOND_MIN: Final = 2 * 1024 * 1024
 """A large call counts as silent only after its transfer time at this rate."""
 BEHIND_SECONDS: Final = 0.25
@@ -391,6 +393,8 @@ class BatchRouter:
         if self.leader == send.member and term >= self.term:
             # A member knows best that it does not lead. Its followers name it until they time out.
             self.leader, self._suspected[send.member] = NOBODY, self.term
+            if leader == NOBODY:  # it may be cut off
+                self.relays.failed(now, send.member, is_refusal=True)
         self.observe_leader(send.member, leader, term)
         self._again(now, send, PAUSE_SECONDS if self._target(send.type) == send.member else 0.0)
 
@@ -436,7 +440,7 @@ class BatchRouter:
         """Record a member's reply to a status poll."""
         self.working(now, status.member, status.working_on)
         self.observe_leader(status.member, status.leader, status.term)
-        if status.leader != NOBODY:
+        if status.leader != NOBODY and not status.stall:
             self.relays.has_leader(now, status.member)
 
     def unreachable(self, now: float, send: Send) -> None:
@@ -530,6 +534,14 @@ class BatchRouter:
             return self._members
         return sorted(silent)
 
+    def probe_request(self, now: float) -> bytes:
+        """The request of a poll. Followers tell a leader that it is sought: see `member.watchdog`."""
+        is_sought = any(
+            batch.member in (NOBODY, self.leader) and self._is_stuck(batch, now)
+            for batch in self._batches.values()
+        )
+        return api.SEEKS_LEADER if is_sought else b""
+
     def due_checks(self, now: float) -> list[MemberId]:
         """The avoided relays whose status the caller has to poll now. Call it regularly, even when idle."""
         return self.relays.due_checks(now, self._members)
@@ -564,11 +576,16 @@ class BatchRouter:
                 if batch.member == self._near:
                     self._leave_near(now, AWAY_SECONDS)
                 self._requeue(batch, 0.0)
-            elif silence >= RESEND_SECONDS:
+            elif silence >= self._lost_seconds(batch):
                 self.relays.failed(now, batch.member)
                 self._requeue(batch, 0.0)
             elif batch.is_relayed and not batch.is_hedged and self.leader not in (NOBODY, batch.member):
                 self._hedge_if_due(now, batch)
+
+    def _lost_seconds(self, batch: _Batch) -> float:
+        if self.relays.is_used and batch.may_relay and batch.worked_at < batch.sent_at:
+            return min(RESEND_SECONDS, REROUTE_SECONDS + self.relays.pause_seconds)
+        return RESEND_SECONDS
 
     def _hedge_if_due(self, now: float, batch: _Batch) -> None:
         """The more gateways there are, the later they hedge, so that a slow leader does not get all calls."""

@@ -10,7 +10,7 @@ gateways. It leaves a member that stays behind the revisions that clients were g
 
 Reads of past events are expensive, so they go to followers first. The exception is a new watcher's first
 read, because the leader knows of every compaction that a client was told of. A read of past events may take
-long, so the gateway waits for a follower as long as it answers status polls.
+long, so the gateway waits for a follower as long as it answers status polls and has not stalled.
 
 If a member fails, is silent, or knows no leader, the feed switches to the next one. Each poll carries the
 hub's position, so a switch neither loses nor repeats events. While attempts keep failing, the pause between
@@ -40,6 +40,8 @@ from etcray_storage.limits import WATCH_POLL_SECONDS
 from etcray_storage.types import NOBODY, ClusterId, MemberId
 
 POLL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 1.0
+FIRST_POLL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 0.45
+"""The timeout while no member has failed lately. After a failure, all members may just be slow."""
 HISTORY_TIMEOUT_SECONDS: Final = 10.0
 HISTORY_TIMEOUT_DOUBLINGS_MAX: Final = 5
 """The timeout doubles with each read of the past that misses it, until one succeeds. A revision is read
@@ -239,7 +241,9 @@ class WatchFeed:
             return None
         try:
             async with asyncio.timeout(None) as self._poll_timeout:
-                deadline = self._dispatcher.clock() + POLL_TIMEOUT_SECONDS
+                has_failures = any(map(self._is_avoided, self._failed_at))
+                seconds = POLL_TIMEOUT_SECONDS if has_failures else FIRST_POLL_TIMEOUT_SECONDS
+                deadline = self._dispatcher.clock() + seconds
                 self._check_leader(member, self._dispatcher.router.leader, deadline)
                 return api.decode_watch_events(await link.call(Kind.WATCH, poll))
         except (MemberUnreachableError, TimeoutError):
@@ -312,9 +316,11 @@ class WatchFeed:
                     self._history_timeouts += 1
                     break
                 await asyncio.wait((call,), timeout=SILENCE_SECONDS)
-                if not call.done() and member != self._poll_member and not await dispatcher.status_of(member):
-                    self._failed_at[member] = self._loop.time()
-                    break
+                if not call.done() and member != self._poll_member:
+                    status = await dispatcher.status_of(member)
+                    if status is None or status.stall:
+                        self._failed_at[member] = self._loop.time()
+                        break
             return api.decode_history_reply(call.result()) if call.done() else None
         except MemberUnreachableError:
             return None

@@ -29,6 +29,7 @@ from typing import Final, final
 
 from etcray.member.feeds.event_ring import EventRing
 from etcray.member.reads.values import FetchedRows, Values
+from etcray.member.work import Activity, Work
 from etcray.support.waiters import Waiter
 from etcray_storage.commands import Answer, BatchAnswer
 from etcray_storage.machine.machine import INLINE_BYTES, StateMachine
@@ -121,6 +122,7 @@ class Applier:
         self._waiter_number = 0
         self._turn = threading.Lock()
         """Held by the one thread that takes entries from the queue and applies them."""
+        self.work = Work(Activity.APPLY, lambda: bool(self._queue) or self._turn.locked())
         self._is_pausing = False
         """The thread is batching entries, and is woken only by a waiter or a large queue."""
         self._closed = False
@@ -276,6 +278,8 @@ class Applier:
             committed = self._queue.popleft()
             self._queued_bytes -= committed.bytes
         for place, entry in enumerate(committed.entries):
+            if may_read:
+                self.work.begin()
             # A small entry can write much, with `ignore_value` or by deleting a range.
             follows_much = self.machine.changes.size > _SMALL_CHANGES_BYTES_MAX
             if may_read and (follows_much or len(entry.data) > HERE_BYTES_MAX):
@@ -284,6 +288,7 @@ class Applier:
             if (missing or follows_much) and not may_read:
                 self._put_back(_Committed(committed.entries[place:], committed.at))
                 return False
+            self.work.begin()
             self._apply(entry, committed.at, self.values.fill_or_none(missing) if missing else None)
         return True
 
@@ -333,6 +338,8 @@ class Applier:
         except BaseException:
             self._closed = True
             raise
+        if self.work.thread is not None:
+            self.work.end()
         return is_anything
 
     def _end_pause(self) -> None:

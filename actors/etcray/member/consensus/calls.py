@@ -73,7 +73,7 @@ from etcray_storage.commands import (
     is_reconfiguration,
     read_by,
 )
-from etcray_storage.types import NOBODY, EntryKind, Index, MemberId
+from etcray_storage.types import NOBODY, EntryKind, Index, MemberId, Term
 
 TRANSFER_BEFORE_STOP_SECONDS: Final = 1.0
 """How long a stopping leader waits for a successor."""
@@ -81,6 +81,8 @@ TRANSFER_BEFORE_STOP_SECONDS: Final = 1.0
 MEMBERS_HEALTHY_ELECTION_TIMEOUTS: Final = 2.0
 """A member counts as connected if it has responded to the leader within this many election timeouts."""
 
+RENEWAL_ELECTION_TIMEOUTS: Final = 0.25
+"""How long a confirmed round serves renewals. That is safe while clock rates differ less than fourfold."""
 
 ANSWER_TIMEOUT_SECONDS: Final = 10.0
 """Longer than a gateway waits (7 s). It ends abandoned calls, so that they do not pile up."""
@@ -169,6 +171,8 @@ class Calls:
         self._clock = clock
         self._time_ms = time_ms
         self._election_seconds = election_seconds
+        self._renews_until = Term(0), 0.0
+        """In which term, and until when, renewals need no new round."""
         self._tokens = TokenTable()
         self._answers = Answers(applier, on_request_failed)
         self.held = self._answers.held
@@ -489,7 +493,7 @@ class Calls:
     # --- leases -------------------------------------------------------------------------------
 
     def keep_alive(self, encoded_request: bytes) -> Steps[KeepAliveReply]:
-        """Renew leases, once a majority has confirmed that this member leads. Auth tokens need no leader."""
+        """Renew leases, by the rules in `leases.expiry`. Auth tokens need no leader."""
         request = decode_keep_alive_request(encoded_request)
         self.working.add(request.call)
         try:
@@ -503,9 +507,16 @@ class Calls:
             valid = self._tokens.exchange(request.tokens, time.monotonic())
             return KeepAliveReply(Outcome.ANSWERED, state.leader, state.term, self._member, 0, [], [], valid)
         self.meter.calls += request.calls
-        if not (yield from self._confirm(request.call, len(request.leases), True)):
-            return self._keep_alive_reply(self._driver.soft_state.leader)
-        errors = renewal_errors(request, self._applier.read)
+        # Not the timeouts' clock, which skips pauses: a successor may have been elected during one.
+        term, now = self._driver.soft_state.term, time.monotonic()
+        errors = None
+        if (term, now) <= self._renews_until and self._leases.holds_all(request.leases):
+            errors = renewal_errors(request, self._applier.read)
+        if errors is None or any(errors):
+            if not (yield from _confirmed(self._driver.read_index, ANSWER_TIMEOUT_SECONDS, True)):
+                return self._keep_alive_reply(self._driver.soft_state.leader)
+            self._renews_until = term, now + RENEWAL_ELECTION_TIMEOUTS * self._election_seconds
+            errors = renewal_errors(request, self._applier.read)
         leases = [0 if error else lease for lease, error in zip(request.leases, errors, strict=True)]
         renewed = yield from self._leases.renew(
             leases if any(errors) else request.leases, ANSWER_TIMEOUT_SECONDS

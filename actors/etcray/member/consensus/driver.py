@@ -37,11 +37,12 @@ from __future__ import annotations
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final, Protocol
 
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.peers import Peers
+from etcray.member.work import Activity, Work
 from etcray.raft.errors import NotLeaderError
 from etcray.raft.messages import Message
 from etcray.raft.raft import Raft
@@ -65,6 +66,8 @@ TIMER_STEP_SECONDS: Final = 0.001
 TIMER_BUSY_SECONDS: Final = 0.02
 """The timer's longest sleep after it was woken. On a busy leader a deadline is always near, and every append
 would otherwise wake it."""
+
+MUTEX_WAIT_SECONDS: Final = 0.05
 
 
 class RecordWriter(Protocol):
@@ -115,6 +118,10 @@ class Driver:
         self._mutex = peers.mutex
         self._unsynced: deque[list[Message]] = deque()
         """For each record being written, oldest first, the messages to send once it is durable."""
+        self.writing = Work(Activity.LOG, self._unsynced.__len__)
+        self.ticking = Work(Activity.RAFT)
+        self.is_log_stalled = False
+        """The watchdog sets this."""
         self._reads: dict[int, ReadWaiter] = {}
         """Reads by their ReadIndex token, until the core confirms or loses them."""
         self.soft_state = SoftState(role=Role.FOLLOWER, leader=NOBODY, term=hard_state.term)
@@ -204,12 +211,10 @@ class Driver:
         if not self._closed:
             self._on_failure(error)
 
-    def peer_unreachable(self, member: MemberId, *, is_dead: bool = False, is_late: bool = False) -> None:
-        """A late reply makes a leader probe the peer. A follower ignores it: a busy leader replies late while
-        its appends still arrive, and a silent one is left to the election timeout."""
+    def peer_unreachable(self, member: MemberId, *, is_dead: bool = False) -> None:
         why = "its process ended" if is_dead else "a call to it failed"
         with self._mutex:
-            if not self._retired and (not is_late or self.soft_state.role is Role.LEADER):
+            if not self._retired:
                 self._raft.leader_suspected(member, why, self._clock(), is_dead=is_dead)
                 self._perform()
 
@@ -295,6 +300,17 @@ class Driver:
             self._perform()
         return waiter
 
+    def give_way(self, why: str, unfit: Collection[MemberId]) -> None:
+        """As `Raft.give_way`. Does nothing if the mutex is stuck: this member then sends nothing, and the
+        others elect a leader."""
+        if self._mutex.acquire(MUTEX_WAIT_SECONDS):
+            try:
+                if not self._retired:
+                    self._raft.give_way(why, unfit, self._clock())
+                    self._perform()
+            finally:
+                self._mutex.release()
+
     def next_transition(self, since: SoftState) -> Waiter[bool]:
         """A waiter that is resolved once leader, term or role differ from `since`; with None if the member
         retires."""
@@ -368,7 +384,7 @@ class Driver:
         if self._retired:
             return math.inf
         if now >= self._raft.next_deadline():
-            self._raft.tick(now)
+            self._raft.tick(now, not self.is_log_stalled)
             self._perform()
         return self._raft.next_deadline() - now
 
@@ -379,10 +395,12 @@ class Driver:
         was_woken = False
         try:
             while not self._closed:
+                self.ticking.begin()
                 with self._mutex:
                     pause_max = TIMER_BUSY_SECONDS if was_woken else self._timer_pause_max
                     pause = min(max(self._tick(), TIMER_STEP_SECONDS), pause_max)
                     self._timer_due = self._clock() + pause
+                self.ticking.end(pause)
                 was_woken = self._wake_timer.wait(pause)
                 self._wake_timer.clear()  # before the tick, so that no wake-up is lost
         except BaseException as e:
@@ -444,6 +462,7 @@ class Driver:
 
     def _synced(self, stable: tuple[Index, Term] | None) -> None:
         """Send the messages that waited for a record. The log writer calls this for each record, in order."""
+        self.writing.end()
         with self._mutex:
             messages = self._unsynced.popleft()
             if self._retired:

@@ -23,6 +23,8 @@ class SelfReport(NamedTuple):
     applied: Index
     state_hash: int
     free_bytes: int
+    is_stalled: bool = False
+    is_leader_sought: bool = False
 
 
 class Fence:
@@ -73,6 +75,7 @@ class Fence:
 
     def envelope(self, recipient: MemberId, messages: list[Message], *, removed: bool = False) -> bytes:
         """An encoded envelope of this member."""
+        report = self._self_report()
         return encode(
             Envelope(
                 self.cluster,
@@ -80,8 +83,12 @@ class Fence:
                 self.incarnation,
                 recipient,
                 messages,
-                *self._self_report(),
+                report.applied,
+                report.state_hash,
+                report.free_bytes,
                 removed,
                 versions.NEWEST,
+                report.is_stalled,
+                report.is_leader_sought,
             )
         )

@@ -48,7 +48,7 @@ class LinkEvents(NamedTuple):
 
     received: Callable[[bytes], object]
     rejected: Callable[[bytes], None]
-    lost: Callable[[MemberId, bool], None]
+    lost: Callable[[MemberId], None]
     failed: Callable[[BaseException], None]
 
 
@@ -153,7 +153,8 @@ class Peer:
 
     def lost(self, is_late: bool = False) -> None:
         self.failures += 1
-        self._events.lost(self.member, is_late)
+        if not is_late:  # a busy peer replies late, and Raft has its own timeouts for a silent one
+            self._events.lost(self.member)
 
     def round_trip(self, seconds: float) -> None:
         self.round_trips.note(seconds)
@@ -178,9 +179,14 @@ class DriverMutex:
     def __enter__(self) -> None:
         self._lock.acquire()
 
-    def __exit__(self, *_error: object) -> None:
+    def acquire(self, seconds: float) -> bool:
+        return self._lock.acquire(timeout=seconds)
+
+    def release(self, *_error: object) -> None:
         self._lock.release()
         self._flush()
+
+    __exit__ = release
 
 
 class Peers:

@@ -175,6 +175,12 @@ class EventRing:
                 return
         waiter.resolve(True)
 
+    def end_polls(self) -> None:
+        with self._changing:
+            woken, self._waiting = self._waiting, {}
+        for waiter in woken:
+            waiter.resolve(True)
+
     def _is_due(self, poll: _Poll, keys: dict[int, list[bytes] | None]) -> bool:
         """Whether the poll has to be answered now. `keys` caches the results of `_keys_above`."""
         if self._closed or (poll.due_revision > 0 and self._revision >= max(poll.due_revision, poll.after)):

@@ -4,15 +4,19 @@
 are applied, before their clients are answered. Its decisions go through the log like any other change, in
 batches of session 0, whose answers are not remembered.
 
-A deposed leader can neither expire a lease nor renew one that its successor has expired (failure mode L3):
+A deposed leader can neither expire a lease nor promise a TTL that its successor does not keep:
 
 1. A leader tracks leases only after applying an entry of its own term. By then it knows every grant,
    checkpoint and expiry that an earlier leader committed.
 2. A decision enters the log only in the term in which it was made. A deposed leader may append it, but can
    never commit it.
-3. A renewal is answered only after a quorum has confirmed, since the request arrived, that there is no newer
-   leader. A later leader restarts each lease's whole TTL, or the time in its last checkpoint.
+3. A renewal is answered only if a quorum has confirmed the leadership in a round that began at most a quarter
+   of an election timeout before the request arrived. A later leader is elected after that beginning. It
+   restarts each lease's whole TTL, or the time in its last checkpoint, and adds an election timeout.
 4. If that checkpoint is below the TTL, the renewal is not answered until a full one is applied.
+
+So most renewals need no round of their own. As in etcd, a deposed leader may briefly renew a lease that a
+client has revoked at its successor. A lease that the leader does not know always gets a new round.
 
 No client is told that a lease has ended before that is applied: it may take the lease's keys for deleted. So
 the renewal of an overdue lease proposes the expiry and waits for it, and a time to live is -1 only for a
@@ -30,6 +34,7 @@ from typing import Final, NamedTuple
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.driver import Driver
 from etcray.member.leases.lessor import NOT_LOWERED, LeaseAtStart, Lessor
+from etcray.member.work import Activity, Work
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError
 from etcray.raft.ready import Role
 from etcray.support.waiters import Steps, Wait, Waiter
@@ -114,6 +119,7 @@ class LeaseManager:
         after the full one of a later renewal."""
         self._sequences = sequences
         """Sequence numbers for session 0. They must differ between leaders, as a renewal may wait for one."""
+        self.work = Work(Activity.LEASES)
         self._closed = threading.Event()
         self._runner = threading.Thread(target=self._run, name="leases", daemon=True)
 
@@ -161,8 +167,12 @@ class LeaseManager:
         return state.role is Role.LEADER and state.term == self._term
 
     # --- client requests ----------------------------------------------------------------------
+    def holds_all(self, leases: Sequence[int]) -> bool:
+        with self._lock:
+            return self._leads() and all(map(self._lessor.holds, leases))
+
     def renew(self, leases: Sequence[int], timeout_seconds: float) -> Steps[Renewed | None]:
-        """Renew leases, after ReadIndex has confirmed the leadership. None if it is lost; nothing is promised
+        """Renew leases, once the leadership is confirmed. None if it is lost; nothing is promised
         then. The first step never waits for `Applier.state` (`Wait.is_brief_then`), and need not: no client
         knows of an entry that is half applied."""
         with self._lock:
@@ -242,7 +252,9 @@ class LeaseManager:
     def _run(self) -> None:
         try:
             while not self._closed.wait(LEASE_ROUND_SECONDS):
+                self.work.begin()
                 self.do_round()
+                self.work.end(LEASE_ROUND_SECONDS)
         except BaseException as e:
             self._on_failure(e)
             raise

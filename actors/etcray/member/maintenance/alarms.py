@@ -24,6 +24,7 @@ from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.internal_commands import InternalCommands
 from etcray.member.maintenance.reports import PeerReports
 from etcray.protocol.member import QUOTA_ENOUGH_PERCENT
+from etcray.raft.config import beyond_heartbeats
 from etcray_storage.commands import CommandKind, SpaceReport, encode_member_command
 from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest
@@ -47,6 +48,7 @@ class AlarmMonitor:
         live_bytes: Callable[[], int],
         quota_bytes: int,
         clock: Callable[[], float],
+        election_seconds: float,
     ) -> None:
         """`live_bytes` returns the space that counts towards the quota. It is not called if the
         quota is 0."""
@@ -58,6 +60,7 @@ class AlarmMonitor:
         self._live_bytes = live_bytes
         self.quota_bytes = quota_bytes
         self._clock = clock
+        self._election_seconds = election_seconds
         self._leads_since = clock()
 
     def do_round(self) -> None:
@@ -99,7 +102,7 @@ class AlarmMonitor:
         having space, since nothing writes to its disk."""
         if member == self._member:
             return self._free_bytes()
-        since = self._clock() - REPORT_VALID_SECONDS
+        since = self._clock() - beyond_heartbeats(REPORT_VALID_SECONDS, self._election_seconds)
         free = self._reports.free_bytes(member, since)
         return math.inf if free is None and self._leads_since < since else free
 

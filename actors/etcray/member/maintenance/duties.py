@@ -33,7 +33,7 @@ class LeaderDuties:
         self.member = member
         self.applier = applier
         self.alarms = alarms
-        self.versions = PeerVersions()
+        self.versions = PeerVersions(cluster.timing.election_seconds)
         self._commands = commands
         self._clock = clock
         self._upkeep = cluster.upkeep

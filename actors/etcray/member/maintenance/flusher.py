@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from etcray.member.work import Activity, Work
 from etcray_storage.limits import FLUSH_INTERVAL_SECONDS
 
 LOG_MAINTAIN_SECONDS: Final = 0.1
@@ -50,6 +51,7 @@ class Flusher:
         self._is_due = is_due
         self._poll = poll
         self._on_failure = on_failure
+        self.work = Work(Activity.FLUSH)
         self._closed = threading.Event()
         self._woken = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flusher", daemon=True)
@@ -78,10 +80,12 @@ class Flusher:
                 if self._woken.is_set():
                     self._woken.clear()
                     woken_at = time.monotonic()
+                self.work.begin()
                 self._poll()
                 if time.monotonic() >= flushed_at + FLUSH_INTERVAL_SECONDS or self._is_due():
                     self._flush()
                     flushed_at = time.monotonic()
+                self.work.end(IDLE_PAUSE_SECONDS)
         except BaseException as e:
             self._on_failure(e)
             raise
@@ -91,6 +95,7 @@ class Maintainer:
     """Runs long jobs one at a time, and `routine` when it has been idle for a while."""
 
     def __init__(self, routine: Callable[[], None], on_failure: Callable[[BaseException], None]) -> None:
+        self.work = Work(Activity.MAINTENANCE)
         self._routine = routine
         self._on_failure = on_failure
         self._jobs: queue.Queue[Callable[[], None] | None] = queue.Queue(MAINTENANCE_JOBS_MAX)
@@ -115,12 +120,16 @@ class Maintainer:
     def _run(self) -> None:
         try:
             while True:
+                self.work = Work(Activity.MAINTENANCE)
+                self.work.end(MAINTENANCE_INTERVAL_SECONDS)
                 try:
                     job = self._jobs.get(timeout=MAINTENANCE_INTERVAL_SECONDS)
+                    self.work = Work(Activity.LONG_JOB)
                 except queue.Empty:
                     job = self._routine
                 if job is None:
                     return
+                self.work.begin()
                 job()
         except BaseException as e:
             self._on_failure(e)

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
+from etcray.member.work import Activity, Work
 from etcray.support.waiters import ReadWaiter, Steps, Wait
 from etcray_storage import errors
 from etcray_storage.commands import Batch
@@ -65,6 +66,8 @@ class Values:
         self._state = state
         self._on_failure = on_failure
         self._pins: dict[Pin, int] = {}
+        self.reads: set[Work] = set()
+        """The reads of the tables that are in progress."""
         self.misses = 0
         """How many values were read from the tables."""
 
@@ -195,11 +198,16 @@ class Values:
         return self._read(points, lambda tables: tables.references(points))
 
     def _read(self, points: list[Point], read: Callable[[ValueReader], T]) -> T | None:
+        work = Work(Activity.TABLES)
+        work.begin()
+        self.reads.add(work)
         try:
             return self._read_current(points, read)
         except STORAGE_FAILURES as error:
             self._on_failure(error)
             raise
+        finally:
+            self.reads.discard(work)
 
     def _read_current(self, points: list[Point], read: Callable[[ValueReader], T]) -> T | None:
         """Read from the current tables, and retry if a snapshot replaces them meanwhile."""

@@ -49,7 +49,7 @@ RETRY_SECONDS: Final = 0.5
 UNFIT_DEATHS: Final = 3
 UNFIT_SECONDS: Final = 600.0
 """A node is avoided for this long after a new member was refused there, or died repeatedly before it
-opened."""
+opened, or after a member stayed sick there."""
 
 _TRANSIENT: Final = frozenset(
     {
@@ -206,6 +206,8 @@ class MembershipController:
         unopened = {member.name for member in members if not member.has_opened}
         self._failing_since = {name: at for name, at in self._failing_since.items() if name in unopened}
         for member in members:
+            if member.sickness.missing_since is not None:
+                self._unfit_until[member.ray_node] = now + UNFIT_SECONDS
             state = member.state
             has_failed = state.phase is Phase.REFUSED or state.deaths_in_a_row >= UNFIT_DEATHS
             if member.spec.joining and not member.has_opened and has_failed:
@@ -319,17 +321,26 @@ class MembershipController:
         failing = self._failing_since.get(record.name)
         if is_learner and failing is not None and not any(node.is_fit for node in self._nodes() or ()):
             failing = None
-        return min((time for time in (record.gone_since, failing) if time is not None), default=None)
+        return min(
+            (
+                time
+                for time in (record.gone_since, failing, record.sickness.missing_since)
+                if time is not None
+            ),
+            default=None,
+        )
 
     def _may_lead(self, record: MemberRecord) -> bool:
         words = self._spec_store.spec.placement.leader_on
         here = [node for node in self._machines.living if node["NodeID"] == record.ray_node]
-        return not words or bool(suited(here, words))
+        is_stalled = record.status is not None and bool(record.status.stall)
+        return not words or (bool(suited(here, words)) and not is_stalled)
 
     def _answers(self, record: MemberRecord) -> bool:
-        """Whether the member answers its polls. A paused process does not, although its actor is alive."""
+        """Whether the member works. A paused or stalled one does not, although its actor is alive."""
         silent = record.state.silent_seconds(self._lifecycle.clock())
-        return record.is_serving and silent < SILENT_SECONDS
+        stalled = record.status.stalled_seconds if record.status and record.status.role != "leader" else 0.0
+        return record.is_serving and max(silent, stalled) < SILENT_SECONDS
 
     # --- actors -------------------------------------------------------------------------------
 

@@ -111,7 +111,11 @@ def _find(
         )
     statuses = [one.status for one in members if one.status is not None]
     has_moved = all(pin_of(node) != record.home for node in nodes if node["NodeID"] == chosen)
-    if isinstance(record, MemberRecord) and has_moved and is_heard(record.spec.id, statuses):
+    if (
+        isinstance(record, MemberRecord)
+        and has_moved
+        and is_heard(record.spec.id, statuses, cluster.timing.election_seconds)
+    ):
         raise LookupError("Ray has lost its node, but the leader still hears from it: its copy is not used")
     return chosen
 

@@ -1,0 +1,68 @@
+"""A member that stays sick is restarted, and then replaced on another machine."""
+
+import pytest
+from msgspec.structs import replace
+
+from etcray.protocol import member as api
+from etcray.supervisor.sickness import RESTART_AFTER_SECONDS
+from etcray_storage.errors import DataDirectoryInUseError
+from tests.simulation.control_plane.actors import Member
+from tests.simulation.control_plane.test_stories import hosts_of_members, started
+
+
+@pytest.fixture
+def scenario():
+    return started(hosts=4)
+
+
+@pytest.fixture
+def sick(scenario):
+    world = scenario.world
+    return next(one for one in world.running(Member) if one.leader != one.id and one.node != world.own_node)
+
+
+def stall(monkeypatch, is_stalled):
+    well = Member.status
+
+    def status(member):
+        stalled = replace(api.decode_status(well(member)), stall="applying entries", stalled_seconds=60.0)
+        return api.encode(stalled) if is_stalled(member) else well(member)
+
+    monkeypatch.setattr(Member, "status", status)
+
+
+def restarts(scenario):
+    return {member.name: member.restarts for member in scenario.loop.status().members if member.restarts}
+
+
+def test_a_stuck_thread_costs_one_restart(scenario, sick, monkeypatch):
+    before = hosts_of_members(scenario)
+    stall(monkeypatch, lambda member: member is sick)
+    scenario.run(RESTART_AFTER_SECONDS - 1)
+    assert not restarts(scenario)
+    scenario.run(100)
+    assert (restarts(scenario), hosts_of_members(scenario)) == ({sick.name: 1}, before)
+    assert any("because applying entries has stalled" in event for event in scenario.world.events)
+
+
+@pytest.mark.parametrize("then", ["stalls again", "cannot open", "is silent"])
+def test_a_member_that_a_restart_does_not_cure_is_replaced(scenario, sick, monkeypatch, then):
+    opened = Member.open
+
+    def open_unless_locked(member):
+        if member.host is sick.host and then == "cannot open":
+            raise DataDirectoryInUseError("the old process has not ended")
+        return opened(member)
+
+    monkeypatch.setattr(Member, "open", open_unless_locked)
+    stall(monkeypatch, lambda member: member.host is sick.host)
+    sick.host.is_paused = then == "is silent"
+    scenario.run(100)
+    assert scenario.missing_members() == ""
+    assert sick.host not in hosts_of_members(scenario).values()
+
+
+def test_a_stall_that_all_members_share_restarts_none(scenario, monkeypatch):
+    stall(monkeypatch, lambda member: True)
+    scenario.run(100)
+    assert not restarts(scenario)
