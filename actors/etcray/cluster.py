@@ -19,7 +19,14 @@ import msgspec
 
 from etcray.config.client_tls import files_for_own_clients
 from etcray.config.launch_keywords import LaunchKeywords
-from etcray.config.option_table import OPTIONS, LaunchOptions, options_from, taking_all_options, value_of
+from etcray.config.option_table import (
+    OPTIONS,
+    LaunchOptions,
+    options_from,
+    taking_all_options,
+    value_of,
+    without,
+)
 from etcray.errors import (
     ClusterNotFoundError,
     ClusterRunningError,
@@ -28,9 +35,11 @@ from etcray.errors import (
     RayError,
     naming_parameters,
 )
+from etcray.health import kinds
 from etcray.health.supervised import with_conditions
 from etcray.launching import environments, finding, ray_client
 from etcray.launching import launch as launching
+from etcray.launching.facts import Action
 from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_of, places
 from etcray.launching.readiness import Waiting, notes_of_copy
 from etcray.maps import calls
@@ -102,19 +111,15 @@ def _running_as(options: LaunchOptions) -> Cluster | None:
     return cluster
 
 
+def with_address_of_job(options: LaunchOptions) -> LaunchOptions:
+    is_in_job = options.address is None and JOB_VARIABLE in os.environ and not ray_connection.is_connected()
+    return dataclasses.replace(options, address="auto") if is_in_job else options
+
+
 def _warn(step: str) -> None:
+    """A `Teller` gets lines of text, of which warnings have this prefix."""
     if step.startswith("warning: "):
         warnings.warn(step.removeprefix("warning: "), RuntimeWarning, stacklevel=2)
-    elif step.startswith("auto-restore: "):
-        logging.getLogger("etcray").warning(step)
-
-
-def _warn_also_of_history(step: str) -> None:
-    """Like `_warn`, for a launch without a `history` argument. It also warns if the default turns the history
-    on, because the cluster then begins to keep old values."""
-    if step.startswith("--history is now"):
-        step = "warning: the history was off, and is on now: pass history=None to keep the stored setting"
-    _warn(step)
 
 
 class Cluster(Membership, Programs):
@@ -198,7 +203,8 @@ class Cluster(Membership, Programs):
         `from_backup` also take several options as one object.
 
         If this program already runs the cluster with the same options, as when a notebook's cell is run
-        again, that handle is returned.
+        again, that handle is returned. If an earlier run of the program has left the cluster running in a Ray
+        cluster, this one takes it over.
 
         Raises ClusterError (see `etcray.errors`) or DataDirectoryError; nothing is left running then."""
         first = {"nodes": nodes, "gateways": gateways, "name": name, "data_dir": data_dir}
@@ -206,13 +212,19 @@ class Cluster(Membership, Programs):
             chosen = options_from({**first, "listen": listen, "address": address, "history": True, **options})
         comparable = dataclasses.replace(chosen, data_dir=os.path.abspath(chosen.data_dir))
         if (running := _running_as(comparable)) is not None:
-            running.wait_ready(timeout, tell=_warn)
+            running._wait_warning(timeout)
             return running
-        cluster = cls.launch_with(chosen, tell=_warn if "history" in options else _warn_also_of_history)
+        cluster = cls.launch_with(chosen, tell=_warn)
         try:
-            cluster.wait_ready(timeout, tell=_warn)
+            assert cluster._launched is not None, "it was just launched"
+            outcome = cluster._launched.outcome
+            if chosen.auto_restore:
+                logging.getLogger("etcray").warning("auto-restore: %s", outcome.summary)
+            if outcome.has_turned_history_on and "history" not in options:  # it now keeps old values
+                _warn("warning: the history was off, and is on now: pass history=None to keep it off")
+            cluster._wait_warning(timeout)
         except BaseException:
-            cluster.stop()
+            cluster._give_up()
             raise
         _launches[os.getpid(), chosen.name] = cluster, comparable
         return cluster
@@ -227,8 +239,7 @@ class Cluster(Membership, Programs):
     ) -> Cluster:
         """Like `launch`, with all options, but without waiting: call `wait_ready`. `tell` is called with each
         slow step."""
-        if options.address is None and JOB_VARIABLE in os.environ and not ray_connection.is_connected():
-            options = dataclasses.replace(options, address="auto")
+        options = with_address_of_job(options)
         launch = ray_client.launch_on_head if ray_client.is_used(options.address) else launching.launch
         with nullcontext() if options.is_command else naming_parameters():
             launched = launch(options, tell, factories)
@@ -236,7 +247,30 @@ class Cluster(Membership, Programs):
         if launched.session.is_own:
             # atexit runs handlers in reverse order, so this one runs before Ray's.
             atexit.register(cluster.stop)
+        if launched.outcome.has_settings_to_change:
+            try:
+                fixed = [name for name, row in OPTIONS.items() if not row.changeable]
+                cluster.configure_with(without(options, fixed))
+            except BaseException:
+                cluster._give_up()
+                raise
         return cluster
+
+    def _wait_warning(self, timeout: float | None) -> None:
+        """A program sees no status, so it is warned of a condition that exposes data."""
+        for exposed in kinds.SECRETS_EXPOSED.among(self.wait_ready(timeout, tell=_warn).conditions):
+            _warn(f"warning: {exposed.message}. {exposed.advice}")
+
+    def _give_up(self) -> None:
+        """End a launch that has failed. A cluster that ran before it keeps running."""
+        if self._launched is not None and self._launched.outcome.action.was_running:
+            self.close()
+        else:
+            self.stop()
+
+    @property
+    def _is_launcher(self) -> bool:
+        return self._launched is not None and self._launched.outcome.action is not Action.CONNECT
 
     @classmethod
     def connect(cls, name: str = "default", address: str | None = None) -> Cluster:
@@ -251,7 +285,7 @@ class Cluster(Membership, Programs):
             session = ray_connection.join(place, token_path)
             try:
                 with ray_connection.calls(session):
-                    supervisor = launching.find_supervisor(name)
+                    supervisor = finding.find_supervisor(name)
                     others = finding.names() if supervisor is None else []
             except BaseException:
                 ray_connection.leave(session)
@@ -428,8 +462,7 @@ class Cluster(Membership, Programs):
             watch(status)
             if waiting.is_over(status, clock()):
                 assert status is not None, "no answer, and yet it serves"
-                notes = notes_of_copy(status, are_conditions_shown=tell is not _warn)
-                for line in filter(None, (waiting.warning, *notes)):
+                for line in filter(None, (waiting.warning, *notes_of_copy(status))):
                     tell(line)
                 self.announce(status)
                 return status
@@ -437,7 +470,7 @@ class Cluster(Membership, Programs):
 
     def announce(self, status: ClusterStatus) -> None:
         """Record the endpoints for this user's `etcray` commands, if this program launched the cluster."""
-        if self._launched is not None and self._launched.record.endpoints != status.endpoints:
+        if self._launched and self._is_launcher and self._launched.record.endpoints != status.endpoints:
             record = msgspec.structs.replace(self._launched.record, endpoints=status.endpoints)
             self._launched.record = record
             run_file.write(record)
@@ -519,7 +552,7 @@ class Cluster(Membership, Programs):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if self._launched is not None:
+        if self._is_launcher:
             self.stop()
         else:
             self.close()

@@ -20,7 +20,7 @@ as a member, because the cluster file was changed before step 1.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -37,6 +37,7 @@ from etcray_storage.commands import (
     encode_member_command,
     encode_payload,
 )
+from etcray_storage.control import Control, decode_control
 from etcray_storage.engine import peek
 from etcray_storage.errors import (
     DataDirectoryError,
@@ -48,8 +49,13 @@ from etcray_storage.files.data_directory import DataDirectory, read_identity
 from etcray_storage.limits import LOG_RECORD_BYTES_MAX
 from etcray_storage.loading import load_machine
 from etcray_storage.log import Log
+from etcray_storage.machine.auth import PART as AUTH
+from etcray_storage.machine.auth import Auth
+from etcray_storage.machine.control import PART as CONTROL
 from etcray_storage.machine.members import ListedMember
+from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.recency import Recency, count_auth_changes
 from etcray_storage.types import NOBODY, ClusterId, Entry, EntryKind, HardState, Index, MemberId, Term
 
 
@@ -75,6 +81,12 @@ class Survivor(NamedTuple):
     """The members after applying all its entries."""
     committed_revision: int = 0
     """The revision at `commit`. Up to here it cannot differ from any other member."""
+    auth_changes: int = 0
+    control: Control = Control()
+
+    @property
+    def recency(self) -> Recency:
+        return Recency(self.revision, self.auth_changes, self.control.version)
 
     @property
     def reach(self) -> tuple[int, int, int]:
@@ -145,6 +157,51 @@ def stored_revision(path: Path) -> int:
     return max((row[0] for file in newest for row in peek(file, "SELECT revision FROM meta")), default=0)
 
 
+def stored_recency(path: Path) -> Recency:
+    """Like `stored_revision`, for the whole state."""
+    query = f"""SELECT part, key, arg_max(value, rowid) FROM items WHERE part IN ('{AUTH}', '{CONTROL}')
+        GROUP BY part, key HAVING NOT arg_max(removed, rowid)"""
+    newest = sorted(path.glob("tables/mvcc-*.duckdb"))[-1:]
+    items, auth = [StateItem(*row) for file in newest for row in peek(file, query)], Auth()
+    auth.restore([item for item in items if item.part == AUTH])
+    versions = [decode_control(item.value).version for item in items if item.part == CONTROL and item.value]
+    changes = count_auth_changes(auth.revision, auth.is_enabled)
+    return Recency(stored_revision(path), changes, max(versions, default=0))
+
+
+def recency_in(
+    paths: Sequence[Path],
+    cluster_id: ClusterId,
+    incarnations: Mapping[MemberId, int],
+    founders: list[ListedMember],
+    enough: Recency,
+) -> dict[MemberId, Recency]:
+    """Read those of the paths that are members' directories, until one has `enough`. After a clean stop the
+    tables tell. After a crash the log has to be applied to them, which takes as long as the member's start.
+
+    A directory below its member's entry in `incarnations` is an outdated copy. It is left alone, because
+    reading it would raise its incarnation."""
+    members: dict[Path, MemberId] = {}
+    for path in paths:
+        with suppress(OSError, OperatingError):
+            if (found := read_identity(path)) is not None and found.cluster_id == f"{cluster_id:x}":
+                member = MemberId(int(found.member_id, 16))
+                is_in_use = member in incarnations and path.name == found.member_name
+                if is_in_use and found.incarnation >= incarnations[member]:
+                    members[path] = member
+    for path, member in members.items():
+        if not (recency := stored_recency(path)).lacks(enough):
+            return {member: recency}
+    reached = {}
+    for path, member in members.items():
+        with suppress(DataDirectoryInUseError):
+            if not (survivor := survey(path, [cluster_id], founders)).problem:
+                reached[member] = survivor.recency
+                if not survivor.recency.lacks(enough):
+                    break
+    return reached
+
+
 def _inspect(directory: DataDirectory, founders: list[ListedMember]) -> Survivor:
     name, member_id = directory.identity.member_name, MemberId(int(directory.identity.member_id, 16))
     with _Opened(directory.path, founders) as opened:
@@ -167,6 +224,8 @@ def _inspect(directory: DataDirectory, founders: list[ListedMember]) -> Survivor
             time_ms=time_ms,
             members=machine.members,
             committed_revision=opened.committed_revision,
+            auth_changes=machine.auth_changes,
+            control=machine.control,
         )
 
 
@@ -187,9 +246,15 @@ def loss_of(chosen: Survivor, survivors: list[Survivor]) -> Loss:
 
 
 def make_sole_member(
-    path: Path, old: ClusterId, new: ClusterId, cluster_name: str, founders: list[ListedMember]
+    path: Path,
+    old: ClusterId,
+    new: ClusterId,
+    cluster_name: str,
+    founders: list[ListedMember],
+    control: bytes = b"",
 ) -> None:
-    """Make this directory's member the only one of cluster `new`. Idempotent.
+    """Make this directory's member the only one of cluster `new`, and apply the CONTROL command
+    `control`, if given. Idempotent.
 
     Raises OperatingError; repeating the call finishes the work.
     """
@@ -203,7 +268,7 @@ def make_sole_member(
     try:
         with _Opened(path, founders) as opened:
             opened.apply_all()
-            opened.leave_alone(member_id)
+            opened.leave_alone(member_id, control)
             opened.store()
         directory.move_to_cluster(new)
     finally:
@@ -263,7 +328,7 @@ class _Opened:
         if flush is not None:
             self.tables.stage(flush)
 
-    def leave_alone(self, member_id: MemberId) -> None:
+    def leave_alone(self, member_id: MemberId, control: bytes) -> None:
         """Apply entries that make this member the only one."""
         machine = self.machine
         term = Term(max(machine.applied_term, self.log.hard_state.term) + 1)
@@ -274,13 +339,16 @@ class _Opened:
             self._apply(term, CommandKind.MEMBER_PROMOTE, encode_member_command(MemberPromote(member_id)))
         for other in [member.id for member in machine.members if member.id != member_id]:
             self._apply(term, CommandKind.MEMBER_REMOVE, encode_member_command(MemberRemove(other)))
+        if control:
+            self._apply(term, CommandKind.CONTROL, control)
         assert [member.id for member in machine.members] == [member_id], f"left are {machine.members}"
 
     def _apply(self, term: Term, kind: CommandKind, request: bytes) -> None:
         batch = encode_batch(Batch(INTERNAL_SESSION, 0, 0, bytes([kind]), [request]))
         data = encode_payload(Payload(0, [batch]))
         index = Index(self.machine.applied_index + 1)
-        answer = self.machine.apply(Entry(index, term, EntryKind.MEMBERSHIP, data))[0]
+        of_entry = EntryKind.COMMANDS if kind is CommandKind.CONTROL else EntryKind.MEMBERSHIP
+        answer = self.machine.apply(Entry(index, term, of_entry, data))[0]
         assert answer.errors == [0], f"{kind.name} was refused with error {answer.errors}"
 
     def store(self) -> None:

@@ -6,6 +6,7 @@ import re
 import tomllib
 import zipfile
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -17,8 +18,9 @@ from etcray.cli.options import Running
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import in_force
 from etcray.errors import ClusterRunningError, NodeError, OptionsError
-from etcray.launching import environments, probing, survivors
-from etcray.launching.launch import checked
+from etcray.launching import deciding, environments, gathering, probing, survivors
+from etcray.launching.facts import Running
+from etcray.launching.launch import accepted, checked
 from etcray.protocol.spec import NodePin, Placement
 from etcray.runtime import ray_connection, ray_runtime, run_file
 from etcray.support import release
@@ -26,6 +28,7 @@ from etcray.support.job_paths import persistent_path, to_read
 from etcray.support.processes import process_started
 from tests.config.test_configuration import options
 from tests.gateway.metrics.served_cluster import ServedCluster
+from tests.launching.steps import with_stored
 from tests.transport.conftest import own_run_directory
 from tests.waiting import wait_for
 
@@ -187,7 +190,6 @@ def test_a_command_without_a_name_takes_default_or_the_only_cluster(tmp_path, mo
 def test_members_outside_ray_are_recognised_by_their_ids(tmp_path, monkeypatch):
     monkeypatch.setattr(probing, "ANSWER_SECONDS", 60.0)
     monkeypatch.setattr(probing, "CONNECT_SECONDS", 60.0)
-    monkeypatch.setattr(ray_runtime, "actor_names", lambda prefix: [])
     pin = NodePin(hostname="worker", address="127.0.0.1")
 
     def pinned(spec):
@@ -205,7 +207,10 @@ def test_members_outside_ray_are_recognised_by_their_ids(tmp_path, monkeypatch):
 
         def is_refused():
             try:
-                return survivors.check(spec, [served.address], print)
+                facts = with_stored(spec, tmp_path)._replace(
+                    running=Running(SimpleNamespace(endpoints=[served.address]))
+                )
+                accepted(deciding.decide(gathering.with_survivors(facts)))
             except ClusterRunningError as error:
                 return f"still serves at {served.address}" in str(error) or None
 

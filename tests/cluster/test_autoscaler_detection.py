@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from contextlib import nullcontext
 from types import SimpleNamespace
 from unittest import mock
 
@@ -15,6 +14,7 @@ from etcray.config.option_table import LaunchOptions
 from etcray.errors import NotReadyError
 from etcray.launching import awaiting_nodes, launch
 from etcray.runtime import autoscaler, ray_runtime
+from etcray.runtime.ray_connection import RaySession
 
 
 def node(name, *resources):
@@ -114,11 +114,14 @@ def test_nodes_that_never_come_end_the_launch_and_the_request(ray):
 
 def test_a_launch_that_is_interrupted_while_it_keeps_nodes_ends_its_supervisor(tmp_path, monkeypatch):
     supervisor, ended = mock.Mock(), []
-    monkeypatch.setattr(launch, "_open_session", mock.Mock())
-    monkeypatch.setattr(launch.ray_connection, "leave", lambda _session: ended.append("session"))
-    monkeypatch.setattr(launch, "refuse_older_release", lambda _name: None)
-    monkeypatch.setattr(launch, "_prepared_nodes", lambda *_: nullcontext(True))
-    monkeypatch.setattr(launch, "_start", lambda *_: SimpleNamespace(supervisor=supervisor))
+
+    def gather(facts, undo, *_):
+        undo.callback(ended.append, "session")
+        return facts, RaySession("127.0.0.1:1", ""), True
+
+    monkeypatch.setattr(launch, "_gather", gather)
+    monkeypatch.setattr(launch, "_prepare", lambda _facts, start, session, *_: (start.spec, None, session))
+    monkeypatch.setattr(launch, "create_supervisor", lambda *_: supervisor)
     monkeypatch.setattr(ray_runtime, "wait_for", mock.Mock(side_effect=KeyboardInterrupt))
     monkeypatch.setattr(ray_runtime, "end_actor", ended.append)
     with pytest.raises(KeyboardInterrupt):

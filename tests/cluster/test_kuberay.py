@@ -20,8 +20,10 @@ import yaml
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
+from etcray.config.option_table import LaunchOptions
 from etcray.errors import ClusterRunningError
-from etcray.launching import launch
+from etcray.launching import deciding, gathering, launch
+from etcray.launching.facts import Running
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import PROGRAMS, Hosts
 from tests.manual.markdown import ROOT
@@ -107,10 +109,10 @@ def test_the_command_that_starts_etcray_is_understood(documents):
 
 
 @pytest.mark.parametrize("last", ["stopped by down", "found running"])
-def test_the_hook_retries_a_failed_start_but_never_undoes_a_stop(documents, tmp_path, monkeypatch, last):
-    monkeypatch.setattr(launch, "find_supervisor", lambda name: object())
+def test_the_hook_retries_a_failed_start_but_never_undoes_a_stop(documents, tmp_path, last):
+    facts = gathering.of_options(LaunchOptions(is_command=True), tmp_path)
     with pytest.raises(ClusterRunningError) as refusal:
-        launch._refuse_running("default")
+        launch.accepted(deciding.decide(facts._replace(running=Running(has_supervisor=True, spec=facts.new))))
     end = "return 0" if last == "stopped by down" else f"echo {shlex.quote(str(refusal.value))} >&2; return 1"
     stand_ins = f"""
         etcray() {{

@@ -18,7 +18,6 @@ from etcray.config.gateways import check_ports, compose_gateways
 from etcray.config.options import LaunchOptions, check_against_stored, check_options, placement_of
 from etcray.errors import ClusterRunningError, OptionsError, PortInUseError, RayError, naming_parameters
 from etcray.launching.launch import checked, launch
-from etcray.launching.selecting import select
 from etcray.protocol.spec import ClusterSpec, NodePin, Placement, compose_members, derive_cluster_id
 from etcray.runtime import run_file, state_file
 from etcray.runtime.run_file import RunRecord
@@ -32,6 +31,7 @@ from etcray.supervisor.placement.matching import (
 )
 from etcray.support.processes import process_started
 from etcray_storage.errors import DataDirectoryError, QuarantinedError
+from tests.launching.steps import select
 from tests.launching.test_identity import with_other_node
 
 

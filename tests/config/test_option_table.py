@@ -10,7 +10,6 @@ from typer.testing import CliRunner
 
 from etcray import Cluster
 from etcray.cli.client_options import ClientOptions
-from etcray.cli.cluster import up
 from etcray.cli.cluster.config_commands import parse_settings
 from etcray.cli.main import app
 from etcray.config.option_table import OPTIONS, UNSET, BackupOptions, options_from, value_of
@@ -191,11 +190,6 @@ def test_the_cluster_version_only_rises(tmp_path):
     for word, message in (("cluster-version=1", "cannot be lowered"), ("cluster-version=99", "from 1 to")):
         with pytest.raises(OptionsError, match=message):
             changed(new, parse_settings([word]))
-
-
-def test_a_restart_of_ray_does_not_undo_config_set():
-    again = up._continuing(options("--quota-backend-bytes=8G", "--backup-keep=2", "--listen=:1"))
-    assert again == options("--listen=:1")
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("5s", 5), ("250ms", 0.25), ("1m30s", 90), ("2.5", 2.5)])

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from etcray.config.option_table import options_from
 from etcray.errors import OptionsError
-from etcray.launching.selecting import select
 from etcray.protocol.spec import ClusterSpec, compose_members, derive_cluster_id
 from etcray.runtime import inventory, ray_runtime, state_file
 from etcray.runtime.identity import Create, Entry, Open, Reason, Record, Refuse, decide
@@ -20,6 +19,7 @@ from etcray_storage.errors import DataDirectoryError
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.lineage import Ancestor
 from etcray_storage.mvcc.tables.tables import Tables
+from tests.launching.steps import select
 
 LOCAL = inventory.machines([])
 
@@ -37,7 +37,6 @@ def outcome(*entries: Entry, **keywords: object) -> object:
 
 def test_a_cluster_is_created_only_if_every_node_reports_nothing() -> None:
     assert outcome() == "create"
-    assert outcome(must_exist=True) is Reason.MISSING
     assert outcome(selected="a") is Reason.NOT_SELECTED
     assert outcome(unanswered=["node"]) is Reason.UNANSWERED
     assert outcome(Entry("node", "member1", "a")) is Reason.UNUSABLE

@@ -95,14 +95,14 @@ def test_a_failed_notification_is_a_warning(tmp_path, monkeypatch, capsys):
     assert "warning: cannot notify systemd" in capsys.readouterr().err
 
 
-def test_a_ray_that_keeps_dying_is_restarted_without_the_restore_and_then_fails(run):
+def test_a_ray_that_keeps_dying_is_restarted_and_then_fails(run):
     died = RayDiedError()
     died.process = "raylet"
     cluster = Scripted(*[died] * 9)
     with pytest.raises(NotReadyError, match="raylet died, after 3 restarts") as failed:
         run(cluster, from_snapshot="saved.db", nodes=1)
     assert exit_code_of(failed.value) == 1
-    assert [(one.has_past, one.nodes) for one in cluster.launches] == [(True, 1), *[(False, None)] * 3]
+    assert [one.is_restart for one in cluster.launches] == [False, True, True, True]
     assert cluster.stops == 4
 
 

@@ -14,6 +14,7 @@ import time
 import weakref
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -24,7 +25,8 @@ from typer.testing import CliRunner
 
 from etcray.cli.main import app
 from etcray.client import CodecError, CompactedError
-from etcray.launching.launch import check_run_record
+from etcray.config.option_table import LaunchOptions
+from etcray.launching.launch import claim_name, first_facts
 from etcray.maps import MapChangedError, MapError, draining, driver, format1, space
 from etcray.runtime import run_file
 from tests.client.objects.inline import InlinePool, InlinePrograms
@@ -413,5 +415,5 @@ def test_a_rerun_waits_for_the_workers_of_a_killed_launcher(tmp_path, monkeypatc
         (directory / "worker.err").open("w") as log,
         subprocess.Popen(["sleep", "0.5"], stderr=log) as worker,
     ):
-        check_run_record("killed", None, print)
+        claim_name(first_facts(LaunchOptions(name="killed")), ExitStack(), print)
         assert worker.poll() == 0

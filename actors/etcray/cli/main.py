@@ -6,6 +6,7 @@ from __future__ import annotations
 import atexit
 import gc
 import sys
+from contextlib import nullcontext
 from io import TextIOWrapper
 from typing import Annotated, Any, Final, NoReturn
 
@@ -104,6 +105,20 @@ def up(
     detach: Annotated[
         bool, typer.Option("--detach", help="Run in the background; return once the cluster serves.")
     ] = False,
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Print what this start would do, and its settings; start nothing."),
+    ] = False,
+    drill: Annotated[
+        str | None,
+        typer.Option(
+            "--drill",
+            metavar="HOST:PORT",
+            help="Restore this cluster's backups into a temporary cluster NAME-drill, which listens here. "
+            "It never writes to the backups.",
+            show_default=False,
+        ),
+    ] = None,
     json: Json = False,
     *,
     flags: UpFlags,
@@ -112,13 +127,19 @@ def up(
     from etcray.launching.platforms import check_platform
 
     check_platform()
+    from etcray.cli.cluster import drills
     from etcray.cli.cluster import up as command
 
     options = launch_options(vars(flags))
-    if detach:
+    if drill is not None:
+        options = drills.options_of_drill(options, drill)
+    if dry_run:
+        command.dry_run(options, json)
+    elif detach:
         command.run_detached(options, json, context.meta[WORDS])
     else:
-        command.run(options, json)
+        with nullcontext() if drill is None else drills.temporary_data(options):
+            command.run(options, json)
 
 
 @app.command()

@@ -61,6 +61,7 @@ class LaunchKeywords(TypedDict, total=False):
     sql_time_limit: object
     audit: object
     auto_restore: object
+    take_over: object
     from_snapshot: object
     from_backup: object
     at: object

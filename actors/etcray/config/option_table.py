@@ -518,6 +518,15 @@ class LaunchOptions:
         changeable=True,
         listed_after="cluster-version",
     )
+    take_over: bool = option(
+        SWITCH,
+        "Replace a cluster that still runs: supersede the one that writes to --backup-dir, or become the "
+        "launcher of the one in this Ray. Do not put it in a configuration file.",
+        unset=False,
+        listed_after="auto-restore",
+    )
+    is_restart: bool = False
+    """True if `etcray up` starts its cluster again, after its Ray has died."""
 
     @property
     def has_past(self) -> bool:
@@ -571,6 +580,13 @@ def with_value(group: Any, path: Sequence[str], value: object) -> Any:
     """A copy of the options in which the field at `path` has that value."""
     inner = with_value(getattr(group, path[0]), path[1:], value) if path[1:] else value
     return dataclasses.replace(group, **{path[0]: inner})
+
+
+def without(options: LaunchOptions, names: Iterable[str]) -> LaunchOptions:
+    """A copy of the options in which these are left out."""
+    for name in names:
+        options = with_value(options, OPTIONS[name].path, value_of(UNSET, OPTIONS[name]))
+    return options
 
 
 def options_from(keywords: Mapping[str, Any], *, is_command: bool = False) -> LaunchOptions:

@@ -11,6 +11,8 @@ from etcray.support.times import parse_time
 from etcray_storage.backup import Point
 
 BUMP_REVISION_MAX: Final = 10**18
+DRILLS: Final = ".drills"
+"""The data directory of drills, within `--data-dir`. No cluster can have this name."""
 
 
 class RestoreOptions(NamedTuple):

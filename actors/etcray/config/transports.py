@@ -21,12 +21,12 @@ NOT_ENCRYPTED: Final = (
 
 
 def kept_private(
-    spec: ClusterSpec, said: str | None, session: RaySession, warn: Callable[[str], None]
+    spec: ClusterSpec, said: str | None, session: RaySession | None, warn: Callable[[str], None]
 ) -> ClusterSpec:
     """If clients use TLS, traffic between machines must be encrypted too. So if Ray does not encrypt, this
     withholds the secrets from it and switches to `direct`. Raises OptionsError if the user asked for `ray`.
     """
-    is_exposed = spec.client_tls is not None and is_readable(session)
+    is_exposed = spec.client_tls is not None and session is not None and is_readable(session)
     spec = msgspec.structs.replace(spec, withholds_secrets=is_exposed)
     if spec.transport is Transport.DIRECT or not is_exposed:
         return spec

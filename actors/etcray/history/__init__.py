@@ -49,6 +49,7 @@ Each background thread repeats one step (`threads`). If a step raises, the proce
     retention          drops old revisions, which may take minutes
     syncing            confirms the control records, repeats prunings, and compares the copies
     backups            makes the scheduled and the continuous backups
+    heartbeat          shows in the backup location that the cluster runs
     active-role        claims the lease, and starts or stops the active copy's work
     event-log          writes the event log
     source             follows another etcd; only in the active copy of `etcray up --follow`

@@ -109,6 +109,7 @@ class Opened:
         self.fetcher.start()
         threads.start("syncing", self.syncing.step)
         threads.start("backups", self.backups.run)
+        threads.start("heartbeat", self.backups.beat)
         threads.start("event-log", self._write_events)
 
     def close(self) -> None:

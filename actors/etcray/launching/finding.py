@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from etcray.errors import ClusterError, ClusterNotFoundError, ClusterRunningError
 from etcray.protocol.spec import gateway_actor_name, supervisor_actor_name
@@ -41,6 +41,11 @@ def may_run(record: run_file.RunRecord) -> bool:
     """Whether the recorded cluster may still run. A cluster in a joined Ray outlives its launcher."""
     is_detached = record.is_from_this_boot and not record.ray_directory
     return bool(record.ray_address) and (record.launcher_lives or is_detached)
+
+
+def find_supervisor(name: str) -> Any:
+    """The handle of a cluster's supervisor in the connected Ray, or None."""
+    return ray_runtime.find_actor(supervisor_actor_name(name))
 
 
 def names() -> list[str]:

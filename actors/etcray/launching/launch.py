@@ -1,14 +1,7 @@
-"""Starts a cluster: checks the options and creates the supervisor, which keeps the cluster running.
+"""Carries out a start: gathers the facts, asks `deciding`, and acts on the answer.
 
-Every check runs before any actor starts. The steps are, in order: the platform, the options, the directory
-and its lock, the stored cluster, other data next to it, a run record of the same name, the ports, Ray, the
-name in that Ray, surviving members, the nodes' software, the state file and the supervisor. When a step
-fails, the earlier ones are undone.
-
-The state file stores the cluster's name, token, members and placement. A later launch restarts that cluster,
-and refuses options that contradict it; only the gateways are planned again. In a multi-node Ray, every node
-may have a copy of the file. The newest is used, so a cold start needs no particular node. `selecting` checks
-that the copy belongs to the right cluster.
+Without `--address`, all of that precedes the start of Ray, so that a refusal comes at once. When a step
+fails, the earlier ones are undone. The last step creates the supervisor, which creates all other actors.
 """
 
 from __future__ import annotations
@@ -16,11 +9,11 @@ from __future__ import annotations
 import os
 import secrets
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -33,9 +26,8 @@ from etcray.config.gateways import (
     plan_gateways,
 )
 from etcray.config.gateways import notes as gateway_notes
-from etcray.config.option_table import NODES_DEFAULT, LaunchOptions
+from etcray.config.option_table import LaunchOptions
 from etcray.config.options import (
-    check_against_stored,
     check_options,
     in_force,
     notes,
@@ -44,31 +36,23 @@ from etcray.config.options import (
     restore_source,
 )
 from etcray.config.settings import changes, encode_changes
-from etcray.errors import ClusterRunningError
-from etcray.launching import (
-    auto_restore,
-    environments,
-    existing_data,
-    outdated_data,
-    restoring,
-    selecting,
-)
+from etcray.errors import NotReadyError, OptionsError, RayError
+from etcray.launching import auto_restore, deciding, environments, gathering, restoring
 from etcray.launching.awaiting_nodes import awaited_nodes
-from etcray.launching.finding import refuse_older_release
+from etcray.launching.facts import Action, Decision, Disks, Facts, Refuse, Running, Start, Wait
+from etcray.launching.finding import find_supervisor, refuse_older_release
 from etcray.launching.platforms import check_platform
 from etcray.protocol.spec import (
     ClusterSpec,
     GatewaySpec,
-    NodePin,
-    compose_members,
-    decode_spec,
-    derive_cluster_id,
     encode_spec,
     gateway_actor_name,
+    member_actor_name,
     supervisor_actor_name,
 )
 from etcray.protocol.tuning import WRITTEN_WARNING, Durability
 from etcray.runtime import (
+    identity,
     inventory,
     ray_connection,
     ray_directory,
@@ -83,15 +67,10 @@ from etcray.supervisor.placement.matching import pin_of, place_members, suited
 from etcray.support.job_paths import persistent_path
 from etcray.support.periodic import Periodic
 from etcray.support.processes import boot_id, process_started, wait_until_gone
-from etcray_storage import versions
 
 SUPERVISOR_CONCURRENCY: Final = 16
-COPIES_SECONDS: Final = 30.0
-"""How long other machines may take to list their data directories."""
 RECORD_SECONDS: Final = 2.0
 """A deleted run record is rewritten within this time."""
-
-
 ORPHAN_SECONDS_MAX: Final = 15.0
 """How long to wait for the processes of a killed launcher to exit."""
 
@@ -99,12 +78,24 @@ _launching: Final = threading.Lock()
 """Serializes launches, so that two threads do not both find a port or a name free."""
 
 
+Reporter = Callable[[str], None]
+
+
+class Outcome(NamedTuple):
+    """What a launch has done."""
+
+    action: Action
+    summary: str
+    has_turned_history_on: bool = False
+    has_settings_to_change: bool = False
+    """A cluster that was taken over lacks settings that the options give, and that need no restart."""
+
+
 @dataclass(slots=True)
 class Launched:
     """The resources that the launching process holds until the cluster stops."""
 
-    spec: ClusterSpec
-    directory: Path
+    outcome: Outcome
     lock: state_file.LaunchLock
     session: RaySession
     supervisor: Any
@@ -113,6 +104,8 @@ class Launched:
 
     def __post_init__(self) -> None:
         place = run_file.run_directory()
+        if self.outcome.action is Action.CONNECT:
+            self.lock.release()
 
         def keep_record() -> bool:
             if self.lock.is_held:
@@ -126,12 +119,13 @@ class Launched:
         stopped the supervisor."""
         self._keeping_record.stop()
         ray_connection.leave(self.session)
-        run_file.remove(self.spec.name)
+        run_file.remove(self.record.name)
         self.lock.release()
 
 
 Factories = tuple[Callable[[], type[Any]], Callable[[], type[Any]], Callable[[], type[Any]]]
-"""Functions that return the actor classes of members, gateways and the history."""
+"""Functions that return the actor classes of members, gateways and the history. Ray stores them by name with
+a running supervisor, so they must keep their names and this module."""
 
 
 def member_class() -> type[Any]:
@@ -160,180 +154,217 @@ FACTORIES: Final[Factories] = (member_class, gateway_class, history_class)
 
 def launch(
     options: LaunchOptions,
-    report: Callable[[str], None] = lambda step: None,
+    report: Reporter = lambda step: None,
     factories: Factories = FACTORIES,
+    previous: Running | None = None,
 ) -> Launched:
-    """Start the cluster's supervisor, without waiting for the cluster to be ready.
+    """Start the cluster's supervisor, without waiting for the cluster to be ready. `report` is called with
+    each slow step. `previous` is the previous launch, if the launcher is on another machine.
 
-    `report` is called with each slow step. Raises ClusterError or DataDirectoryError."""
-    from etcray.launching import survivors  # imports the client, and the supervisor imports this module
-
-    check_platform()
-    check_options(options)
-    environments.parse(options.runtime_env)
-    directory = persistent_path(options.data_dir) / options.name
-    state_file.make_directory(directory)
-    with _launching, ExitStack() as undo:
+    Raises ClusterError or DataDirectoryError."""
+    facts = first_facts(options)
+    state_file.make_directory(directory := facts.directory)
+    with _launching, ExitStack() as undo, ExitStack() as held:
         lock = state_file.LaunchLock(directory)
         undo.callback(lock.release)
         restoring.clear(directory)
-        before = check_run_record(options.name, directory, report)
-        is_alone = not options.address and not ray_connection.is_connected()
-        if is_alone:  # refuses before Ray starts
-            selecting.select(options, directory, inventory.machines([]), report)
-        stored, new = checked(options, directory)
-        if is_alone:
-            _with_gateways(in_force(stored or new, options, directory), [])  # fails before Ray starts
-            environments.refuse_in_own_ray(options)
-        if options.has_past:
-            undo.callback(restoring.clear, directory)
-            new = restoring.restore(restore_source(options), new, directory, report, restore_options(options))
-        record = new_record(options, directory)
-        run_file.write(record)
-        if before is None:
-            undo.callback(run_file.remove, options.name)
+        undo.callback(restoring.clear, directory)
+        facts, record = claim_name(facts, undo, report)
+        facts = facts._replace(running=previous or facts.running)
+        facts, session, are_requested = _gather(facts, undo, held, report)
+        start = accepted(gathering.decide_watching(facts, report))
+        for line in start.notes:
+            report(line)
+        if (running := facts.running.spec) is not None and session is not None:
+            outcome = Outcome(start.action, start.reason, False, any(changes(running, start.spec)))
+            if start.action is Action.CONNECT:
+                put_back(facts)
+            else:
+                record = _recorded(record, session)
+            supervisor = find_supervisor(options.name)
         else:
-            undo.callback(run_file.write, before)
-        with survivors.named_in_errors(stored, () if before is None else before.endpoints):
-            session = _open_session(options, report)
-        undo.callback(ray_connection.leave, session)
-        if options.is_command:
-            ray_runtime.omit_library_serializers()
-        refuse_older_release(options.name)
-        if stored is not None and (supervisor := _abandoned(stored, before, record, session)) is not None:
-            report(f"warning: taking over {stored.name!r}, which still runs; it keeps its options")
-            record = msgspec.structs.replace(record, ray_address=session.address)
-            run_file.write(record)
-            launched = Launched(stored, directory, lock, session, supervisor, record)
-        else:
-            with _prepared_nodes(options, stored, new, session, before, report) as are_requested:
-                launched = _start(options, stored, new, directory, lock, session, record, report, factories)
-                if are_requested:  # the nodes are idle until the supervisor has started the members
-                    undo.callback(ray_runtime.end_actor, launched.supervisor)
-                    ray_runtime.wait_for([launched.supervisor.spec.remote()], ray_runtime.STATUS_SECONDS)
+            if start.options.has_past:
+                record = msgspec.structs.replace(record, restored=deciding.restore_key(options, start.spec))
+                run_file.write(record)
+            spec, outcome, session = _prepare(facts, start, session, undo, report)
+            record = _recorded(record, session)
+            supervisor = create_supervisor(spec, factories)
+            if are_requested:  # the nodes are idle until the supervisor has started the members
+                undo.callback(ray_runtime.end_actor, supervisor)
+                ray_runtime.wait_for([supervisor.spec.remote()], ray_runtime.STATUS_SECONDS)
+        held.close()
         undo.pop_all()
-        return launched
+        return Launched(outcome, lock, session, supervisor, record)
 
 
-def new_record(options: LaunchOptions, directory: Path) -> RunRecord:
-    return RunRecord(
-        name=options.name,
-        data_directory=str(directory),
-        process_id=os.getpid(),
-        process_started=process_started(os.getpid()),
-        is_command=options.is_command,
-        boot_id=boot_id(),
-    )
+def dry_run(options: LaunchOptions, report: Reporter, previous: Running | None = None) -> Decision:
+    """What `launch` would decide. Raises like it for facts that cannot be gathered, or a port in use."""
+    facts = first_facts(options)._replace(running=previous or gathering.previous_launch(options.name))
+    if facts.running.launcher_lives:
+        return deciding.decide(facts)
+    with ExitStack() as held:
+        facts, session, _ = _gather(facts, held, held, report, is_dry_run=True)
+        decision = gathering.decide_watching(facts, report)
+        if isinstance(decision, Start) and not facts.running.has_supervisor:
+            return decision._replace(spec=_placed(facts, decision, session, report))
+        return decision
 
 
 def checked(options: LaunchOptions, directory: Path) -> tuple[ClusterSpec | None, ClusterSpec]:
-    """Returns the stored spec, if any, and the spec of a new cluster. Raises OptionsError if the options
-    conflict with the stored data, or DataDirectoryError."""
-    try:
-        stored = state_file.load(directory, options.name)
-    except (state_file.DamagedFileError, state_file.SeveralClustersError):
-        if not (options.address or ray_connection.is_connected()) or options.has_past:
-            raise
-        stored = None  # `selecting` decides, once it has read the other nodes
-    if stored is not None and options.cluster_id not in (None, f"{stored.cluster_id:x}"):
-        stored = None
-    if stored is not None:
-        check_against_stored(options, stored)
-    elif not options.has_past:
-        state_file.refuse_etcds(directory.parent)
-        if options.address is None:  # in a joined Ray, other nodes may have this cluster
-            existing_data.check_new(options, directory.parent, existing_data.found_in(directory.parent))
-    new = _new_spec(options, directory)
-    in_force(stored or new, options, directory)
-    return stored, new
+    """Check the options against this machine's files alone. Returns the stored spec, if any, and that of a
+    new cluster. Raises OptionsError or DataDirectoryError."""
+    facts = gathering.of_options(options, directory)
+    if gathering.joins_ray(options):  # other nodes may have the cluster
+        facts = _with_own_file(facts)
+    else:
+        facts = gathering.with_disks(facts, inventory.machines([]))
+    if facts.disks.stored is not None or not (gathering.joins_ray(options) or options.auto_restore):
+        accepted(deciding.decide(facts))
+    in_force(facts.disks.stored or facts.new, options, directory)
+    return facts.disks.stored, facts.new
 
 
-def _open_session(options: LaunchOptions, report: Callable[[str], None]) -> RaySession:
-    if options.address is not None or ray_connection.is_connected():
-        report(f"joining Ray at {options.address or 'the address of this program'}")
-        return ray_connection.join(options.address or "auto", for_new_cluster=True)
-    for line in (*ray_directory.warnings(), "starting Ray on this machine"):
-        report(line)
-    return ray_connection.start_own(dashboard=options.dashboard)
+def accepted(decision: Decision) -> Start:
+    """Raises the error of a refusal."""
+    if isinstance(decision, Start):
+        return decision
+    raise decision.error if isinstance(decision, Refuse) else NotReadyError(f"still {decision.reason}")
 
 
-def _abandoned(stored: ClusterSpec, before: RunRecord | None, now: RunRecord, session: RaySession) -> Any:
-    """The cluster's supervisor if it outlived an `etcray up` on this machine, as after a restart of a head
-    with GCS fault tolerance; otherwise None. `check_run_record` has verified that the command exited."""
-    if session.is_own or before is None or not (before.is_command and now.is_command):
-        return None
-    supervisor = find_supervisor(stored.name) if before.data_directory == now.data_directory else None
-    asked = [] if supervisor is None else [supervisor.spec.remote()]
-    running = map(decode_spec, ray_runtime.wait_for(asked, ray_runtime.STATUS_SECONDS))
-    return supervisor if any(spec.cluster_id == stored.cluster_id for spec in running) else None
+def first_facts(options: LaunchOptions) -> Facts:
+    check_platform()
+    check_options(options)
+    environments.parse(options.runtime_env)
+    return gathering.of_options(options, persistent_path(options.data_dir) / options.name)
 
 
-@contextmanager
-def _prepared_nodes(
-    options: LaunchOptions,
-    stored: ClusterSpec | None,
-    new: ClusterSpec,
-    session: RaySession,
-    before: RunRecord | None,
-    report: Callable[[str], None],
-) -> Iterator[bool]:
-    """Wait for the nodes of a joined Ray, and use the runtime environment in which they can run etcray.
-    Yields whether the block keeps nodes that were requested from an autoscaler."""
-    if session.is_own:
+def claim_name(facts: Facts, undo: ExitStack, report: Reporter) -> tuple[Facts, RunRecord]:
+    """Write this launch's run record, after cleaning up behind a launcher that was killed."""
+    name, directory = facts.options.name, str(facts.directory)
+    facts = facts._replace(running=gathering.previous_launch(name))
+    if facts.running.launcher_lives:
+        accepted(deciding.decide(facts))
+    record = RunRecord(
+        name=name,
+        data_directory=directory,
+        process_id=os.getpid(),
+        process_started=process_started(os.getpid()),
+        is_command=facts.options.is_command,
+        boot_id=boot_id(),
+    )
+    if (before := facts.running.record) is not None:
+        record, last = msgspec.structs.replace(record, restored=before.restored), before.data_directory
+        if last != directory and os.path.exists(Path(last, state_file.FILE_NAME)):
+            report(f"warning: {name!r} last ran with its data in {last}; to serve that, use {before.options}")
+        if before.ray_directory:  # its workers briefly outlive the launcher, and hold ports and directories
+            wait_until_gone(ray_directory.processes_of(before.ray_directory), ORPHAN_SECONDS_MAX)
+            ray_directory.remove(before.ray_directory)
+        elif (last, before.is_command) == (directory, record.is_command):  # its cluster may still run
+            record = msgspec.structs.replace(record, ray_address=before.ray_address)
+    run_file.write(record)
+    undo.callback(put_back, facts)
+    return facts, record
+
+
+def put_back(facts: Facts) -> None:
+    """Undo `claim_name`. The earlier record may be needed to find a cluster, or its data after a crash."""
+    if facts.running.record is None:
+        run_file.remove(facts.options.name)
+    else:
+        run_file.write(facts.running.record)
+
+
+def _recorded(record: RunRecord, ray: RaySession) -> RunRecord:
+    fields = {"ray_address": ray.address, "ray_directory": ray.directory, "token_path": ray.token_path}
+    run_file.write(record := msgspec.structs.replace(record, **fields))
+    return record
+
+
+def _nodes(session: RaySession | None) -> list[dict[str, Any]]:
+    """The nodes of a joined Ray, this one first."""
+    return [] if session is None or session.is_own else ray_runtime.nodes_from_here()
+
+
+def _with_own_file(facts: Facts) -> Facts:
+    with suppress(state_file.DamagedFileError, state_file.SeveralClustersError):
+        stored = state_file.load(facts.directory, facts.options.name)
+        if stored is not None and facts.options.cluster_id in (None, f"{stored.cluster_id:x}"):
+            return facts._replace(disks=Disks(stored=stored))
+    return facts
+
+
+def _gather(
+    facts: Facts, undo: ExitStack, held: ExitStack, report: Reporter, *, is_dry_run: bool = False
+) -> tuple[Facts, RaySession | None, bool]:
+    """Returns the facts, the Ray that was joined for them, and whether `held` keeps nodes that were requested
+    from an autoscaler."""
+    options, session, are_requested = facts.options, None, False
+    if gathering.joins_ray(options):
+        session = _join(facts := _with_own_file(facts), undo, report)
+        facts = gathering.with_supervisor(facts)
+        if isinstance(waiting := deciding.decide(facts), Wait) and not is_dry_run:
+            report(waiting.reason)
+            if (supervisor := find_supervisor(options.name)) is not None:
+                ray_runtime.stop_cluster(supervisor, lambda: False)
+            facts = gathering.with_supervisor(facts)
+        if facts.running.has_supervisor:
+            return facts, session, False
+    if nodes := _nodes(session):
+        spec = facts.disks.stored or facts.new
+        least, words = options.wait_for_nodes, placement_of(spec.placement, options).members_on
+        if not ray_runtime.actor_names(member_actor_name(options.name, "")):
+            facts = gathering.with_survivors(facts)
+        missing = max(0, (least or 0) - len(suited(nodes, words)))
+        if facts.running.outside_has_quorum or (is_dry_run and missing):
+            return facts._replace(missing_nodes=missing), session, False
+        if not is_dry_run:
+            are_requested = held.enter_context(awaited_nodes(options.name, least, spec.nodes, words, report))
+        held.enter_context(ray_runtime.using(environments.prepare(options, spec.placement, report)))
+        facts = gathering.with_supervisor(facts) if find_supervisor(options.name) else facts
+    else:
         environments.refuse_in_own_ray(options)
         if options.wait_for_nodes is not None:
             report("warning: --wait-for-nodes has no effect without --address")
-        yield False
-        return
-    _refuse_running(options.name)
-    if stored is not None:
-        from etcray.launching import survivors
-
-        survivors.check(stored, () if before is None else before.endpoints, report)
-    spec = stored or new
-    words = placement_of(spec.placement, options).members_on
-    with (
-        awaited_nodes(options.name, options.wait_for_nodes, spec.nodes, words, report) as are_requested,
-        ray_runtime.using(environments.prepare(options, spec.placement, report)),
-    ):
-        yield are_requested
+    machines = inventory.machines(_nodes(session))
+    facts = gathering.with_backups(gathering.with_disks(facts, machines))
+    return gathering.with_recency(facts, machines), session, are_requested
 
 
-def _refuse_running(name: str) -> None:
-    if find_supervisor(name) is not None:
-        raise ClusterRunningError(
-            f"a cluster named {name!r} is already running in this Ray. Use another --name, "
-            f"or `etcray down --name {name}` first"
-        )
+def _join(facts: Facts, undo: ExitStack, report: Reporter) -> RaySession:
+    if not ray_connection.is_connected():
+        report(f"joining Ray at {facts.options.address}")
+    try:
+        session = ray_connection.join(facts.options.address or "auto", for_new_cluster=True)
+    except RayError as error:
+        if outside := gathering.with_survivors(facts).running.outside:
+            raise RayError(f"{error}. Meanwhile {outside}") from error
+        raise
+    undo.callback(ray_connection.leave, session)
+    if facts.options.is_command:
+        ray_runtime.omit_library_serializers()
+    refuse_older_release(facts.options.name)
+    return session
 
 
-def _start(
-    options: LaunchOptions,
-    stored: ClusterSpec | None,
-    new: ClusterSpec,
-    directory: Path,
-    lock: state_file.LaunchLock,
-    session: RaySession,
-    record: RunRecord,
-    report: Callable[[str], None],
-    factories: Factories,
-) -> Launched:
-    nodes = [] if session.is_own else ray_runtime.nodes_from_here()
-    _refuse_running(options.name)
-    stored = selecting.select(options, directory, inventory.machines(nodes), report)
-    if stored is not None:
-        check_against_stored(options, stored)
-    is_restored = stored is None and options.auto_restore and auto_restore.should_restore(options)
-    if is_restored:
-        new = restoring.founded_by_first(new)
-    elif stored is None and not options.has_past:
-        _check_empty_start(options, directory, nodes, report)
-    placement = placement_of((stored or new).placement, options)
-    spec = stored or place_members(new, nodes, placement, first_is_here=options.has_past)
-    spec = transports.kept_private(in_force(spec, options, directory), options.transport, session, report)
+def _placed(facts: Facts, start: Start, session: RaySession | None, report: Reporter) -> ClusterSpec:
+    """The complete spec of this start. Raises OptionsError or PortInUseError."""
+    spec, options, nodes = start.spec, start.options, _nodes(session)
+    if start.action is not Action.REOPEN:
+        spec = place_members(spec, nodes, spec.placement, first_is_here=options.has_past)
+    try:
+        spec = in_force(spec, options, facts.directory)
+    except OptionsError as error:
+        if start.action is not Action.RESTORE:
+            raise
+        raise OptionsError(
+            f"{error}. A restore keeps the original's TLS and tokens: provide their files, or turn them off "
+            "with --cert-file off and --auth-token simple"
+        ) from error
+    spec = restoring.founded_by_first(spec) if start.action is Action.RESTORE else spec
+    spec = transports.kept_private(spec, options.transport, session, report)
     # Gateways that have outlived their supervisor hold their ports, and are taken over.
     are_running = bool(nodes and ray_runtime.actor_names(gateway_actor_name(spec.name, "")))
-    spec = msgspec.structs.replace(
+    return msgspec.structs.replace(
         _with_gateways(spec, nodes, options.placed_gateways, are_running=are_running),
         authority=client_tls.authority_for(spec),
         founders=spec.first_members,
@@ -341,45 +372,58 @@ def _start(
         launch_id=secrets.token_hex(8),
         launch_options=encode_changes(options, spec),
     )
+
+
+def arrange(facts: Facts, machines: inventory.Nodes) -> None:
+    """Leave only the chosen cluster's data in its directory. Raises DataDirectoryError."""
+    if isinstance(choice := facts.disks.choice, identity.Open):
+        for other in choice.others:
+            inventory.set_aside(facts.directory, other, machines)
+        inventory.bring_back(facts.directory, choice.cluster, machines)
+
+
+def _prepare(
+    facts: Facts, start: Start, session: RaySession | None, undo: ExitStack, report: Reporter
+) -> tuple[ClusterSpec, Outcome, RaySession]:
+    """Put the cluster's data and its state file in place, and start Ray unless one was joined."""
+    options, directory, stored, summary = start.options, facts.directory, facts.disks.stored, start.reason
+    spec = _placed(facts, start, session, report)
+    arrange(facts, inventory.machines(_nodes(session)))
+    if options.has_past:
+        spec = restoring.restore(restore_source(options), spec, directory, report, restore_options(options))
+    if session is None:
+        for line in (*ray_directory.warnings(), "starting Ray on this machine"):
+            report(line)
+        session = ray_connection.start_own(dashboard=options.dashboard)
+        undo.callback(ray_connection.leave, session)
+        if options.is_command:
+            ray_runtime.omit_library_serializers()
+        spec = _with_gateways(spec, [], options.placed_gateways)  # Ray may have taken a port that was free
     if kept := state_file.keep_damaged(directory):
         report(f"warning: {state_file.FILE_NAME} is damaged: using a member's copy, and keeping {kept}")
     if options.has_past:
-        auto_restore.check_restored(spec, report)
         restoring.move_in(spec, directory)
-    elif is_restored:
-        spec = auto_restore.restore(spec, directory, nodes, restore_options(options), report)
-    elif options.auto_restore and stored is None:
-        spec = auto_restore.create(spec, report)
-    elif stored is not None:
-        outdated_data.check(spec, directory, nodes, report)
-        if options.auto_restore:
-            report(f"auto-restore: using the data in {directory}")
+    elif start.action is Action.RESTORE:
+        spec = auto_restore.restore(spec, directory, _nodes(session), restore_options(options), report)
+        summary = f"restored the newest backup; this cluster supersedes {spec.ancestors[-1].cluster_id}"
+    elif start.action is Action.CREATE and options.auto_restore:
+        spec, summary = auto_restore.create(spec), "created a new cluster: there is no data and no backup"
     state_file.save(directory, spec)
-    record = msgspec.structs.replace(
-        record,
-        ray_address=session.address,
-        ray_directory=session.directory,
-        token_path=session.token_path,
-    )
-    run_file.write(record)
-    history_too = ", and the history" if spec.history is not None else ""
     members = f"{len(spec.members)} member{'s' * (len(spec.members) != 1)}"
     gateways = f"{len(spec.gateways)} gateway{'s' * (len(spec.gateways) != 1)}"
-    if spec.tuning.durability is Durability.WRITTEN:
-        report(WRITTEN_WARNING)
-    for line in changes(stored, spec) if stored is not None else ():
-        report(line)
     for line in (
+        *[f"auto-restore: {summary}"] * options.auto_restore,
+        *[WRITTEN_WARNING] * (spec.tuning.durability is Durability.WRITTEN),
         *notes(spec, options),
         *gateway_notes(spec),
         *client_tls.notes(spec, options.client_tls),
         *client_auth.notes(spec),
         *ray_protection.notes(session, has_client_tls=spec.client_tls is not None),
+        f"starting {members}, {gateways}{', and the history' * (spec.history is not None)}",
     ):
         report(line)
-    report(f"starting {members}, {gateways}{history_too}")
-    supervisor = create_supervisor(spec, factories)
-    return Launched(spec, directory, lock, session, supervisor, record)
+    is_history_new = stored is not None and spec.has_history and not stored.has_history
+    return spec, Outcome(start.action, summary, is_history_new), session
 
 
 def _with_gateways(
@@ -425,70 +469,3 @@ def create_supervisor(spec: ClusterSpec, factories: Factories) -> Any:
     arguments = (encode_spec(spec), *factories)
     name = supervisor_actor_name(spec.name)
     return ray_runtime.create_actor(Supervisor, arguments, name=name, node=node, options=options)
-
-
-def find_supervisor(name: str) -> Any:
-    """The handle of a cluster's supervisor in the connected Ray, or None."""
-    return ray_runtime.find_actor(supervisor_actor_name(name))
-
-
-def living_nodes() -> list[NodePin]:
-    """The machines of the connected Ray, this one first, the others in a fixed order."""
-    return [pin_of(node) for node in ray_runtime.nodes_from_here()]
-
-
-def _other_machines(nodes: list[dict[str, Any]]) -> list[str]:
-    """One node ID for each machine, except the first node's machine."""
-    return list({pin_of(node): node["NodeID"] for node in nodes if pin_of(node) != pin_of(nodes[0])}.values())
-
-
-def _check_empty_start(
-    options: LaunchOptions, directory: Path, nodes: list[dict[str, Any]], report: Callable[[str], None]
-) -> None:
-    """Runs `existing_data.check_new` on the data of all machines. Raises OptionsError."""
-    data = directory.parent
-    tasks = [ray_runtime.run_on(node, existing_data.found_in, data) for node in _other_machines(nodes)]
-    answers = [existing_data.found_in(data), *ray_runtime.wait_for(tasks, COPIES_SECONDS)]
-    found = [one for answer in answers for one in answer]
-    running = {one.name for one in found if one.is_running or find_supervisor(one.name) is not None}
-    existing_data.check_new(options, data, [one._replace(is_running=one.name in running) for one in found])
-    beside = ", ".join(sorted({one.name for one in found}))
-    report(f"new empty cluster in {directory}" + (f", beside the data of {beside}" if beside else ""))
-
-
-def _new_spec(options: LaunchOptions, directory: Path) -> ClusterSpec:
-    token = secrets.token_hex(16)
-    # On one machine, more members would not protect a copy, and its source has the data anyway.
-    is_lone_copy = options.follow and not options.address and not ray_connection.is_connected()
-    pins = [None] * (options.nodes or (1 if is_lone_copy else NODES_DEFAULT))
-    new = ClusterSpec(
-        name=options.name,
-        token=token,
-        cluster_id=derive_cluster_id(options.name, token),
-        members=compose_members(options.name, token, str(directory), pins),
-        gateways=(),
-        founding_version=versions.NEWEST,
-    )
-    return restoring.founded_by_first(new) if options.has_past else new
-
-
-def check_run_record(name: str, directory: Path | None, report: Callable[[str], None]) -> RunRecord | None:
-    """Refuse a name that this user is already running, and clean up after a launcher that was killed.
-    Returns the earlier record, which is put back if this launch fails: its cluster may still run in a joined
-    Ray, or the record may be needed to find the data after a crash."""
-    record = run_file.read(name)
-    if record is None:
-        return None
-    is_in_own_ray = bool(record.ray_directory)
-    if record.launcher_lives and (is_in_own_ray or record.process_id != os.getpid()):
-        raise ClusterRunningError(
-            f"a cluster named {name!r} is already running, launched by process {record.process_id}, with "
-            f"its data in {record.data_directory}. Use another --name, or `etcray down --name {name}` first"
-        )
-    before = Path(record.data_directory)
-    if directory not in (before, None) and os.path.exists(before / state_file.FILE_NAME):
-        report(f"warning: {name!r} last ran with its data in {before}; to serve that, use {record.options}")
-    if is_in_own_ray:  # its workers briefly outlive the launcher, and hold ports and directories
-        wait_until_gone(ray_directory.processes_of(record.ray_directory), ORPHAN_SECONDS_MAX)
-    ray_directory.remove(record.ray_directory)
-    return record

@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Final
 
 from etcray.errors import NotReadyError
-from etcray.health import kinds
 from etcray.protocol.history import SKIPPED
 from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
 from etcray.supervisor.supervision import Phase
@@ -102,13 +101,11 @@ class Waiting:
         return bool(further)
 
 
-def notes_of_copy(status: ClusterStatus, *, are_conditions_shown: bool) -> Iterator[str]:
+def notes_of_copy(status: ClusterStatus) -> Iterator[str]:
     """Yield the messages to print once a cluster with `--follow` serves."""
     follow = status.history.follow if status.history is not None else None
     if follow is not None and follow.catch_up:
         yield f"warning: {follow.catch_up}" if follow.catch_up.startswith(SKIPPED) else follow.catch_up
-    for exposed in kinds.SECRETS_EXPOSED.among(() if are_conditions_shown else status.conditions):
-        yield f"warning: {exposed.message}. {exposed.advice}"
 
 
 def _is_about_to_serve(member: MemberReport) -> bool:

@@ -16,7 +16,7 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -35,6 +35,7 @@ from etcray.support.job_paths import is_object_url, location_to_read, to_read
 from etcray.support.quantities import show_time
 from etcray.support.tick_clock import wall_ms
 from etcray_storage import urls
+from etcray_storage.control import ErasureRecord
 from etcray_storage.errors import DataDirectoryError, ForeignFileError, StorageCorruptError, StorageFullError
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.lineage import NO_TIME_MS, Lineage
@@ -154,6 +155,7 @@ def _check_kind(path: Path, *, is_backup: bool) -> None:
 def _fill_from_snapshot(
     file: str, new: ClusterSpec, member: Path, options: RestoreOptions, report: Callable[[int], None]
 ) -> tuple[ClusterSpec, list[str]]:
+    from etcray_storage.backup.restoring import inherit_erasures
     from etcray_storage.bbolt import restore as storage  # imports DuckDB and Arrow
 
     now = wall_ms()
@@ -170,6 +172,13 @@ def _fill_from_snapshot(
     notes += [f"restored revision {restored.revision:,}", *_bump_note(restored.revision, options)]
     if restored.has_authentication:
         notes += ["authentication is enabled, with the snapshot's users and roles; clients must log in again"]
+    if erasures := restored.erasures:
+        inherit_erasures(member.with_name(HISTORY_NAME), f"{new.cluster_id:x}", erasures, restored.revision)
+        new = _redacting(new, erasures, options)
+        redacted = ", ".join(stored_history(new).redact) or "nothing"
+        notes += [f"the history repeats the snapshot's erasures, and redacts {redacted}"]
+    lacks = "TLS or audit settings" if erasures else "redactions, TLS or audit settings"
+    notes += [f"the snapshot has no {lacks}: only those in the options apply"]
     ancestors = Lineage().restored(restored.revision, -NO_TIME_MS, now, options.bump_revision)
     return msgspec.structs.replace(new, ancestors=ancestors), notes
 
@@ -210,10 +219,14 @@ def _fill_from_backup(
         cluster_id = f"{new.cluster_id:x}"
         restoring.restore_history(found, history, cluster_id, now, report, bump_revision=bump)
     ancestors = found.backup.lineage.restored(found.revision, found.time_ms, now, bump)
-    in_force = tuple(one.key.decode() for one in found.erasures if one.is_in_force)
-    kept = msgspec.structs.replace(stored_history(new), redact=PREFIXES.merge(in_force, options.redact))
-    new = msgspec.structs.replace(new, ancestors=ancestors, history=new.history and kept, history_before=kept)
+    new = _redacting(msgspec.structs.replace(new, ancestors=ancestors), found.erasures, options)
     return new, list(_notes_of_backup(found, leases, new, options))
+
+
+def _redacting(new: ClusterSpec, erasures: Iterable[ErasureRecord], options: RestoreOptions) -> ClusterSpec:
+    in_force = tuple(one.key.decode() for one in erasures if one.is_in_force)
+    kept = msgspec.structs.replace(stored_history(new), redact=PREFIXES.merge(in_force, options.redact))
+    return msgspec.structs.replace(new, history=new.history and kept, history_before=kept)
 
 
 def _notes_of_backup(
@@ -242,7 +255,7 @@ def _notes_of_backup(
             for name, value in original.items()
             if (name, value) not in usual and name not in skipped
         ]:
-            yield f"settings are not restored. The original cluster had {' '.join(words)}"
+            yield f"other settings are not restored. The original cluster had {' '.join(words)}"
     if found.revision + bump < found.newest.revision:
         yield (
             f"warning: the original cluster reached revision {found.newest.revision:,}. If its clients will "
@@ -285,7 +298,7 @@ def move_in(spec: ClusterSpec, directory: Path) -> None:
     """Move the staged directories into place, which creates the cluster. Raises DataDirectoryError."""
     first, *others = spec.members
     work = directory / state_file.RESTORING
-    here = [member for member in others if _is_here(member, first)]
+    here = [member for member in others if member.pin == first.pin]  # machines may share a hostname
     try:
         for member in here:
             _copy(work / first.name, work / member.name, member, spec)
@@ -297,11 +310,6 @@ def move_in(spec: ClusterSpec, directory: Path) -> None:
     except OSError as error:
         raise DataDirectoryError(f"cannot write in {directory}: {error.strerror}") from error
     clear(directory)
-
-
-def _is_here(member: MemberSpec, first: MemberSpec) -> bool:
-    """The first member is always on this machine."""
-    return member.pin is None or first.pin is None or member.pin.hostname == first.pin.hostname
 
 
 def _copy(source: Path, target: Path, member: MemberSpec, spec: ClusterSpec) -> None:

@@ -8,17 +8,17 @@ this machine is also found by its record.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from etcray.client.core import sockets
 from etcray.client.core.tls import TlsOptions
-from etcray.errors import ClusterRunningError, RayError
+from etcray.launching.deciding import RESTART_RAY
 from etcray.launching.probing import Probe, probe_all
-from etcray.protocol.spec import ClientTls, ClusterSpec, member_actor_name
-from etcray.runtime import gateway_records, ray_runtime, run_file, state_file
+from etcray.protocol.spec import ClientTls, ClusterSpec
+from etcray.runtime import gateway_records, run_file, state_file
 from etcray.support.job_paths import is_cached
 from etcray_storage.errors import DataDirectoryError
 
@@ -65,33 +65,7 @@ class Survivors(NamedTuple):
         )
 
 
-_RESTART: Final = (
-    "Ray on those machines (`ray stop`, then `ray start --address`), and run `etcray up` again. The members "
-    "keep their data"
-)
-ADVICE: Final = f"Restart {_RESTART}"
-ADVICE_IF_LOST: Final = f"If the head has lost its state, restart {_RESTART}"
-
-
-def check(spec: ClusterSpec, endpoints: Iterable[str], report: Callable[[str], None]) -> None:
-    """Runs before a stored cluster starts in the connected Ray. Raises ClusterRunningError if the cluster
-    still serves outside that Ray. The new supervisor takes over members inside it."""
-    if ray_runtime.actor_names(member_actor_name(spec.name, "")) or (left := find(spec, endpoints)) is None:
-        return
-    if left.has_quorum:
-        raise ClusterRunningError(f"{left.summary}. {ADVICE}")
-    report(f"warning: {left.summary}. Restart Ray on those machines, so that their members can rejoin")
-
-
-@contextmanager
-def named_in_errors(stored: ClusterSpec | None, endpoints: Iterable[str]) -> Iterator[None]:
-    """Adds the surviving members, if any, to a RayError raised in the block."""
-    try:
-        yield
-    except RayError as error:
-        if stored is None or (left := find(stored, endpoints)) is None:
-            raise
-        raise RayError(f"{error}. Meanwhile {left.summary}") from error
+ADVICE_IF_LOST: Final = f"If the head has lost its state, restart {RESTART_RAY}"
 
 
 def of_name(name: str, cert: str | None = None, key: str | None = None) -> Survivors | None:
@@ -105,7 +79,8 @@ def of_name(name: str, cert: str | None = None, key: str | None = None) -> Survi
     with suppress(DataDirectoryError):
         spec = None if is_cached(directory) else state_file.load(directory, name)
         known = [*endpoints, *(() if record is None else record.endpoints)]
-        if spec is not None and (left := find(spec, known, cert, key)) is not None:
+        may_run = spec and (any(one.pin for one in spec.members) or (record and record.launcher_lives))
+        if spec is not None and may_run and (left := find(spec, known, cert, key)) is not None:
             return left
     if not local:
         return None
@@ -117,8 +92,6 @@ def find(
     spec: ClusterSpec, endpoints: Iterable[str] = (), cert: str | None = None, key: str | None = None
 ) -> Survivors | None:
     """Probes `endpoints` and the stored gateways. Returns None if no member of this cluster answers."""
-    if all(member.pin is None for member in spec.members):
-        return None  # it ran in a Ray of its own
     scheme = "" if spec.client_tls is None else sockets.SECURE
     known = [*endpoints, *(scheme + one.address for one in spec.gateways)]
     tls = _own_files(spec.client_tls, "" if spec.authority is None else spec.authority.cert, cert, key)

@@ -8,8 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
-from etcray.launching.finding import refuse_older_release
-from etcray.launching.launch import find_supervisor
+from etcray.launching.finding import find_supervisor, refuse_older_release
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec
 from etcray.runtime import identity, inventory, ray_connection, ray_runtime, run_file, state_file
 from etcray.runtime.identity import Entry, Found, Record

@@ -9,21 +9,37 @@ from __future__ import annotations
 
 import math
 import socket
-from contextlib import closing
+from collections.abc import Callable
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
 
 import msgspec
 
+from etcray.config.option_table import LaunchOptions
 from etcray.errors import OptionsError
+from etcray.launching import gathering
+from etcray.launching.facts import Disks
+from etcray.launching.launch import accepted
 from etcray.member.recovery import founders_of
-from etcray.protocol.spec import HISTORY_NAME, ClusterSpec, MemberSpec, NodePin, derive_cluster_id
+from etcray.protocol import logged_settings
+from etcray.protocol.spec import (
+    HISTORY_NAME,
+    ClusterSpec,
+    MemberSpec,
+    NodePin,
+    derive_cluster_id,
+    stored_history,
+)
 from etcray.runtime import state_file
 from etcray.runtime.state_file import copy_directories
 from etcray.support.tick_clock import wall_ms
 from etcray_storage import recover, urls
-from etcray_storage.backup.restoring import copy_history
+from etcray_storage.backup.heartbeat import last_sent_ms
+from etcray_storage.backup.manifests import Backup
+from etcray_storage.backup.restoring import copy_history, inherit_erasures
+from etcray_storage.control import Control, ErasureRecord
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, OperatingError
 from etcray_storage.history.manifest import NAME, Manifest, read_checked, write_manifest
 from etcray_storage.history.pruning import read_prunings, record_pruning
@@ -39,10 +55,14 @@ class RecoveryPlan:
     """The member to keep, and the data that may be lost."""
 
     cluster: ClusterSpec
+    """It has the newest settings that were found."""
     survivors: tuple[Survivor, ...]
     """Every member's directory that was found here, usable or not."""
     chosen: Survivor
     loss: Loss
+    warnings: tuple[str, ...] = ()
+    erasures: tuple[ErasureRecord, ...] = ()
+    """The erasures and redactions that the backups or a history have, and the chosen member lacks."""
 
 
 class Recovery:
@@ -71,8 +91,11 @@ class Recovery:
         """Release the cluster's lock. Calling this twice is harmless."""
         self._lock.release()
 
-    def make_plan(self) -> RecoveryPlan:
-        """Choose the most up-to-date member. Raises DataDirectoryError if no member's directory is usable."""
+    def make_plan(
+        self, report: Callable[[str], None] = lambda step: None, *, accept_data_loss: bool = False
+    ) -> RecoveryPlan:
+        """Choose the most up-to-date member. Raises DataDirectoryError if no member's directory is usable,
+        and ClusterError if `deciding` refuses the recovery."""
         spec = self._spec
         paths = sorted(path.parent for path in self._directory.glob("*/identity.json"))
         survivors = tuple(
@@ -90,7 +113,21 @@ class Recovery:
                 f"no member directory in {self._directory} can be used ({reasons}). Copy one here from "
                 "another machine, or restore a backup"
             )
-        return RecoveryPlan(spec, survivors, chosen, recover.loss_of(chosen, list(survivors)))
+        spec, copies = _with_newer(spec, chosen.control), copy_directories(self._directory)
+        old_id = self._cluster_ids()[chosen.epoch]  # an interrupted recovery has changed the spec's
+        stored = msgspec.structs.replace(spec, cluster_id=old_id)
+        options = LaunchOptions(name=spec.name, accept_data_loss=accept_data_loss)
+        disks = Disks(stored=stored, recency=chosen.recency, heartbeat_ms=last_sent_ms(copies))
+        facts = gathering.of_options(options, self._directory)._replace(disks=disks, is_recovery=True)
+        facts = gathering.with_backups(gathering.with_survivors(facts))
+        warnings = accepted(gathering.decide_watching(facts, report)).notes
+        found = [one for copy in copies for one in _erasures_in(copy)]
+        if facts.backups and (newest := facts.backups.newest) and newest.cluster_id == f"{old_id:x}":
+            spec, found = _with_newer(spec, newest), [*found, *newest.erasures]
+        known = {one.identity for one in chosen.control.erasures}
+        erasures = tuple({one.identity: one for one in found if one.identity not in known}.values())
+        loss = recover.loss_of(chosen, list(survivors))
+        return RecoveryPlan(_redacting(spec, erasures), survivors, chosen, loss, warnings, erasures)
 
     def carry_out(self, plan: RecoveryPlan) -> ClusterSpec:
         """Make the chosen survivor the only member, and set the other members' directories aside. Returns the
@@ -106,7 +143,15 @@ class Recovery:
                 f"The backups in {urls.shown(spec.history.backups.directory)} are of the old cluster ID. "
                 "The recovered cluster takes over that location with its first scheduled backup"
             )
-        recover.make_sole_member(chosen.path, old, spec.cluster_id, spec.name, founders)
+        if plan.erasures:
+            history = self._directory / HISTORY_NAME
+            inherit_erasures(history, f"{spec.cluster_id:x}", plan.erasures, chosen.revision)
+            self.notes.append(
+                f"Redactions and erasures that {chosen.name} lacked are kept: {len(plan.erasures)}"
+            )
+        # Below cluster version 9, or before their first commit, the settings are only in the spec.
+        settings = logged_settings.command_for(spec, 0) if chosen.control.settings_version else b""
+        recover.make_sole_member(chosen.path, old, spec.cluster_id, spec.name, founders, settings)
         state_file.save(chosen.path, spec)
         for survivor in plan.survivors:
             if survivor.path != chosen.path:
@@ -179,7 +224,7 @@ class Recovery:
         state_file.sync(self._directory)
 
     def _in_new_epoch(self, plan: RecoveryPlan) -> ClusterSpec:
-        old, chosen = self._spec, plan.chosen
+        old, chosen = plan.cluster, plan.chosen
         epoch = old.epoch + 1
         if old.epoch > chosen.epoch and [member.id for member in old.members] == [chosen.member_id]:
             return old  # resumes an interrupted recovery
@@ -208,6 +253,26 @@ class Recovery:
         """The cluster IDs of all epochs so far, indexed by epoch."""
         spec = self._spec
         return [derive_cluster_id(spec.name, spec.token, epoch) for epoch in range(spec.epoch + 1)]
+
+
+def _with_newer(spec: ClusterSpec, other: Control | Backup) -> ClusterSpec:
+    if other.settings_version <= spec.settings_version:
+        return spec
+    return logged_settings.with_logged(spec, other.settings_version, other.settings)
+
+
+def _redacting(spec: ClusterSpec, erasures: tuple[ErasureRecord, ...]) -> ClusterSpec:
+    history = stored_history(spec)
+    if not (added := {one.key.decode() for one in erasures if one.is_in_force} - set(history.redact)):
+        return spec
+    history = msgspec.structs.replace(history, redact=tuple(sorted({*history.redact, *added})))
+    return msgspec.structs.replace(spec, history=spec.history and history, history_before=history)
+
+
+def _erasures_in(copy: Path) -> tuple[ErasureRecord, ...]:
+    with suppress(OperatingError, OSError, msgspec.MsgspecError):  # `carry_out` reports a damaged copy
+        return msgspec.json.decode(read_checked(copy / NAME), type=Manifest).erasures
+    return ()
 
 
 def _known_revisions(copy: Path, old_id: str, new_id: str) -> float:

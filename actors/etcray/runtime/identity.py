@@ -80,7 +80,6 @@ class Reason(Enum):
     NOT_SELECTED = "no node has a cluster file with the selected ID"
     UNUSABLE = "there is data, but it is set aside or lacks its cluster file"
     UNANSWERED = "a node may have data, but could not be read"
-    MISSING = "the cluster must exist, but no node has it"
 
 
 class Refuse(NamedTuple):
@@ -94,7 +93,6 @@ def decide(
     entries: Iterable[Entry],
     *,
     unanswered: Collection[str] = (),
-    must_exist: bool = False,
     selected: str | None = None,
 ) -> Open | Create | Refuse:
     """`unanswered` are live nodes whose directory could not be read. `selected` is `--cluster-id`."""
@@ -114,9 +112,7 @@ def decide(
         return Open(candidates[0], tuple(one for one in active if one is not candidates[0]))
     if found:
         return Refuse(Reason.UNUSABLE, found)
-    if unanswered:
-        return Refuse(Reason.UNANSWERED)
-    return Refuse(Reason.MISSING) if must_exist else Create()
+    return Refuse(Reason.UNANSWERED) if unanswered else Create()
 
 
 def clusters_in(entries: Iterable[Entry], known: Sequence[Record] = ()) -> tuple[Found, ...]:

@@ -36,6 +36,7 @@ OWN_PATHS: Final = "|".join(
         r"tables/mvcc-(\d{8}\.duckdb|[a-z]+\.(building|work))(\.(wal|checkpoint|recovery|tmp))*",
         r"incoming/incoming-[0-9a-f]+\.part|(outgoing|backups)/snapshot-\d+-\d+\.tar|backups/db",
         r"(outgoing|backups)/mvcc-[a-z]+\.work",
+        r"etcray-heartbeat\.json(\.new)?",
         r"(manifest|prunings|backups)\.json(\.new)?|tail-\d{8}\.rows|backup-staging-[0-9a-f]{8}",
         r"parts/\d{8}-((\d+|base)-\d+\.(parquet|new)|\d+\.keys)|spill/\d+/duckdb_temp_[^/]*",
         r"requests/(tail\.(arrow|new)|\d{10}\.(parquet|new))",

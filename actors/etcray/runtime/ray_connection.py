@@ -371,6 +371,11 @@ def _join(address: str, token_path: str) -> RaySession:
     except ray_private.MissingNameError:
         raise
     except Exception as error:
+        if "Version mismatch" in str(error):  # Ray has no type for this error
+            raise RayError(
+                f"cannot join Ray at {address!r}: {' '.join(str(error).split())}. Use the versions that it "
+                "runs, or move to the new ones: `etcray down`, restart any `ray start`, and `etcray up`"
+            ) from error
         raise RayError(f"cannot join Ray at {address!r}: {error}. Is it running? Try `ray status`") from error
     return _new_session()
 

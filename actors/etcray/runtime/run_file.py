@@ -51,6 +51,8 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The endpoints are empty until the cluster serves."""
     boot_id: str = ""
     """The kernel's boot id, because process ids and start times repeat after a reboot. Empty if unknown."""
+    restored: str = ""
+    """Identifies the restore that created the cluster, so that a killed program does not ask for it again."""
 
     @property
     def is_from_this_boot(self) -> bool:

@@ -75,7 +75,19 @@ def load(directory: Path, name: str) -> ClusterSpec | None:
     if own is None and not copies:
         _refuse_orphans(directory)
         return None
-    spec = _newest([spec for spec in (own, *copies) if spec is not None], directory)
+    return _checked(
+        _newest([spec for spec in (own, *copies) if spec is not None], directory), directory, name
+    )
+
+
+def load_copy(directory: Path, entry: str, name: str) -> ClusterSpec:
+    """Like `load`, for the copy at the path of one `identity.Entry`."""
+    if (spec := read(directory / entry.removesuffix(FILE_NAME))) is None:
+        raise DataDirectoryError(f"{directory / entry} has just been removed: try again")
+    return _checked(spec, directory, name)
+
+
+def _checked(spec: ClusterSpec, directory: Path, name: str) -> ClusterSpec:
     path = directory / FILE_NAME
     if spec.name != name:
         raise DataDirectoryError(

@@ -22,6 +22,7 @@ Layout
     parts/00000009-2-131073.parquet    rows of the history, in the format of its own parts
     parts/00000012-0-140000.parquet    the current values of redacted keys, which the history does not have
     etcray-files.json                  the files that etcray may remove; not needed for a restore
+    etcray-heartbeat.json              rewritten every few seconds while the location's cluster runs
     generation-00000002-CLUSTERID/     the same files, of a cluster that took over the location
 
 Backups share parts. Sealed parts of the history are copied unchanged, once, and its tail becomes one more
@@ -34,6 +35,8 @@ Modules
     divergence    compares a backup with the cluster's history
     receipts      remembers what each location had
     generations   decides which cluster owns a location
+    heartbeat     shows that this cluster still runs
+    overview      summarizes a location for a start
     manifests     reads and verifies backups; `inventory` records which files etcray wrote
     directories   hides the difference between a file system and an object store
     choosing      finds the backup for a point in time

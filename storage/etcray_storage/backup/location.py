@@ -110,7 +110,7 @@ class Location:
         current = generations.current
         for newest in current.backups[-1:]:
             if newest.cluster_id == self._cluster_id and (
-                newest.users.revision > content.users.revision
+                content.recency.lacks(newest.recency)
                 or self._comparer.is_ahead(current.directory, newest, content.snapshot)
             ):
                 raise SupersededError(

@@ -19,6 +19,7 @@ from etcray_storage.history.parts import why_damaged
 from etcray_storage.history.rows import Compaction, Gap
 from etcray_storage.lineage import Ancestor, Lineage
 from etcray_storage.object_store import Entry
+from etcray_storage.recency import Recency, count_auth_changes
 
 FORMAT: Final = 4
 """Format 2 added erasures and `current_values`, format 3 generations and `is_continuous`, and format 4
@@ -42,6 +43,10 @@ class Users(msgspec.Struct, frozen=True):
     users: tuple[bytes, ...] = ()
     """etcd's protobuf messages, with password hashes."""
     roles: tuple[bytes, ...] = ()
+
+    @property
+    def changes(self) -> int:
+        return count_auth_changes(self.revision, self.is_enabled)
 
 
 class Backup(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,7 +78,14 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     inline: builtins.bytes = b""
     """If not empty, the content of the last of `parts`, which then has no file. No other backup shares it."""
     settings: builtins.bytes = b""
-    """`Control.settings`, which a restore only shows. Releases that do not know this field ignore it."""
+    """`Control.settings`, of which a restore keeps those that protect the data. Releases that do not know
+    this field, or the next two, ignore them."""
+    settings_version: int = 0
+    control_version: int = 0
+
+    @property
+    def recency(self) -> Recency:
+        return Recency(self.revision, self.users.changes, self.control_version)
 
     @property
     def lineage(self) -> Lineage:

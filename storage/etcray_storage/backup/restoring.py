@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,16 +26,22 @@ import pyarrow.parquet as parquet
 from etcray_storage.backup.choosing import Found
 from etcray_storage.backup.directories import copy_part
 from etcray_storage.backup.erased import deletions, restorable_rows
+from etcray_storage.backup.generations import Generations
+from etcray_storage.backup.location import Location
 from etcray_storage.backup.manifests import Users
+from etcray_storage.backup.writing import Content, Origin
 from etcray_storage.bbolt.restore import FirstState, attached_leases
 from etcray_storage.commands import SECRET_BYTES
+from etcray_storage.control import Control, ErasureRecord
 from etcray_storage.files.disk_space import check_free_space
 from etcray_storage.history.erasing import erase_due
+from etcray_storage.history.erasures import with_logged
 from etcray_storage.history.manifest import FORMAT, PARTS, Manifest, Part
-from etcray_storage.history.parts import write_part
+from etcray_storage.history.parts import row_groups, write_part
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import ROWS_SCHEMA, Compaction, HistoryBatch
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.lineage import Ancestor
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.tables.generations import Builder, work_directory
@@ -116,6 +123,41 @@ def restore_history(
     manifest = Manifest(FORMAT, cluster_id, 0, backup.parts, backup.gaps, tuple(compactions), found.erasures)
     deleted = deletions(found.lost_keys, found.revision + 1, time_ms)
     copy_history(found.directory, manifest, found.revision, history, position, on_progress, deleted)
+
+
+def inherit_erasures(history: Path, cluster_id: str, records: Sequence[ErasureRecord], revision: int) -> None:
+    """Give a stopped or new history the erasures and redactions of the cluster that it continues from
+    `revision`. It carries them out when it runs, and adds them to the Raft log."""
+    history.mkdir(mode=0o700, exist_ok=True)
+    with closing(HistoryStore.open(history, cluster_id, Retention(), lambda: 0)) as store, store.changing:
+        own = store.manifest.erasures
+        known = {one.identity for one in own}
+        new = [one for one in records if one.identity not in known]
+        store.amend(erasures=tuple(one.cut_at(revision) for one in with_logged(own, new)))
+
+
+def back_up_first(
+    generations: Generations,
+    cluster: Origin,
+    ancestors: tuple[Ancestor, ...],
+    history: Path,
+    found: Found | None,
+    time_ms: int,
+) -> int:
+    """Write the first backup of a cluster that was restored from `found`, or is empty, and has not started
+    yet. It takes the location over. Returns the number of its generation."""
+    with closing(HistoryStore.open(history, cluster.id, Retention(), lambda: time_ms)) as store:
+        store.ancestors = ancestors
+        content = Content(cluster, store.snapshot(), time_ms)
+        if found is not None:
+            files = [found.directory / PARTS / part.name for part in found.values]
+            content = content._replace(
+                leases=found.backup.leases,
+                users=found.newest.users,
+                current_values=(rows for file in files for rows in row_groups(file, ROWS_SCHEMA.names)),
+                control=Control(settings=found.newest.settings),
+            )
+        return Location(generations.root, str(generations.root), cluster.id).begin(generations, content)
 
 
 def bump_of(found: Found, bump_revision: int) -> int:

@@ -24,6 +24,7 @@ import pyarrow.compute as compute
 from etcray_storage.backup.directories import Directory
 from etcray_storage.backup.generations import Generation, Generations
 from etcray_storage.backup.manifests import Backup, Checker, Lease, SizeChecker, Users, name_of
+from etcray_storage.control import Control
 from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.files.disk_space import check_free_space
@@ -31,6 +32,7 @@ from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.merge import in_groups_by_key
 from etcray_storage.history.parts import write_part
 from etcray_storage.history.store import Snapshot
+from etcray_storage.recency import Recency
 
 INLINE_BYTES_MAX: Final = 64 * 1024
 """The largest part that a manifest contains. Each continuous backup uploads it again, and reads it back."""
@@ -63,7 +65,11 @@ class Content(NamedTuple):
     users: Users = Users()
     current_values: Iterable[pa.Table] = ()
     """The rows of redacted keys at the snapshot's position."""
-    settings: bytes = b""
+    control: Control = Control()
+
+    @property
+    def recency(self) -> Recency:
+        return Recency(max(1, self.snapshot.position), self.users.changes, self.control.version)
 
     def is_in(self, backup: Backup) -> bool:
         """Whether nothing has changed since that backup."""
@@ -72,6 +78,7 @@ class Content(NamedTuple):
             (backup.cluster_id, backup.revision) == (self.cluster.id, snapshot.position)
             and (backup.erasures, backup.users) == (snapshot.erasures, self.users)
             and (list(backup.gaps), list(backup.compactions)) == (snapshot.gaps, snapshot.compactions)
+            and backup.control_version == self.control.version
             and set(backup.leases) == set(self.leases)
         )
 
@@ -123,7 +130,9 @@ def add_backup(
             ancestors=snapshot.lineage.ancestors,
             is_continuous=is_continuous,
             inline=copier.inline,
-            settings=content.settings,
+            settings=content.control.settings,
+            settings_version=content.control.settings_version,
+            control_version=content.control.version,
         )
         if not is_continuous:  # it may be the only one that is kept, so it gets a listing of its own
             directory.refresh()

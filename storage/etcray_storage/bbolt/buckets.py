@@ -39,6 +39,10 @@ AUTH: Final = b"auth"
 AUTH_USERS: Final = b"authUsers"
 AUTH_ROLES: Final = b"authRoles"
 CLUSTER: Final = b"cluster"
+ETCRAY: Final = b"etcray"
+"""Only in the snapshot of an etcray cluster that has redactions or erasures. etcd ignores this bucket."""
+REMOVALS: Final = b"removals-1"
+"""The key in `ETCRAY` of an encoded `Control` that has only its erasures. The number is the format."""
 
 STORAGE_VERSION: Final = "3.6.0"
 """The storage version, which etcd 3.7 did not change. With this value 3.6 accepts the file too, and older

@@ -20,6 +20,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import msgspec
 import pyarrow as pa
 
 from etcray_storage.bbolt import buckets
@@ -39,6 +40,7 @@ from etcray_storage.commands import (
     encode_member_command,
     encode_payload,
 )
+from etcray_storage.control import ErasureRecord, decode_control
 from etcray_storage.errors import ForeignFileError, error_by_number
 from etcray_storage.files.locks import take_lock
 from etcray_storage.limits import LEASE_TTL_SECONDS_MAX, MIB
@@ -75,6 +77,7 @@ class Restored(NamedTuple):
     """The number of key versions."""
     has_authentication: bool
     warnings: tuple[str, ...] = ()
+    erasures: tuple[ErasureRecord, ...] = ()
 
 
 def restore(
@@ -97,7 +100,7 @@ def restore(
         warnings = tuple(_warnings(database, accept_data_loss))
         if not {buckets.KEY, buckets.META} <= database.buckets.keys():
             raise ForeignFileError("it is a bbolt database, but not one of etcd's")
-        meta = dict(database.pairs(buckets.META))
+        meta, erasures = dict(database.pairs(buckets.META)), _erasures(database)
         compact_revision = buckets.compact_revision(meta)
         builder = Builder(tables, "restore")
         try:
@@ -112,7 +115,16 @@ def restore(
         except BaseException:
             builder.abandon()
             raise
-    return Restored(revision, count, state.users.is_enabled, warnings)
+    return Restored(revision, count, state.users.is_enabled, warnings, erasures)
+
+
+def _erasures(database: Database) -> tuple[ErasureRecord, ...]:
+    if buckets.ETCRAY not in database.buckets:
+        return ()
+    try:
+        return decode_control(dict(database.pairs(buckets.ETCRAY))[buckets.REMOVALS]).erasures
+    except (KeyError, msgspec.DecodeError) as error:
+        raise ForeignFileError("its redactions are damaged, or need a newer version of etcray") from error
 
 
 def _warnings(database: Database, accept_data_loss: bool) -> Iterator[str]:

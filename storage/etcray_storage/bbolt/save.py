@@ -20,11 +20,13 @@ from etcray_storage import wire
 from etcray_storage.bbolt import buckets
 from etcray_storage.bbolt.saving import DATABASE, FULL_STATUS
 from etcray_storage.bbolt.writer import Writer
+from etcray_storage.control import Control, encode
 from etcray_storage.errors import OperatingError, StorageFullError
 from etcray_storage.files.disk_space import FULL, check_free_space
 from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.machine import alarms as alarms_part
 from etcray_storage.machine import auth as auth_part
+from etcray_storage.machine import control as control_part
 from etcray_storage.machine import leases as leases_part
 from etcray_storage.machine import members as members_part
 from etcray_storage.machine.alarms import Alarms
@@ -71,6 +73,10 @@ def write_database(snapshot: Path, founders: Sequence[ListedMember]) -> int:
         writer.add_bucket(buckets.AUTH_USERS, buckets.named_pairs(users))
         writer.add_bucket(buckets.AUTH_ROLES, buckets.named_pairs(roles))
         writer.add_bucket(buckets.CLUSTER, ())
+        records = control_part.ControlRecords()
+        records.restore(items.get(control_part.PART, []))
+        if erasures := records.value.erasures:
+            writer.add_bucket(buckets.ETCRAY, [(buckets.REMOVALS, encode(Control(erasures=erasures)))])
         return writer.finish()
 
 

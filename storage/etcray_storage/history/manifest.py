@@ -24,6 +24,7 @@ FORMAT: Final = 2
 """Format 2 added erasures, and with them NULL values. A history without any is still written as format 1."""
 NAME: Final = "manifest.json"
 PARTS: Final = "parts"
+HEARTBEAT: Final = "etcray-heartbeat.json"
 RECEIPTS: Final = "backups.json"
 """The file of `backup.receipts`."""
 

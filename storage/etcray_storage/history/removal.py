@@ -8,7 +8,7 @@ from pathlib import Path
 
 from etcray_storage.engine import translated
 from etcray_storage.files.disk_space import BALLAST
-from etcray_storage.history.manifest import FORMAT, NAME, PARTS, RECEIPTS, Manifest
+from etcray_storage.history.manifest import FORMAT, HEARTBEAT, NAME, PARTS, RECEIPTS, Manifest
 from etcray_storage.history.parts import remove_unlisted
 from etcray_storage.history.pruning import PRUNINGS
 from etcray_storage.history.spill import SPILL, remove_spill_files
@@ -21,8 +21,8 @@ def remove_store(directory: Path, other_names: Iterable[str]) -> None:
     with translated(f"remove {directory}"):
         if (directory / PARTS).is_dir():
             remove_unlisted(directory, Manifest(FORMAT, "", sequence=0))
-        temporary = f"{PRUNINGS}.new", f"{RECEIPTS}.new"
-        for name in (NAME, PRUNINGS, RECEIPTS, *temporary, BALLAST, LOCK, *other_names):
+        temporary = f"{PRUNINGS}.new", f"{RECEIPTS}.new", f"{HEARTBEAT}.new"
+        for name in (NAME, PRUNINGS, RECEIPTS, HEARTBEAT, *temporary, BALLAST, LOCK, *other_names):
             (directory / name).unlink(missing_ok=True)
         remove_spill_files(directory)
     for path in (*(directory / SPILL).glob("[0-9]*"), directory / SPILL, directory / PARTS, directory):

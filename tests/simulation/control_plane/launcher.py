@@ -1,4 +1,4 @@
-"""Runs the launch's real `selecting.select` on the simulated hosts.
+"""Runs a launch's real choice of a cluster on the simulated hosts.
 
 For one launch, each live host's disk is written to a temporary folder, in the files that identify a cluster.
 The tasks that a launch sends to a node run on its folder, and what they moved is then read back.
@@ -18,9 +18,9 @@ from unittest import mock
 import msgspec
 
 from etcray.config.option_table import LaunchOptions
-from etcray.launching import selecting
 from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import inventory, ray_runtime, state_file
+from tests.launching import steps
 from tests.simulation.control_plane.actors import Directory, Disk, ViolationError
 from tests.simulation.control_plane.world import Host, World
 
@@ -67,7 +67,7 @@ def _write(path: Path, content: Directory | ClusterSpec) -> None:
 
 
 def select(world: World, launcher: Host, options: LaunchOptions) -> ClusterSpec | None:
-    """Like `selecting.select` on that host. A paused host does not answer."""
+    """Like `steps.select` on that host. A paused host does not answer."""
     live = [launcher, *(host for host in world.hosts if host.node and host is not launcher)]
     with tempfile.TemporaryDirectory(dir=IN_MEMORY) as root:
         folders = {host.node: _Folder(Path(root, host.node, options.name), host.disk) for host in live}
@@ -89,7 +89,7 @@ def select(world: World, launcher: Host, options: LaunchOptions) -> ClusterSpec 
         nodes = inventory.machines([world.nodes[host.node] for host in live])
         with mock.patch.multiple(ray_runtime, run_on=run_on, outcomes=lambda answers, _seconds: answers):
             try:
-                spec = selecting.select(options, here, nodes, lambda _line: None)
+                spec = steps.select(options, here, nodes, lambda _line: None)
             finally:
                 for folder in folders.values():
                     folder.read_back()

@@ -5,14 +5,14 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from etcray.config.option_table import options_from
 from etcray.config.options import check_options, in_force
 from etcray.config.restore_options import RestoreOptions
 from etcray.errors import OptionsError
-from etcray.launching import auto_restore, outdated_data, restoring
+from etcray.launching import auto_restore, gathering, restoring
+from etcray.launching.facts import Action
 from etcray.launching.launch import checked
 from etcray.protocol.spec import ClusterSpec
 from etcray_storage.backup import Point
@@ -23,8 +23,8 @@ from etcray_storage.backup.writing import Content, Origin
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history import erasing
 from etcray_storage.history.rows import ROWS_SCHEMA
-from etcray_storage.lineage import Ancestor
 from tests.history.model import Model, open_store
+from tests.launching.steps import after_silence, with_stored
 from tests.storage.backup.test_backups import back_up, pairs_at, write_backup
 from tests.storage.backup.test_restoring import tables_of
 from tests.storage.bbolt.states import state_of
@@ -49,24 +49,28 @@ def restore(tmp_path: Path) -> ClusterSpec:
     )
 
 
+def should_restore(options) -> bool:
+    return after_silence(gathering.of_options(options, Path(options.data_dir))).action is Action.RESTORE
+
+
 def test_only_an_empty_location_leads_to_a_new_cluster(store, tmp_path: Path) -> None:
     with pytest.raises(DataDirectoryError, match=r"does not exist\. Mount it"):
-        auto_restore.should_restore(options_in(tmp_path))
+        should_restore(options_in(tmp_path))
     (tmp_path / "b").mkdir()
-    assert not auto_restore.should_restore(options_in(tmp_path))
+    assert not should_restore(options_in(tmp_path))
     with pytest.raises(OptionsError, match="--must-exist forbids"):
-        auto_restore.should_restore(options_in(tmp_path, must_exist=True))
+        should_restore(options_in(tmp_path, must_exist=True))
     back_up(store, tmp_path / "b", 1)
-    assert auto_restore.should_restore(options_in(tmp_path, must_exist=True))
+    assert should_restore(options_in(tmp_path, must_exist=True))
     with pytest.raises(OptionsError, match="has the backups of 'jobs', not of 'other'"):
-        auto_restore.should_restore(options_in(tmp_path, name="other"))
+        should_restore(options_in(tmp_path, name="other"))
     path_of(tmp_path / "b", 1).write_text("half")
-    assert auto_restore.should_restore(options_in(tmp_path))
+    assert should_restore(options_in(tmp_path))
     with pytest.raises(DataDirectoryError, match="is damaged"):
         restore(tmp_path)
     path_of(tmp_path / "b", 1).unlink()
     with pytest.raises(DataDirectoryError, match="has parts of a backup, but no manifest"):
-        auto_restore.should_restore(options_in(tmp_path))
+        should_restore(options_in(tmp_path))
 
 
 @pytest.mark.parametrize("more", [{"backup_dir": "off"}, {"backup_dir": None}, {"from_backup": "b"}])
@@ -79,14 +83,12 @@ def test_options_that_contradict_it(tmp_path: Path, more: dict[str, object]) -> 
 def test_revisions_rise_even_if_no_cluster_lives_to_make_a_backup(tmp_path: Path) -> None:
     (tmp_path / "b").mkdir()
     created = new_spec(tmp_path)
-    auto_restore.create(created, lambda line: None)
+    auto_restore.create(created)
     for number in (1, 2):
         with tables_of(restore(tmp_path)) as stored:
             assert state_of(stored, 0).revision == number * STEP
-    with pytest.raises(
-        OptionsError, match=r"is out of date: .* was superseded by.*`etcray delete --name \S+ --data-dir /"
-    ):
-        outdated_data.check(created, tmp_path, [], lambda line: None)
+    with pytest.raises(OptionsError, match=r"is out of date: .* was superseded by.*another --data-dir"):
+        after_silence(with_stored(created, tmp_path))
 
 
 @pytest.mark.slow
@@ -115,9 +117,8 @@ def test_the_first_backup_of_a_restored_cluster_is_complete(model: Model, tmp_pa
 def test_a_restore_says_whether_scheduled_backups_will_work(store, tmp_path: Path) -> None:
     back_up(store, tmp_path / "b", 5_000)
     told: list[str] = []
-    for ancestors in ((), (Ancestor("cafe", 55, 5_000, 6_000),)):
-        auto_restore.check_restored(
-            msgspec.structs.replace(new_spec(tmp_path), ancestors=ancestors), told.append
-        )
+    for name in ("other", "jobs"):
+        options = options_in(tmp_path, name=name, auto_restore=False, from_backup=str(tmp_path / "b"))
+        told += after_silence(gathering.of_options(options, tmp_path)).notes
     assert told[0].startswith("warning: scheduled backups will fail")
     assert told[1].startswith("this cluster takes over the backups")

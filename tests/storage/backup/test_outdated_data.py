@@ -9,11 +9,12 @@ import msgspec
 import pytest
 
 from etcray.errors import OptionsError
-from etcray.launching import outdated_data
 from etcray.protocol.spec import BackupPlan, HistorySpec, MinimumState
+from etcray.runtime import identity
 from etcray_storage import recover
 from etcray_storage.files.data_directory import read_identity
 from tests.history.local_history import serving_history
+from tests.launching.steps import after_silence, with_stored
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for
 
@@ -46,20 +47,21 @@ def recorded(tmp_path_factory: pytest.TempPathFactory):
 def start(recorded, *images: str | None, **changes: object) -> list[str]:
     """Gives each member the disk of an image. Returns the warnings."""
     top, spec = recorded
-    told: list[str] = []
     for member, image in zip(spec.members, images, strict=True):
         shutil.rmtree(path := Path(member.data_directory), ignore_errors=True)
         if image:
             shutil.copytree(top / image / path.relative_to(top / "members"), path)
     members = tuple(msgspec.structs.replace(member, **changes) for member in spec.members)
-    outdated_data.check(msgspec.structs.replace(spec, members=members), top / "members", [], told.append)
-    return told
+    entries = tuple(identity.Entry("", one.data_directory, "") for one in members)
+    choice = identity.Open(identity.Found("", None, entries))
+    stored = msgspec.structs.replace(spec, members=members)
+    return list(after_silence(with_stored(stored, top / "members", choice=choice)).notes)
 
 
 @pytest.mark.parametrize("images", [("old", "old", "old"), ("old", None, "old")])
-def test_old_disks_are_refused_with_both_positions_and_both_commands(recorded, images) -> None:
+def test_old_disks_are_refused_with_both_positions_and_both_ways_out(recorded, images) -> None:
     with pytest.raises(
-        OptionsError, match=r"revision 2, but .* revision 4 .*etcray delete .*etcray up .*ANOTHER"
+        OptionsError, match=r"after revision 2\b.* revision 4 .*another --data-dir.*another --backup-dir"
     ):
         start(recorded, *images)
     top = recorded[0]

@@ -12,6 +12,7 @@ output of a detached cluster.
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import queue
 import re
@@ -29,11 +30,13 @@ import typer
 
 from etcray.cli.cluster.screen import Screen, headline, open_screen
 from etcray.cli.output import print_json
-from etcray.cluster import Cluster
-from etcray.config.option_table import OPTIONS, RESTORING, UNSET, LaunchOptions, value_of, with_value
+from etcray.cluster import Cluster, with_address_of_job
+from etcray.config.option_table import LaunchOptions
 from etcray.config.options import check_options
+from etcray.config.settings import settings_of
 from etcray.errors import ClusterNotFoundError, NotReadyError, OptionsError
-from etcray.launching import ray_client
+from etcray.launching import launch, ray_client
+from etcray.launching.facts import Refuse, Start, Wait
 from etcray.launching.platforms import check_platform
 from etcray.launching.systemd import Notifier
 from etcray.protocol.status import ClusterStatus
@@ -145,19 +148,9 @@ def _run(options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Not
                 "minutes. The data is intact; check the machine's memory and its kernel log"
             ) from died
         restarts.append(time.monotonic())
-        options = _continuing(options)
+        options = dataclasses.replace(options, is_restart=True)
         signals.install(ray_runs=False)
     screen.step("stopped")
-
-
-def _continuing(options: LaunchOptions) -> LaunchOptions:
-    """The options for a restart. Drops those for the first start only: a restore, and settings that may have
-    changed since."""
-    first_only = ("nodes", "replicas", "cluster-id", *RESTORING)
-    for row in OPTIONS.values():
-        if row.changeable or row.name in first_only:
-            options = with_value(options, row.path, value_of(UNSET, row))
-    return options
 
 
 def _serve(
@@ -176,7 +169,7 @@ def _serve(
 
     cluster = Cluster.launch_with(options, tell=tell)
     signals.install(ray_runs=True)
-    died = None
+    died, has_failed = None, False
     try:
         systemd.ready(headline(cluster.wait_ready(watch=watch, tell=tell)))
         while not signals.wait(REFRESH_SECONDS):
@@ -188,15 +181,43 @@ def _serve(
         died = None if signals.wait(REFRESH_SECONDS) else error
     except ClusterNotFoundError:
         screen.step("the cluster was stopped by another process")
+    except Exception:
+        has_failed = not signals.came
+        raise
     finally:
-        if died is None:
+        if has_failed:
+            systemd.stopping()
+        elif died is None:
             systemd.stopping()
             screen.step("stopping: members are flushing their data")
         else:
             systemd.status(f"Ray's {died.process} died")
             screen.step(f"warning: Ray's {died.process} died; stopping the cluster to start it again")
-        cluster.stop()
+        cluster._give_up() if has_failed else cluster.stop()
     return died
+
+
+def dry_run(options: LaunchOptions, as_json: bool) -> None:
+    """Print what `run` would do, and with which settings. Raises the error of a refusal."""
+    ask = ray_client.dry_run_on_head if ray_client.is_used(options.address) else launch.dry_run
+    decision = ask(with_address_of_job(options), lambda step: typer.echo(step, err=True))
+    notes: tuple[str, ...] = ()
+    settings: dict[str, str] = {}
+    if isinstance(decision, Start):
+        action, reason, notes = decision.action.value, decision.reason, decision.notes
+        settings = settings_of(decision.spec)
+    elif isinstance(decision, Wait):
+        action, reason = "wait", decision.reason
+    else:
+        action, reason = "refuse", str(decision.error)
+    if as_json:
+        print_json({"decision": action, "reason": reason, "notes": list(notes), "settings": settings})
+    else:
+        why = [] if isinstance(decision, Refuse) else [f"reason: {reason}"]
+        given = [f"  --{name}={value}" for name, value in settings.items() if value]
+        typer.echo("\n".join([f"decision: {action}", *why, *notes, *["settings:"] * bool(given), *given]))
+    if isinstance(decision, Refuse):
+        raise decision.error
 
 
 # --- in the background ------------------------------------------------------------------------

@@ -27,6 +27,10 @@ def recover(
     yes: Annotated[
         bool, typer.Option("--yes", help="Recover. Without this option, only print the plan.")
     ] = False,
+    accept_data_loss: Annotated[
+        bool,
+        typer.Option("--accept-data-loss", help="Recover although the backups have newer users or roles."),
+    ] = False,
     *,
     at: OutputOptions,
 ) -> None:
@@ -40,7 +44,7 @@ def recover(
     directory = persistent_path(data_dir) / name
     recovery = Recovery(directory, name)
     try:
-        plan = recovery.make_plan()
+        plan = recovery.make_plan(lambda step: typer.echo(step, err=True), accept_data_loss=accept_data_loss)
         if yes:
             recovery.carry_out(plan)
     finally:
@@ -83,9 +87,9 @@ def _lines(plan: RecoveryPlan) -> list[str]:
             f"WRITES MAY BE LOST: those after revision {chosen.revision} that the lost members acknowledged "
             f"without {chosen.name}"
         )
-    else:
+    elif not plan.warnings:
         lines.append("No acknowledged write is lost: every quorum included a surviving member")
-    return lines
+    return [*lines, *plan.warnings]
 
 
 def _described(survivor: Survivor) -> str:
@@ -108,6 +112,7 @@ def _as_json(plan: RecoveryPlan) -> dict[str, Any]:
         "name": plan.cluster.name,
         "chosen": plan.chosen.name,
         "may_lose_writes": plan.loss.is_possible,
+        "warnings": list(plan.warnings),
         "unconfirmed_entries": plan.loss.unconfirmed,
         "lost": [{"id": f"{voter.id:x}", "name": voter.name} for voter in plan.loss.lost_voters],
         "survivors": [

@@ -34,10 +34,12 @@ from etcray.support.tick_clock import wall_ms
 from etcray_storage import urls
 from etcray_storage.backup.directories import Directory, open_directory
 from etcray_storage.backup.generations import Generations, SupersededError
+from etcray_storage.backup.heartbeat import HEARTBEAT_SECONDS, Heartbeat, write_heartbeat
 from etcray_storage.backup.location import Location, LostError
 from etcray_storage.backup.manifests import Checker, Lease
 from etcray_storage.backup.receipts import Receipts, key_of
 from etcray_storage.backup.writing import Content, Origin, Written
+from etcray_storage.control import Control
 from etcray_storage.errors import (
     COMPACTED,
     DataDirectoryError,
@@ -58,6 +60,9 @@ ATTEMPTS: Final = 5
 LAST_BACKUP_SECONDS: Final = 12.0
 """How long a stop waits for the last continuous backup. The supervisor ends the process after 15 s."""
 
+LAST_HEARTBEAT_SECONDS: Final = 1.5
+"""How long it then waits for the last heartbeat, which only saves the next restore a wait."""
+
 _STAGING: Final = "backup-staging-"
 
 _Result = TypeVar("_Result")
@@ -71,7 +76,7 @@ _FAILURES: Final = (EtcdError, NoAnswerError, _NotNowError, OperatingError)
 
 
 class Backups:
-    """The thread `backups` calls `run`. Any thread may call the other methods."""
+    """The thread `backups` calls `run`, and `heartbeat` calls `beat`. Any thread may call the others."""
 
     def __init__(
         self,
@@ -104,6 +109,11 @@ class Backups:
         """The request for the last backup before a stop, which the thread answers with its problem."""
         self._schedule: Schedule | None = None
         self._schedule_staging = self._new_staging()
+        self._heartbeat_staging = self._new_staging()
+        self._heartbeat_to: tuple[str, Directory] | None = None
+        self._heartbeat_problem = ""
+        self._is_finished = False
+        self._has_sent_last = threading.Event()
         for left in store.directory.glob(f"{_STAGING}*"):  # after a crash; it may hold erased values
             shutil.rmtree(left, ignore_errors=True)
 
@@ -130,12 +140,46 @@ class Backups:
     def report(self) -> BackupStatus:
         """`status`, and whether a backup is overdue now. It is if the clock has gone back since the last."""
         plan, status = self._plan, self.status
+        if self._heartbeat_problem and not (status.problem or status.warning):
+            status = msgspec.structs.replace(status, warning=self._heartbeat_problem)
         age_seconds = (wall_ms() - status.time_ms) / 1000
         is_overdue = plan is not None and (age_seconds < 0 or plan.is_overdue(age_seconds))
         return msgspec.structs.replace(status, is_overdue=is_overdue and status.time_ms > 0)
 
     def finish(self) -> str:
-        """Make the last continuous backup before a stop. Returns why that failed, or an empty string."""
+        """Make the last continuous backup before a stop, and end the heartbeat. Returns why the backup
+        failed, or an empty string."""
+        problem, self._is_finished = self._make_last(), True
+        if self._plan is not None:
+            self._threads.wake("heartbeat")
+            self._has_sent_last.wait(LAST_HEARTBEAT_SECONDS)
+        return problem
+
+    def beat(self) -> float | None:
+        """Send a heartbeat, if the location has this cluster's backups. It has a thread of its own, because
+        a backup can take minutes."""
+        plan, is_last, problem = self._plan, self._is_finished, ""
+        if plan is not None and self.status.time_ms:
+            heartbeat = Heartbeat(self._cluster.id, os.uname().nodename, wall_ms(), is_last)
+            with suppress(OperatingError):  # without this copy, the next start only takes longer
+                write_heartbeat(Directory(self._store.directory), heartbeat)
+            try:
+                if self._heartbeat_to is None or self._heartbeat_to[0] != plan.directory:
+                    self._heartbeat_to = (
+                        plan.directory,
+                        open_directory(plan.directory, self._heartbeat_staging),
+                    )
+                write_heartbeat(self._heartbeat_to[1], heartbeat)
+            except OperatingError as error:
+                problem = f"the heartbeat fails, so a restore may take this cluster for dead: {error}"
+            finally:
+                shutil.rmtree(self._heartbeat_staging, ignore_errors=True)
+        self._heartbeat_problem = problem
+        if is_last:
+            self._has_sent_last.set()
+        return None if is_last else HEARTBEAT_SECONDS
+
+    def _make_last(self) -> str:
         if (plan := self._plan) is None or not plan.is_continuous:
             return ""
         self._last = last = Future[str]()
@@ -262,7 +306,7 @@ class Backups:
         users = self._reads.users(deadline, is_closing)
         if self._control is not None and (problem := self._control.confirm(deadline)):
             raise _NotNowError(problem)
-        settings = b"" if self._control is None else self._control.records.settings
+        control = Control() if self._control is None else self._control.records
         if not self._fetcher.wait_for(revision, deadline, is_closing):
             raise _NotNowError(self._fetcher.why_not_at(revision))
         if is_scheduled and not self._role.wait_until_entitled(deadline, is_closing):
@@ -288,7 +332,7 @@ class Backups:
                 )
             values = current_values(self._reads, snapshot.erasures, snapshot.position, is_closing)
             yield Content(
-                self._cluster, snapshot, time_ms, [*map(Lease._make, leases.items())], users, values, settings
+                self._cluster, snapshot, time_ms, [*map(Lease._make, leases.items())], users, values, control
             )
         finally:
             snapshot.release()

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, NamedTuple
 from unittest import mock
 
 from etcray.history.maintenance import backup_schedule
-from etcray.launching import outdated_data
+from etcray.launching import deciding
 from etcray_storage.backup.divergence import Comparer
 from etcray_storage.backup.location import Location
+from etcray_storage.backup.writing import Content
 from etcray_storage.machine.clock import Clock
 from etcray_storage.object_store import ObjectStore
+from etcray_storage.recency import Recency
 
 
 class Planted(NamedTuple):
@@ -34,15 +38,24 @@ def _never_back(clock: Clock, time_ms: int, version: int) -> None:
     clock.time_ms = max(clock.time_ms, time_ms)
 
 
+@contextmanager
+def _never_ahead() -> Iterator[None]:
+    with (
+        mock.patch.object(Comparer, "is_ahead", return_value=False),
+        mock.patch.object(Content, "recency", Recency(2**63, 2**63)),
+    ):
+        yield
+
+
 PLANTED = {
     "no generations on GCS": Planted(
         lambda: mock.patch.object(ObjectStore, "entries", _without_unmarked_directories),
         "start was refused|will repeat",
     ),
-    "older disk starts": Planted(lambda: mock.patch.object(outdated_data, "_check_revision"), "will repeat"),
-    "older disk makes backups": Planted(
-        lambda: mock.patch.object(Comparer, "is_ahead", return_value=False), "that its cluster lacks"
+    "older disk starts": Planted(
+        lambda: mock.patch.object(deciding, "_compare", return_value=()), "will repeat"
     ),
+    "older disk makes backups": Planted(_never_ahead, "that its cluster lacks"),
     "idle backup unchecked": Planted(
         lambda: mock.patch.object(Location, "confirm", _newest_unchecked), "but a restore (fails|lacks)"
     ),

@@ -34,7 +34,8 @@ from etcray.config.restore_options import RestoreOptions
 from etcray.errors import OptionsError
 from etcray.history.maintenance import backup_schedule
 from etcray.history.maintenance import backups as backups_module
-from etcray.launching import auto_restore, launch, outdated_data, restoring
+from etcray.launching import auto_restore, gathering, restoring
+from etcray.launching.facts import Action
 from etcray_storage.backup import Point, choosing, directories, writing
 from etcray_storage.backup import restoring as storage_restoring
 from etcray_storage.backup.choosing import Found, find
@@ -46,6 +47,8 @@ from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.machine.clock import HELD_MS_MAX
+from etcray_storage.recency import Recency
+from tests.launching.steps import after_silence, with_stored
 from tests.storage.backup.model.clusters import Copy, Members, Time, Write, with_plan
 from tests.storage.backup.model.stores import Bucket, Share
 
@@ -328,11 +331,12 @@ class Scenario:
                 self._stop_all()
             members, told, found = image.members.copy(), [], self._restore()[0]
             members.has_rival = True
-            revisions = {member.id: members.revision for member in members.spec.members}
+            recency = Recency(members.revision, members.users().changes)
             is_undisturbed = self._interruption is None and not self._has_vanished and not self._failure
             try:
-                with mock.patch.object(outdated_data, "_revisions", return_value=revisions):
-                    outdated_data.check(members.spec, self.top, [], told.append)
+                told += after_silence(
+                    with_stored(members.spec, self.top, recency=recency, has_majority=True)
+                ).notes
             except (OptionsError, Crash) as error:
                 self._note("start refused", error)
                 return self._auto_restore()
@@ -358,17 +362,18 @@ class Scenario:
         given = {"name": "jobs", "nodes": 1, "data_dir": data, "backup_dir": self.store.location}
         options = options_from({**given, "auto_restore": True, "must_exist": must_exist})
         (directory := data / "jobs").mkdir(parents=True)
-        new = restoring.founded_by_first(launch.checked(options, directory)[1])
+        facts = gathering.of_options(options, directory)
+        new = restoring.founded_by_first(facts.new)
         spec = with_plan(in_force(new, options, directory), **self.plan)
         for one in self.copies:
             one.members.has_rival = True
         try:
-            if auto_restore.should_restore(options):
+            if after_silence(facts).action is Action.RESTORE:
                 spec = auto_restore.restore(
                     spec, directory, [], RestoreOptions(accept_data_loss=self.rng.random() < 0.5), told.append
                 )
             else:
-                spec = auto_restore.create(spec, told.append)
+                spec = auto_restore.create(spec)
         except (OptionsError, DataDirectoryError, Crash) as error:
             self._note("restore refused", error)
             return
@@ -510,7 +515,7 @@ def run_seed(seed: int) -> Scenario:
             patches.enter_context(mock.patch.object(module, "wall_ms", time.wall_ms))
         no_leases = storage_restoring.RestoredLeases(0, 0)
         for patch in (
-            mock.patch.object(launch.secrets, "token_hex", lambda size: tokens.randbytes(size).hex()),
+            mock.patch.object(gathering.secrets, "token_hex", lambda size: tokens.randbytes(size).hex()),
             mock.patch.object(storage_restoring, "restore_backup", return_value=no_leases),
             mock.patch.object(writing, "INLINE_BYTES_MAX", scenario.rng.choice((0, 3_000, 64_000))),
             mock.patch.object(choosing, "_now_ms", time.wall_ms),

@@ -1,0 +1,124 @@
+"""The input and the result of `deciding.decide`, as plain data."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from etcray.config.option_table import LaunchOptions
+from etcray.protocol.spec import ClusterSpec
+from etcray.runtime import identity
+from etcray.runtime.run_file import RunRecord
+from etcray_storage.recency import Recency
+
+if TYPE_CHECKING:
+    from etcray_storage.backup.overview import Overview
+
+
+class Running(NamedTuple):
+    """What still runs under the cluster's name."""
+
+    record: RunRecord | None = None
+    """This machine's record of the previous launch."""
+    launcher_lives: bool = False
+    has_supervisor: bool = False
+    spec: ClusterSpec | None = None
+    """The supervisor's spec; None if it does not answer."""
+    is_stopping: bool = False
+    """The supervisor was told to stop, by a process that may have been killed since."""
+    outside: str = ""
+    """Describes the members that answer outside this Ray, if there are any."""
+    outside_has_quorum: bool = False
+
+
+class Neighbour(NamedTuple):
+    """Another cluster in or around the data directory."""
+
+    name: str
+    directory: Path
+    ports: frozenset[int] | None
+    """The ports of its gateways when it last ran; None if its state file is unreadable."""
+    is_running: bool = False
+
+
+class Disks(NamedTuple):
+    """What the cluster's directory has on all live nodes."""
+
+    choice: identity.Open | identity.Create | identity.Refuse = identity.Create()
+    stored: ClusterSpec | None = None
+    """The newest spec of the chosen cluster."""
+    searched: str = ""
+    unread: tuple[str, ...] = ()
+    """The nodes that could not be read, each with its problem."""
+    descriptions: Mapping[str, str] = {}
+    """A line about each cluster that a message may list, by its ID."""
+    neighbours: tuple[Neighbour, ...] = ()
+    recency: Recency = Recency()
+    """How far the members have come. They are read only until one has all that the backups have."""
+    has_majority: bool = False
+    """A majority of the voters was read, so `recency` covers every committed entry."""
+    heartbeat_ms: int = 0
+    """The time of the last heartbeat that was sent from these disks."""
+
+
+class Facts(NamedTuple):
+    """All that a start knows when it decides."""
+
+    options: LaunchOptions
+    directory: Path
+    new: ClusterSpec
+    """The identity and the members that a new cluster would have."""
+    running: Running = Running()
+    disks: Disks = Disks()
+    backups: Overview | None = None
+    """The location to which the cluster would write its backups."""
+    source: Overview | None = None
+    """A location that is only read: that of `--from-backup`, or the one that a stored cluster leaves."""
+    now_ms: int = 0
+    watched_seconds: float = 0.0
+    """How long this start has watched `backups`."""
+    has_seen_life: bool = False
+    """Something was written there meanwhile."""
+    missing_nodes: int = 0
+    is_name_from_etcd: bool = False
+    """The name comes from `ETCD_NAME`, which names a member, often after its host."""
+    is_recovery: bool = False
+    """`etcray recover` asks, and `disks.recency` is that of the surviving member."""
+
+
+class Action(Enum):
+    CREATE = "create"
+    REOPEN = "reopen"
+    RESTORE = "restore"
+    RECOVER = "recover"
+    TAKE_OVER = "take over"
+    CONNECT = "connect"
+    """Use a running cluster, but leave stopping it to whoever launched it."""
+
+    @property
+    def was_running(self) -> bool:
+        return self in (Action.TAKE_OVER, Action.CONNECT)
+
+
+class Start(NamedTuple):
+    action: Action
+    spec: ClusterSpec
+    """It has the settings of this start. New members and the gateways have no places yet."""
+    options: LaunchOptions
+    """The options that apply to this start."""
+    reason: str
+    notes: tuple[str, ...] = ()
+    """Warnings, and the settings that change."""
+
+
+class Wait(NamedTuple):
+    reason: str
+
+
+class Refuse(NamedTuple):
+    error: Exception
+
+
+Decision = Start | Wait | Refuse

@@ -1,0 +1,231 @@
+"""Gathers the facts of a start: what still runs, what the nodes' disks have, and what the backups have.
+
+It moves and creates nothing. Storage modules are imported inside the functions, because they load DuckDB and
+Arrow, which a start without backups does not need.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from etcray.config.option_table import NODES_DEFAULT, LaunchOptions
+from etcray.config.options import merged, restore_source
+from etcray.config.restore_options import DRILLS, BackupMoment
+from etcray.launching import deciding
+from etcray.launching.facts import Decision, Disks, Facts, Neighbour, Running, Wait
+from etcray.launching.finding import find_supervisor
+from etcray.protocol.spec import ClusterSpec, compose_members, decode_spec, derive_cluster_id
+from etcray.runtime import identity, inventory, ray_connection, ray_runtime, run_file, state_file
+from etcray.runtime.inventory import HERE, Nodes
+from etcray.support.job_paths import location_to_read, persistent_location
+from etcray.support.quantities import OFF
+from etcray.support.tick_clock import wall_ms
+from etcray_storage import versions
+from etcray_storage.errors import DataDirectoryError
+from etcray_storage.recency import Recency, furthest
+from etcray_storage.types import MemberId
+
+READ_SECONDS: Final = 600.0
+"""How long the other machines may take to read their members' directories."""
+WATCH_SECONDS: Final = 2.5
+"""The pause between two looks at a backup location whose owner may still run."""
+
+
+def joins_ray(options: LaunchOptions) -> bool:
+    return bool(options.address) or ray_connection.is_connected()
+
+
+def location_of(spec: ClusterSpec) -> str:
+    """The location of the cluster's scheduled backups; empty if it has none."""
+    return spec.history.backups.directory if spec.history and spec.history.backups else ""
+
+
+def of_options(options: LaunchOptions, directory: Path) -> Facts:
+    token = secrets.token_hex(16)
+    # On one machine, more members would not protect a copy, and its source has the data anyway.
+    pins = [None] * (options.nodes or (1 if options.follow and not joins_ray(options) else NODES_DEFAULT))
+    new = ClusterSpec(
+        name=options.name,
+        token=token,
+        cluster_id=derive_cluster_id(options.name, token),
+        members=compose_members(options.name, token, str(directory), pins),
+        gateways=(),
+        founding_version=versions.NEWEST,
+    )
+    return Facts(options, directory, new, is_name_from_etcd=options.name == os.environ.get("ETCD_NAME"))
+
+
+def previous_launch(name: str) -> Running:
+    if (record := run_file.read(name)) is None:
+        return Running()
+    is_closed = record.process_id == os.getpid() and not record.ray_directory
+    return Running(record, record.launcher_lives and not is_closed)
+
+
+def with_supervisor(facts: Facts) -> Facts:
+    """Needs a connection to Ray."""
+    running = Running(facts.running.record)
+    if (supervisor := find_supervisor(facts.options.name)) is not None:
+        # The previous release has no method for this.
+        call = supervisor.__ray_call__.remote(lambda actor: (actor.spec(), actor._stopping.is_set()))
+        running = running._replace(has_supervisor=True)
+        for spec, is_stopping in ray_runtime.wait_for([call], ray_runtime.STATUS_SECONDS):
+            running = running._replace(spec=decode_spec(spec), is_stopping=is_stopping)
+    return facts._replace(running=running)
+
+
+def with_survivors(facts: Facts) -> Facts:
+    """Asks the stored cluster's gateways. Call it only if the connected Ray has none of its members."""
+    from etcray.launching import survivors  # imports the client, which the supervisor does not need
+
+    stored, running = facts.disks.stored, facts.running
+    if stored is None or not any(member.pin for member in stored.members):
+        return facts  # nothing outlives a Ray of its own
+    if left := survivors.find(stored, running.record.endpoints if running.record else ()):
+        running = running._replace(outside=left.summary, outside_has_quorum=left.has_quorum)
+    return facts._replace(running=running)
+
+
+def with_disks(facts: Facts, nodes: Nodes) -> Facts:
+    """Raises DataDirectoryError for files that cannot be used."""
+    options, directory = facts.options, facts.directory
+    entries, unanswered = inventory.take(directory, nodes)
+    if not any(entry.record for entry in entries):
+        state_file.load(directory, options.name)  # raises the best error for local damage
+    with suppress(state_file.DamagedFileError):  # a newer format does not give way to a copy
+        state_file.read(directory)
+    choice = identity.decide(entries, unanswered=unanswered, selected=options.cluster_id)
+    disks = Disks(choice, searched=", ".join(nodes.values()))
+    listed: tuple[identity.Found, ...] = ()
+    if isinstance(choice, identity.Open):
+        unanswered.pop(HERE, None)
+        disks, listed = disks._replace(stored=_load(choice.cluster, facts, nodes)), choice.others
+    elif isinstance(choice, identity.Refuse):
+        listed = choice.clusters
+    elif not options.has_past:
+        state_file.refuse_etcds(directory.parent)
+        disks = disks._replace(neighbours=_neighbours(directory.parent, nodes))
+    lines = zip((one.cluster_id for one in listed), inventory.describe(directory, listed, nodes), strict=True)
+    unread = tuple(f"{nodes[node]}: {problem}" for node, problem in unanswered.items())
+    return facts._replace(disks=disks._replace(descriptions=dict(lines), unread=unread))
+
+
+def _load(cluster: identity.Found, facts: Facts, nodes: Nodes) -> ClusterSpec:
+    """Loads the newest copy, because the membership may have changed while this machine was down."""
+    in_use = [one for one in cluster.entries if state_file.ASIDE not in Path(one.path).name]
+    copies = sorted((one for one in in_use if one.record), key=lambda one: one.node != HERE)
+    if not copies:
+        raise DataDirectoryError(f"only replaced members in {facts.directory} have a {state_file.FILE_NAME}")
+    node, path = max(copies, key=lambda one: one.record.age if one.record else ())[:2]
+    if node == HERE:
+        return state_file.load_copy(facts.directory, path, facts.options.name)
+    task = ray_runtime.run_on(node, state_file.load_copy, facts.directory, path, facts.options.name)
+    answer = ray_runtime.outcomes({node: task}, inventory.ANSWER_SECONDS).get(node, TimeoutError())
+    if not isinstance(answer, ClusterSpec):
+        problem = ray_runtime.problem_of(answer)
+        raise DataDirectoryError(f"cannot read the newest {state_file.FILE_NAME} on {nodes[node]}: {problem}")
+    return answer
+
+
+def _neighbours(data: Path, nodes: Nodes) -> tuple[Neighbour, ...]:
+    tasks = {node: ray_runtime.run_on(node, _clusters_in, data) for node in nodes if node != HERE}
+    answers = ray_runtime.outcomes(tasks, inventory.ANSWER_SECONDS).values() if tasks else ()
+    found = [one for answer in (_clusters_in(data), *answers) if isinstance(answer, list) for one in answer]
+    has_ray = ray_connection.is_connected()
+    running = {one.name for one in found if one.is_running or (has_ray and find_supervisor(one.name))}
+    return tuple(one._replace(is_running=one.name in running) for one in found)
+
+
+def _clusters_in(data: Path) -> list[Neighbour]:
+    """Finds clusters by their state files, or their members' copies of them: in the data directory, one level
+    below it, and at the directory itself if that is a cluster's."""
+    found: dict[Path, Neighbour] = {}
+    for levels in ("", "*/", "*/*/"):
+        for path in sorted(data.glob(levels + state_file.FILE_NAME)):
+            if {data / DRILLS, *found}.isdisjoint(path.parents) and (one := _neighbour(path.parent)):
+                found[one.directory] = one
+    running = {Path(record.data_directory) for record in run_file.read_all() if record.launcher_lives}
+    return [one._replace(is_running=one.directory in running) for one in found.values()]
+
+
+def _neighbour(directory: Path) -> Neighbour | None:
+    try:
+        spec = state_file.read(directory)
+    except DataDirectoryError:  # damaged, or another program's file of that name
+        is_ours = os.path.exists(directory / state_file.LOCK_NAME)
+        return Neighbour(directory.name, directory, None) if is_ours else None
+    if spec is None:
+        return None
+    ports = {gateway.port for gateway in (*spec.gateways, spec.gateway_plan) if gateway is not None}
+    is_copy = directory.parent.name == spec.name != directory.name
+    return Neighbour(spec.name, directory.parent if is_copy else directory, frozenset(ports))
+
+
+def with_backups(facts: Facts) -> Facts:
+    options, stored = deciding.applicable(facts), facts.disks.stored
+    if stored is not None:
+        location, cluster_id = location_of(merged(stored, options, facts.directory)), f"{stored.cluster_id:x}"
+        source = "" if location_of(stored) == location else location_of(stored)
+    else:
+        given, moment, cluster_id = options.backups.directory, restore_source(options), ""
+        location = persistent_location(given) if given and given != OFF else ""
+        source = location_to_read(moment.directory) if isinstance(moment, BackupMoment) else ""
+    if not location and not source:
+        return facts
+    from etcray_storage.backup.overview import overview_of
+
+    backups, read = (overview_of(one, cluster_id) if one else None for one in (location, source))
+    return facts._replace(backups=backups, source=read, now_ms=wall_ms())
+
+
+def with_recency(facts: Facts, nodes: Nodes) -> Facts:
+    """Reads the members' directories, if there are backups to compare them with."""
+    spec, choice = facts.disks.stored, facts.disks.choice
+    newest = [one.newest for one in (facts.backups, facts.source) if one and one.newest]
+    own = [one.recency for one in newest if spec and one.cluster_id == f"{spec.cluster_id:x}"]
+    if spec is None or not own or not isinstance(choice, identity.Open):
+        return facts
+    paths, enough = sorted({facts.directory / one.path for one in choice.cluster.entries}), furthest(own)
+    reached, heartbeat_ms = _read_machine(spec, paths, enough)
+    is_behind = bool(furthest(reached.values()).lacks(enough))
+    beat = facts.backups.heartbeat if facts.backups else None
+    if len(nodes) > 1 and (is_behind or (beat and not beat.is_last and beat.time_ms > heartbeat_ms)):
+        call = _read_machine, spec, paths, enough if is_behind else Recency()
+        tasks = {node: ray_runtime.run_on(node, *call, is_last=True) for node in nodes if node != HERE}
+        for answer in ray_runtime.outcomes(tasks, READ_SECONDS).values():
+            if not isinstance(answer, Exception):
+                reached |= {id: furthest([one, reached.get(id, one)]) for id, one in answer[0].items()}
+                heartbeat_ms = max(heartbeat_ms, answer[1])
+    voters = {member.id for member in spec.members if not member.is_replica}
+    disks = facts.disks._replace(recency=furthest(reached.values()), heartbeat_ms=heartbeat_ms)
+    return facts._replace(disks=disks._replace(has_majority=2 * len(voters & reached.keys()) > len(voters)))
+
+
+def _read_machine(
+    spec: ClusterSpec, paths: list[Path], enough: Recency
+) -> tuple[dict[MemberId, Recency], int]:
+    from etcray.member.recovery import founders_of
+    from etcray_storage import recover
+    from etcray_storage.backup.heartbeat import last_sent_ms
+
+    least = {member.id: member.minimum.incarnation for member in spec.members}
+    return recover.recency_in(paths, spec.cluster_id, least, founders_of(spec), enough), last_sent_ms(paths)
+
+
+def decide_watching(facts: Facts, report: Callable[[str], None]) -> Decision:
+    """Decide, and keep reading the backup location while the decision waits for a sign of life there."""
+    while isinstance(decision := deciding.decide(facts), Wait) and (before := facts.backups) is not None:
+        if not facts.watched_seconds:
+            report(decision.reason)
+        time.sleep(WATCH_SECONDS)
+        facts = with_backups(facts)._replace(watched_seconds=facts.watched_seconds + WATCH_SECONDS)
+        if facts.backups is not None and facts.backups.problem:
+            raise DataDirectoryError(f"failed while {decision.reason}: {facts.backups.problem}")
+        facts = facts._replace(has_seen_life=facts.backups != before)
+    return decision

@@ -1,0 +1,72 @@
+"""What a start needs to know about a backup location. Reading it writes nothing there."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+from etcray_storage import urls
+from etcray_storage.backup.directories import open_directory
+from etcray_storage.backup.generations import Generations, SupersededError
+from etcray_storage.backup.heartbeat import Heartbeat, read_heartbeat
+from etcray_storage.backup.manifests import Backup, newest_part_number
+from etcray_storage.errors import DataDirectoryError
+
+
+class Overview(NamedTuple):
+    name: str
+    """The location without its credentials."""
+    problem: str = ""
+    """Why it is unknown whether the location has backups."""
+    exists: bool = True
+    """False for a path that this machine lacks. It may be new, or only on the history's machine."""
+    has_manifests: bool = False
+    newest: Backup | None = None
+    """The newest readable manifest of the cluster that owns the location."""
+    heartbeat: Heartbeat | None = None
+    """That cluster's heartbeat."""
+    superseded: str = ""
+    """Says which cluster has taken the location over from the one that asked, if any."""
+
+    @property
+    def written_ms(self) -> int:
+        """When its owner last wrote there, by the owner's clock."""
+        return max((one.time_ms for one in (self.newest, self.heartbeat) if one is not None), default=0)
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether its owner has stopped cleanly, and written nothing since."""
+        beat = self.heartbeat
+        return beat is not None and beat.is_last and beat.time_ms == self.written_ms
+
+
+def overview_of(location: str, cluster_id: str = "") -> Overview:
+    """`cluster_id` is that of the stored cluster that is about to start, if there is one."""
+    found = Overview(urls.shown(location))
+    if not urls.scheme_of(location) and not Path(location).exists():
+        problem = f"{location} does not exist. Mount it, or create it if this is the first start"
+        return found._replace(problem=problem, exists=False)
+    try:
+        with tempfile.TemporaryDirectory(prefix="etcray-backups-") as staging:
+            generations = Generations(open_directory(location, Path(staging)))
+            current, beat = generations.current, read_heartbeat(generations.root)
+            if not current.has_manifests and any(
+                newest_part_number(one.directory) for one in generations.all
+            ):
+                raise DataDirectoryError(
+                    f"{found.name} has parts of a backup, but no manifest. Add the manifests, or use another "
+                    "--backup-dir"
+                )
+            found = found._replace(
+                has_manifests=current.has_manifests,
+                newest=current.backups[-1] if current.backups else None,
+                heartbeat=beat if beat is not None and beat.cluster_id in current.cluster_ids else None,
+            )
+            if cluster_id:
+                generations.check_not_superseded(cluster_id)
+    except SupersededError as error:
+        return found._replace(superseded=str(error))
+    except DataDirectoryError as error:
+        return found._replace(problem=str(error))
+    return found
