@@ -19,7 +19,7 @@ from etcray.config.option_table import LaunchOptions
 from etcray.config.options import in_force
 from etcray.errors import ClusterRunningError, NodeError, OptionsError
 from etcray.launching import deciding, environments, gathering, probing, survivors
-from etcray.launching.facts import Running
+from etcray.launching.facts import Running as StillRunning
 from etcray.launching.launch import accepted, checked
 from etcray.protocol.spec import NodePin, Placement
 from etcray.runtime import ray_connection, ray_runtime, run_file
@@ -208,7 +208,7 @@ def test_members_outside_ray_are_recognised_by_their_ids(tmp_path, monkeypatch):
         def is_refused():
             try:
                 facts = with_stored(spec, tmp_path)._replace(
-                    running=Running(SimpleNamespace(endpoints=[served.address]))
+                    running=StillRunning(SimpleNamespace(endpoints=[served.address]))
                 )
                 accepted(deciding.decide(gathering.with_survivors(facts)))
             except ClusterRunningError as error:

@@ -83,6 +83,8 @@ def test_a_job_ships_etcray_keeps_its_data_out_of_the_cache_and_leaves_a_cluster
         assert not (machine.var / package / "jobs-data").exists()
 
         member = member_of(machine)
+        again = machine.run(f"(cd /var/{package}; RAY_JOB_CONFIG_JSON_ENV_VAR={{}} python job.py)")
+        assert "taking over 'jobs', which still runs" in again
         assert member["data_directory"] == f"{HOME}/jobs-data/jobs/member1"
         failures.expect("died", process=member["process_id"])
         machine.run(f"kill -9 {member['process_id']}")

@@ -58,6 +58,8 @@ def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
 def test_every_kind_of_restore(machine, one_member):
     require_etcdctl()
     assert "cluster default: revisions 1 to 2" in machine.run(example("backup.md", "backup --check"))
+    assert "greeting\nhello\n" in machine.run(example("backup.md", "--drill"))
+    assert machine.run("find etcray-data/.drills -name 'member*' -o -name history") == ""
     assert "greeting\nhello\n" in machine.run(example("backup.md", "--name restored"))
     assert "greeting\nhello\n" in machine.run(example("backup.md", '--at "'))
     assert machine.run("etcray get greeting") == ""
@@ -68,6 +70,9 @@ def test_every_kind_of_restore(machine, one_member):
 
 
 def test_one_start_command(machine, one_member):
+    printed = machine.run(example("starting.md", "--dry-run"))
+    assert re.search(r"decision: create\n.*--quota-backend-bytes=8G", printed, re.S)
+    machine.run("test ! -e trial")
     assert "greeting\nhello\n" in machine.run(example("backup.md", "--auto-restore"))
 
 

@@ -17,7 +17,7 @@ LOCAL = inventory.machines([])
 def select(
     options: LaunchOptions, directory: Path, nodes: inventory.Nodes, report: Callable[[str], None]
 ) -> ClusterSpec | None:
-    """Decide by the disks, and set other clusters aside. Returns the stored cluster, or None for a new one."""
+    """Decide by the disks, and set other clusters aside. Returns the stored cluster, if any."""
     facts = gathering.with_disks(gathering.of_options(options, directory), nodes)
     for note in launch.accepted(deciding.decide(facts)).notes:
         report(note)

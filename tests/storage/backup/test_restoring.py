@@ -152,7 +152,10 @@ def test_a_bumped_snapshot_keeps_its_past_for_sql(tmp_path: Path) -> None:
 @pytest.mark.parametrize("is_enabled", [True, False])
 def test_users_come_from_the_newest_backup(store, model, tmp_path, is_enabled) -> None:
     def users(enabled: bool, password: bytes) -> Users:
-        return Users(enabled, 3, (User(name=b"root", password=password, roles=["root"]).SerializeToString(),))
+        revision = 3 if password == b"old" else 4
+        return Users(
+            enabled, revision, (User(name=b"root", password=password, roles=["root"]).SerializeToString(),)
+        )
 
     back_up(store, tmp_path / "b", 5_000, users=users(not is_enabled, b"old"))
     store.append(model.batch(55, 61))

@@ -39,7 +39,7 @@ def begin(directory: Path, file: Path, others_on: str) -> ClusterSpec:
     new = restoring.founded_by_first(make_spec(directory))
     hosts = ["a", others_on, others_on]
     members = [
-        msgspec.structs.replace(member, pin=NodePin(hostname=host, address=""))
+        msgspec.structs.replace(member, pin=NodePin(hostname="same", address=host))
         for member, host in zip(new.members, hosts, strict=True)
     ]
     timing = Timing(heartbeat_ms=30, election_ms=200)

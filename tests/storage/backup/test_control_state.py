@@ -1,0 +1,119 @@
+"""Redactions and erasures take no revision, and still survive an older disk, a recovery and a snapshot."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from etcray.config.option_table import LaunchOptions
+from etcray.errors import ClusterRunningError, OptionsError
+from etcray.history.maintenance import backups
+from etcray.launching import gathering, launch
+from etcray.launching.facts import Action
+from etcray.operations.recovery import Recovery
+from etcray.protocol.spec import BackupPlan, HistorySpec, stored_history
+from etcray.runtime import state_file
+from etcray_storage import control, recover, versions
+from etcray_storage.backup.overview import overview_of
+from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind
+from tests.history.local_history import rows_from, serving_history
+from tests.launching.steps import LOCAL, after_silence
+from tests.member.local_cluster import LocalCluster
+from tests.storage.backup.test_auto_restore import options_in
+from tests.storage.backup.test_restoring import PLAIN, restore
+from tests.storage.bbolt.test_backups import fetch
+from tests.waiting import wait_for
+
+pytestmark = pytest.mark.slow
+
+VALUES = "SELECT value_text FROM history ORDER BY mod_revision"
+
+
+@pytest.fixture(scope="module")
+def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The disk `old` has all revisions, but neither the redaction nor the erasure."""
+    top = tmp_path_factory.mktemp("control")
+    history = HistorySpec(directory="history", backups=BackupPlan(directory=str(top / "b"), every_seconds=60))
+    with LocalCluster(top / "new", 1) as cluster:
+        cluster.wait_for_version(versions.NEWEST)
+        spec = cluster.store_settings(replace(cluster.spec, history=history, formed=True))
+        cluster.open_session(3)
+        for sequence, value in enumerate((b"leaked", b"rotated"), 1):
+            cluster.put(3, sequence, b"/token", value)
+        cluster.stop_all()
+        state_file.save(top / "new", spec)
+        shutil.copytree(top / "new", top / "old")
+        cluster.start(spec.members[0].id)
+        cluster.store_settings(replace(spec, history=replace(history, redact=("/secret",))))
+        erasure = control.ErasureRecord(
+            id=5, kind="erase", key=b"/token", is_prefix=False, before=4, revision=3
+        )
+        change = control.encode(control.AddRemovals((erasure,)))
+        cluster.propose(Batch(INTERNAL_SESSION, 0, 0, bytes([CommandKind.CONTROL]), [change]))
+        with serving_history(cluster, top / "new" / "history") as service:
+            wait_for(lambda: service.backup(str(top / "b")).revision == 3, "a backup")
+            service.finish_backups()
+        fetch(cluster.leader(), top / "snapshot")
+    return top
+
+
+def check_removals(cluster: LocalCluster, directory: Path) -> None:
+    with serving_history(cluster, directory / "history") as service:
+        cluster.open_session(4)
+        cluster.put(4, 1, b"/secret", b"hunter2")
+        assert rows_from(service, VALUES) == [(None,), ("rotated",), (None,)]
+
+
+def test_a_disk_that_lacks_only_control_state_is_refused(recorded: Path) -> None:
+    def start(disk: str) -> Action:
+        facts = gathering.of_options(LaunchOptions(name="test"), recorded / disk)
+        return after_silence(gathering.with_disks(facts, LOCAL)).action
+
+    assert not recover.stored_recency(recorded / "new/m1").lacks(
+        overview_of(str(recorded / "b")).newest.recency
+    )
+    assert start("new") is Action.REOPEN
+    with pytest.raises(OptionsError, match="it lacks changes of settings, redactions or erasures"):
+        start("old")
+
+
+def test_a_recovery_takes_them_from_the_backups(recorded: Path, tmp_path: Path) -> None:
+    directory = shutil.copytree(recorded / "old", tmp_path / "test")
+    with closing(Recovery(directory, "test")) as recovery:
+        spec = recovery.carry_out(plan := recovery.make_plan())
+    assert "are newer" in plan.warnings[0]
+    with LocalCluster(directory, spec=spec) as cluster:
+        check_removals(cluster, directory)
+
+
+def test_a_snapshot_has_them(recorded: Path, tmp_path: Path) -> None:
+    spec, told = restore(str(recorded / "snapshot"), tmp_path / "here", PLAIN)
+    assert (stored_history(spec).redact, "redacts /secret" in told) == (("/secret",), True)
+    with LocalCluster(tmp_path / "here", spec=spec) as cluster:
+        cluster.wait_for_version(versions.NEWEST)
+        cluster.store_settings(replace(spec, history=stored_history(spec)))
+        check_removals(cluster, tmp_path / "here")
+
+
+def test_an_idle_cluster_is_not_superseded_until_it_has_stopped(tmp_path: Path, monkeypatch) -> None:
+    def decide() -> Action:
+        facts = gathering.with_backups(gathering.of_options(options_in(tmp_path, name="test"), tmp_path))
+        return launch.accepted(gathering.decide_watching(facts, waits.append)).action
+
+    monkeypatch.setattr(backups, "HEARTBEAT_SECONDS", 0.05)
+    monkeypatch.setattr(gathering, "WATCH_SECONDS", 0.05)
+    plan, waits = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600), []
+    with (
+        LocalCluster(tmp_path / "m", 1) as cluster,
+        serving_history(cluster, tmp_path / "h", plan) as service,
+    ):
+        wait_for(lambda: overview_of(plan.directory).heartbeat, "a heartbeat")
+        with pytest.raises(ClusterRunningError, match="still runs and writes to"):
+            decide()
+        service.finish_backups()
+        wait_for(lambda: overview_of(plan.directory).has_stopped, "the last heartbeat")
+    assert (decide(), len(waits)) == (Action.RESTORE, 1)
