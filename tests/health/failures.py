@@ -75,7 +75,7 @@ class Cluster(Scenario):
         self.patch(kind, method, fail)
 
     def change_spec(self, **fields) -> None:
-        self.loop.spec_store._change(**fields)
+        self.loop.spec_store.change(**fields)
         self.run(3)
 
     def status(self):

@@ -45,6 +45,13 @@ def test_the_secrets_of_a_cluster_without_a_file_are_found_while_they_are_offere
     assert not list(directory.iterdir())
 
 
+def test_a_spec_whose_ca_the_log_has_replaced_gets_that_one(spec, monkeypatch):
+    monkeypatch.setattr(spec_secrets, "_answers", lambda *_: ())
+    state_file.make_directory(directory := Path(cluster_directory(spec)))
+    state_file.save(directory, spec)
+    assert decode_spec(encode_spec(msgspec.structs.replace(spec, authority=Authority("a", "b")))) == spec
+
+
 def test_an_earlier_release_refuses_such_a_spec_and_reads_any_other(spec):
     with pytest.raises(msgspec.DecodeError, match="token"):
         msgspec.msgpack.decode(encode_spec(spec), type=ClusterSpec)
@@ -77,5 +84,5 @@ def test_a_node_without_a_copy_fetches_the_secrets_encrypted(spec, tmp_path, mon
             decode_spec(encode_spec(spec))
     else:
         assert decode_spec(encode_spec(spec)) == spec
-    assert len(traffic) == (1 if holder == "supervisor" else 2)
+    assert len(traffic) == {"supervisor": 1, "node": 2, None: 4}[holder]
     assert not is_exposed(b"".join(traffic))

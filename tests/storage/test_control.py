@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcray.protocol import logged_settings
-from etcray.protocol.spec import BackupPlan, HistorySpec
+from etcray.protocol.spec import Authority, BackupPlan, HistorySpec
 from etcray_storage import control, errors
 from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind
 from etcray_storage.control import (
@@ -68,8 +68,9 @@ def test_the_records_use_no_revision_are_in_no_hash_survive_a_restart_and_no_cli
 def test_the_log_has_no_credentials_of_the_backups_and_no_secret_of_the_cluster(tmp_path):
     plan = BackupPlan(directory="s3://key:hunter2@bucket/path", every_seconds=60)
     spec = msgspec.structs.replace(make_spec(tmp_path), history=HistorySpec(directory="/h", backups=plan))
+    spec = msgspec.structs.replace(spec, token="0f" * 16, authority=Authority("certificate", "hunter2"))
     command = logged_settings.command_for(spec, writer=1)
     assert b"hunter2" not in command
     assert spec.token.encode() not in command
-    outdated = msgspec.structs.replace(spec, history=HistorySpec(directory="/h"))
+    outdated = msgspec.structs.replace(spec, history=HistorySpec(directory="/h"), authority=None)
     assert logged_settings.with_logged(outdated, 0, control.decode_change(command).settings) == spec

@@ -21,10 +21,10 @@ import pytest
 import etcray
 import etcray_storage
 from etcray import Client
-from etcray.runtime import run_file
+from etcray.runtime import run_file, state_file
 from etcray_bench import failures
 from etcray_storage import versions
-from tests.upgrade.releases import ROLLING, STOPPED
+from tests.upgrade.releases import PREVIOUS, ROLLING, STOPPED
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
@@ -169,6 +169,41 @@ def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_
             assert kv.sql("SELECT count(*) FROM history WHERE key_text = 'counter'").fetchall() == [
                 (load.rounds,)
             ]
+    finally:
+        machine.etcray("down")
+
+
+@pytest.mark.long(part="versions")
+@pytest.mark.timeout(600)
+def test_the_previous_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_load(tmp_path):
+    machine, released = Installation(tmp_path), check_out(tmp_path / "released", PREVIOUS)
+    machine.install(*released)
+    options = "--listen=127.0.0.1:0", "--gateways=2", "--audit=16M", "--max-txn-ops=77"
+    machine.etcray("up", "--detach", "--data-dir", str(tmp_path / "data"), *options)
+    try:
+        load = Load(endpoints := machine.status()["endpoints"])
+        load.start()
+        try:
+            wait_for(lambda: machine.status()["history"]["phase"] == "serving", "the history")
+            machine.etcray("config", "set", "history-redact=/a/")
+            machine.install_this_version()
+            machine.etcray("restart", "--hold-cluster-version")
+            after = machine.status()
+            assert {one["restarts"] for one in (*after["members"], *after["gateways"], after["history"])} == {
+                1
+            }
+            assert "/a/,/b/" in machine.etcray("config", "set", "history-redact=/b/")
+            machine.install(*released)
+            machine.etcray("restart")
+            assert "/a/,/b/,/c/" in machine.etcray("config", "set", "history-redact=/c/")
+        finally:
+            load.ending.set()
+            load.join()
+        assert load.error is None
+        spec = state_file.load(tmp_path / "data" / "rolling", "rolling")
+        assert (spec.client_api.max_txn_ops, spec.history.audit_bytes) == (77, 16 << 20)
+        with Client(endpoints, timeout=60) as kv:
+            assert kv.get("counter").version == load.rounds > 10
     finally:
         machine.etcray("down")
 

@@ -4,5 +4,5 @@ actors/docs/development.md shows how to add an option. If etcd has the same flag
 it from `etcd_flags`. A type's `merge` and `show` convert between the given and the stored value. Only options
 that depend on each other (TLS, backups, compaction, timers, tuning) have `stored=True` instead of a
 `setting`: `options.merged` applies them, and `settings` prints them. `changeable=True` offers an option to
-`etcray config set`, which commits it to the Raft log (`etcray.protocol.logged_settings`).
+`etcray config set`. Every stored option belongs in `protocol.spec.Settings`, which the Raft log holds.
 """

@@ -16,6 +16,7 @@ import secrets
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -41,6 +42,9 @@ FREE_PORTS: Final = range(20_000, 30_000)
 """The range from which port 0 is chosen. By default it lies between Ray's worker ports and the kernel's
 ephemeral ports, either of which Ray could take before the gateway has started."""
 PORT_DEFAULT: Final = 2379
+_PLANNED_BY: Final = attrgetter(
+    "client_api.listen", "client_api.gateways", "client_api.advertise_client_urls", "placement.gateways_on"
+)
 
 
 # --- options ----------------------------------------------------------------------------------
@@ -162,6 +166,20 @@ def plan_gateways(
     port = port or free_ports(1, host or here.address)[0]
     plan = GatewayPlan(host=host, port=port, limit=count or GATEWAYS_MAX, client_urls=urls)
     return gateways_on(plan, machines, ()), plan
+
+
+def replanned(
+    before: ClusterSpec, spec: ClusterSpec, here: NodePin | None, machines: Sequence[NodePin]
+) -> ClusterSpec:
+    """`spec` has the gateways of `before`: adapt them to its own settings. Raises OptionsError."""
+    gateways, plan, api = spec.gateways, spec.gateway_plan, spec.client_api
+    if _PLANNED_BY(before) != _PLANNED_BY(spec):
+        host, port = parse_listen(api.listen or None, api.gateways or 1)
+        urls = parse_client_urls(api.advertise_client_urls)
+        gateways, plan = plan_gateways(api.gateways, host, port, urls, here, machines)
+    replace, is_secure = msgspec.structs.replace, spec.client_tls is not None
+    gateways = tuple(replace(one, is_secure=is_secure) for one in gateways)
+    return replace(spec, gateways=gateways, gateway_plan=plan and replace(plan, is_secure=is_secure))
 
 
 def compose_gateways(

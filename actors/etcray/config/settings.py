@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Iterator
 from operator import attrgetter
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
-from etcray.config import client_tls, compaction
+from etcray.config import client_tls, compaction, transports
 from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_from, value_of
 from etcray.config.options import check_cluster_version, merged
+from etcray.config.weakening import weakened as weakened
 from etcray.errors import OptionsError
 from etcray.protocol.spec import BackupPlan, ClusterSpec, cluster_directory, stored_history
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.support.quantities import OFF, show_seconds
 from etcray_storage import urls
+
+SETTINGS: Final = tuple(row for row in OPTIONS.values() if row.stored and row.name != "nodes")
+"""The options that `Settings` holds. The log has the number of members in its member list."""
 
 
 def settings_of(spec: ClusterSpec) -> dict[str, str]:
@@ -64,15 +69,48 @@ def changes(before: ClusterSpec, now: ClusterSpec) -> Iterator[str]:
 
 
 def encode_changes(options: LaunchOptions, result: ClusterSpec) -> str:
-    """The given options that can change at run time, for the supervisor; empty if there are none. `result`
-    has them applied, and so has a relative backup directory as this process has resolved it."""
-    rows = [
-        row for row in OPTIONS.values() if row.changeable and value_of(options, row) != value_of(UNSET, row)
-    ]
+    """The given options that are settings, for the supervisor; empty if there are none. `result` has them
+    applied, and so has relative paths as this process has resolved them."""
+    rows = [row for row in SETTINGS if value_of(options, row) != value_of(UNSET, row)]
     given = {row.keyword: row.read(value_of(options, row)) for row in rows}
-    if given.get("backup_dir", OFF) != OFF:
-        given["backup_dir"] = _location(result)
-    return msgspec.json.encode(given).decode() if given else ""
+    resolved = settings_of(result) | {"backup-dir": _location(result)}
+    for row in rows:
+        has_path = row.type.metavar in ("FILE", "DIR") or row.name == "auth-token"
+        if has_path and given[row.keyword] not in ("", OFF):
+            given[row.keyword] = resolved.get(row.name, "")
+    return msgspec.json.encode(given, enc_hook=dict).decode() if given else ""
+
+
+def for_launch(stored: ClusterSpec | None, spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
+    """Record a start's options in its spec, which is `stored` with those options applied."""
+    return msgspec.structs.replace(
+        spec,
+        launch_id=secrets.token_hex(8),
+        launch_options=encode_changes(options, spec),
+        launch_changes=() if stored is None else _announced(stored, spec),
+    )
+
+
+def with_launch(logged: ClusterSpec, launched: ClusterSpec, *, is_complete: bool) -> ClusterSpec:
+    """Apply the options of a start to the log's settings. Unless the log's record `is_complete`, the changes
+    stay those that the start measured against `cluster.json`. Raises OptionsError."""
+    options = options_from(decode_changes(launched.launch_options))
+    spec = transports.private(_merged(logged, options), options.transport)
+    if logged.history is None and spec.history is not None:
+        spec = msgspec.structs.replace(
+            spec, history=msgspec.structs.replace(spec.history, pin=spec.members[0].pin)
+        )
+    return msgspec.structs.replace(
+        spec,
+        authority=client_tls.authority_for(spec),
+        launch_id=launched.launch_id,
+        launch_changes=_announced(logged, spec) if is_complete else launched.launch_changes,
+    )
+
+
+def _announced(before: ClusterSpec, now: ClusterSpec) -> tuple[str, ...]:
+    warnings = (f"warning: because of --{name}, {loss}" for name, loss in weakened(before, now).items())
+    return (*changes(before, now), *warnings)
 
 
 def decode_changes(encoded: str) -> dict[str, Any]:
@@ -91,6 +129,10 @@ def changed(spec: ClusterSpec, options: LaunchOptions | str) -> ClusterSpec:
     """The spec of a running cluster with these options, which may be encoded. Raises OptionsError."""
     options = options_from(decode_changes(options)) if isinstance(options, str) else options
     check_changeable(options)
+    return _merged(spec, options)
+
+
+def _merged(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
     check_cluster_version(options, spec)
     spec = msgspec.structs.replace(spec, has_history=spec.history is not None)  # older specs lack the field
     return merged(spec, options, Path(cluster_directory(spec)))

@@ -26,7 +26,15 @@ def kept_private(
     """If clients use TLS, traffic between machines must be encrypted too. So if Ray does not encrypt, this
     withholds the secrets from it and switches to `direct`. Raises OptionsError if the user asked for `ray`.
     """
-    is_exposed = spec.client_tls is not None and session is not None and is_readable(session)
+    is_open = session is not None and is_readable(session)
+    return private(msgspec.structs.replace(spec, is_ray_readable=is_open), said, warn)
+
+
+def private(
+    spec: ClusterSpec, said: str | None, warn: Callable[[str], None] = lambda _line: None
+) -> ClusterSpec:
+    """Like `kept_private`, for a spec that says whether Ray encrypts."""
+    is_exposed = spec.client_tls is not None and spec.is_ray_readable
     spec = msgspec.structs.replace(spec, withholds_secrets=is_exposed)
     if spec.transport is Transport.DIRECT or not is_exposed:
         return spec

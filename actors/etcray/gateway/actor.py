@@ -13,6 +13,7 @@ import random
 import sys
 import traceback
 from collections.abc import Sequence
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -27,6 +28,7 @@ from etcray.gateway.request_limits import LIMITS
 from etcray.gateway.request_notes import RequestNotes
 from etcray.gateway.tls.own_certificate import ensure, hosts_of
 from etcray.protocol.gateway import GatewayStatus
+from etcray.protocol.logged_settings import fixed_in
 from etcray.protocol.spec import (
     ClusterSpec,
     GatewaySpec,
@@ -105,6 +107,8 @@ class GatewayActor:
         os.umask(0o077)  # files are private to their owner
         raise_open_files_limit()
         self._cluster: ClusterSpec = decode_spec(spec)
+        self.fixed_settings = msgspec.msgpack.encode(fixed_in(self._cluster))
+        import_module("etcray.gateway.server")  # now, because `open` comes only when the settings are known
         self._spec: GatewaySpec = next(g for g in self._cluster.gateways if g.index == index)
         self._server: GatewayServer | None = None
         self._links = Links(transport_of(self._cluster).async_link)

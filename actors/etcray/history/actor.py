@@ -10,11 +10,13 @@ import threading
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
 import ray
 from ray.exceptions import RayError
 
 from etcray.protocol import history as api
 from etcray.protocol.erasing import decode_erase_request
+from etcray.protocol.logged_settings import fixed_in
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import ClusterSpec, decode_spec
 from etcray.runtime.ray_runtime import own_address, own_node, problem_of
@@ -87,6 +89,7 @@ class HistoryActor:
         from etcray.history.service import HistoryService
 
         self._cluster = cluster = decode_spec(spec)
+        self.fixed_settings = msgspec.msgpack.encode(fixed_in(cluster))
         self._service: HistoryService = HistoryService(cluster)
         self._listener = HistoryListener(cluster, self._service, own_address())
         self._peers: dict[str, _Peer] = {}
@@ -111,7 +114,7 @@ class HistoryActor:
         self._service.set_links(self._links.by_member)
 
     def configure(self, spec: bytes) -> None:
-        """Take the retention, the redacted prefixes and the backup schedule of a newer spec."""
+        """The settings have changed: read them from the log."""
         self._service.configure(decode_spec(spec))
 
     def set_peers(self, peers: dict[str, Any], is_active: bool, is_one_starting: bool) -> None:

@@ -151,7 +151,7 @@ class HistoryService:
             self._opened.fetcher.set_members(list(links))
 
     def configure(self, newer: ClusterSpec) -> None:
-        """Apply the retention, redacted prefixes and backup schedule of a newer spec."""
+        """See `ControlCache.configure`."""
         if self._opened is None:
             raise RuntimeError("the history is not open")
         self._opened.control.configure(newer)

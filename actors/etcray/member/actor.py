@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 import ray
 
 from etcray.protocol import member as api
+from etcray.protocol.logged_settings import fixed_in
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import decode_spec
 from etcray.support.processes import avoid_oom_killer, raise_open_files_limit
@@ -60,6 +61,7 @@ class MemberActor:
         from etcray.member.member import Member
 
         cluster = decode_spec(spec)
+        self.fixed_settings = api.encode(fixed_in(cluster))
         gc.freeze()
         self._member: Member = Member(cluster, member_name, ray_node=ray.get_runtime_context().get_node_id())
         self._large_replies = LargeReplies()
@@ -110,7 +112,7 @@ class MemberActor:
         return self._large_replies.rest(number, offset)
 
     def configure(self, spec: bytes) -> None:
-        """Apply the quota and compaction settings of a newer spec."""
+        """Apply the settings of a newer spec that the log does not have yet."""
         self._member.configure(decode_spec(spec))
 
     def member_died(self, member: int) -> None:

@@ -240,6 +240,10 @@ class ClusterStatus(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_o
     """False from a supervisor of an earlier release, which sends no conditions."""
     is_version_held: bool = False
     """The cluster version is not raised after an upgrade."""
+    launch_changes: tuple[str, ...] = ()
+    """One line for each setting that the last start changed. The lines are final once the cluster serves."""
+    launch_refusal: str = ""
+    """Why that start's options do not fit the settings in the log. No gateway opens then."""
 
     @staticmethod
     def _update(keywords: dict[str, Any]) -> None:

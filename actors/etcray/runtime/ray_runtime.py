@@ -189,14 +189,15 @@ def own_address() -> str:
     return address
 
 
-def locator() -> Callable[[object], tuple[int, str, str]]:
-    """A function for `__ray_call__` that gives an actor's process, its Ray node and its version of etcray.
+def locator() -> Callable[[object], tuple[int, str, str, bytes]]:
+    """A function for `__ray_call__` that gives an actor's process, Ray node, version of etcray and settings.
     Ray sends it by value, so it also runs in an actor of another version."""
 
-    def locate(actor: Any) -> tuple[int, str, str]:
+    def locate(actor: Any) -> tuple[int, str, str, bytes]:
         import ray
 
-        return os.getpid(), str(ray.get_runtime_context().get_node_id()), actor.version
+        node = str(ray.get_runtime_context().get_node_id())
+        return os.getpid(), node, actor.version, getattr(actor, "fixed_settings", b"")
 
     return locate
 

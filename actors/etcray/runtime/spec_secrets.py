@@ -43,13 +43,26 @@ class _File(msgspec.Struct):
     cluster: Secrets
 
 
-def find(fingerprint: bytes, name: str, directory: str) -> Secrets:
-    """Raises DataDirectoryError if no live node has them."""
-    found = _find_here(fingerprint, directory) or _fetch(fingerprint, name, directory)
+def find(fingerprint: bytes, name: str, directory: str, of_token: bytes = b"") -> Secrets:
+    """Raises DataDirectoryError if no live node has them.
+
+    `of_token` is the fingerprint of the token alone. A start from an outdated `cluster.json` may generate a
+    CA, which the log's then replaces in every file. Ray still restarts the supervisor with the first spec."""
+    try:
+        found = _find_here(fingerprint, directory) or _fetch(fingerprint, name, directory)
+    except DataDirectoryError:
+        if not of_token:
+            raise
+        return find(of_token, name, directory)
+    remember(found)
+    return found
+
+
+def remember(secrets: Secrets) -> None:
+    """Let other processes get the secrets from this one, even if no file on its node has them."""
     if len(_cached) >= CACHED_MAX:
         _cached.clear()
-    _cached[fingerprint] = found
-    return found
+    _cached[secrets.fingerprint] = secrets
 
 
 @contextmanager
@@ -76,7 +89,7 @@ def _find_here(fingerprint: bytes, directory: str) -> Secrets | None:
     for path in (root / "cluster.json", root / OFFER_FILE, *root.glob("*/cluster.json")):
         with suppress(OSError, msgspec.DecodeError):  # there are other copies
             secrets = msgspec.json.decode(path.read_bytes(), type=_File).cluster
-            if secrets.fingerprint == fingerprint:
+            if fingerprint in (secrets.fingerprint, Secrets(secrets.token).fingerprint):
                 return secrets
     return None
 

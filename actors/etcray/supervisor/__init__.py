@@ -11,6 +11,7 @@ Guarantees
   member with a new id and directory, on the node with the fewest members. Replacements go through the log one
   at a time, and never make a quorum harder to reach.
 - A drained node's leader hands over at once. Its member is replaced only if that keeps the spread.
+- No gateway opens before the Raft log has the settings of this start, whichever `cluster.json` it found.
 - Members are spread again when nodes join or return. The requested number of read replicas is kept.
 - The supervisor's own crash loses nothing. It is detached, Ray restarts it with its original arguments, and
   it rediscovers the actors. The Raft log has the membership, the settings and the progress of a replacement.
@@ -33,7 +34,7 @@ Modules
     history/       keeps the history's copies, and one of them active
     gateways/      keeps a gateway on each machine that is in use
     placement/     chooses nodes, finds disks, and requests nodes from the autoscaler
-    settings       keeps the spec's settings equal to the Raft log's, and changes them by compare-and-swap
+    settings       reads the settings from the Raft log, and changes them there by compare-and-swap
     leftovers      finds other clusters' data and replaced members' directories on the nodes
     links          finds broken links between running members
     report         collects the status for `etcray.health`; `ray_metrics` exports its main values through Ray

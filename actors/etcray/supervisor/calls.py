@@ -41,11 +41,13 @@ class CallError:
 
 
 class Location(NamedTuple):
-    """Where an actor runs, and which version of etcray."""
+    """Where an actor runs, with which version of etcray and which settings."""
 
     process_id: int
     ray_node: str
     version: str
+    fixed_settings: bytes = b""
+    """See `logged_settings.fixed_in`. Earlier releases do not report them."""
 
 
 def _ignore(_reply: object) -> None:
@@ -55,7 +57,7 @@ def _ignore(_reply: object) -> None:
 OPEN: Final[Method[Any]] = Method("open", lambda reply: reply)
 STATUS: Final[Method[bytes]] = Method("status", bytes)
 """The replies of these two depend on the kind of actor, so its record decodes them."""
-LOCATE: Final[Method[Location]] = Method("locate", Location._make, locator())
+LOCATE: Final[Method[Location]] = Method("locate", lambda reply: Location(*reply), locator())
 MEMBER_DIED: Final[Method[None]] = Method("member_died", _ignore)
 STOP: Final[Method[None]] = Method("stop", _ignore)
 PROPOSE: Final[Method[ProposeReply]] = Method("propose", decode_propose_reply)

@@ -56,9 +56,9 @@ class ControlLoop:
         """Do everything that is due. `usage` decides which machines are too idle for a gateway."""
         self.settings.turn()
         self._histories.turn(is_current=self.settings.is_current)
-        self.lifecycle.turn()
-        self.membership.turn(is_current=self.settings.is_current)
         self._gateways.turn(usage)
+        self.lifecycle.turn(are_settings_known=self.settings.are_known)
+        self.membership.turn(is_current=self.settings.is_current)
         self._links.turn(members_of(self.lifecycle.records), self.lifecycle.clock())
         self.leftovers.turn()
         self.settings.propose()
@@ -76,8 +76,8 @@ class ControlLoop:
         spec = self.spec_store.spec
         report = make_report(self.lifecycle, spec, doing, membership.next_name, histories.roles)
         report = with_broken_links(report, self._links.broken)
-        if self.settings.awaits_launch:
-            report = msgspec.structs.replace(report, serving=False)
+        if not self.settings.are_known:
+            report = msgspec.structs.replace(report, serving=False, launch_refusal=self.settings.refusal)
         seen = dataclasses.replace(
             observe(self.lifecycle, report, membership.facts),
             has_fixed_gateways=spec.gateway_plan is None,

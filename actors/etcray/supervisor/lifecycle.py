@@ -23,6 +23,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final, TypeVar
 
+from etcray.protocol.logged_settings import decode_fixed, fixed_in
 from etcray.protocol.spec import ClusterSpec, GatewaySpec, NodePin, Transport
 from etcray.protocol.tuning import Durability
 from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
@@ -68,6 +69,7 @@ CPU."""
 
 STOP_CALL_SECONDS: Final = 15.0
 """A member that takes longer to stop is killed. That is safe: its log has everything that it acknowledged."""
+RESTART_SECONDS: Final = 2.0
 
 T = TypeVar("T")
 
@@ -232,16 +234,18 @@ class Lifecycle:
 
     # --- the loop -----------------------------------------------------------------------------
 
-    def turn(self) -> None:
-        """Create, open and poll the actors that are due."""
+    def turn(self, *, are_settings_known: bool = True) -> None:
+        """Create, open and poll the actors that are due. Only members open before the settings are known."""
         now, self._live_nodes = self.clock(), None
         self._follow_spec()
         self._restart_sick(now)
+        self._restart_outdated()
         self._create_due(now)
         for record in self.records.values():
             if record.locate_again_at <= now:
                 self._locate(record)
-            if record.open_again_at <= now:
+            has_settings = are_settings_known and (record.settings is not None or record.process_id)
+            if record.open_again_at <= now and (has_settings or isinstance(record, MemberRecord)):
                 self._open(record)
         for record in self._polls.due(self.records, now):
             self._poll(record, now)
@@ -284,6 +288,17 @@ class Lifecycle:
             if member.sickness.observe(now, bool(symptom and leaders), election_seconds):
                 self._on_death(member, f"it was restarted because {symptom}")
 
+    def _restart_outdated(self) -> None:
+        """End the processes that began with other settings than the spec has now."""
+        wanted = fixed_in(self._cluster())
+        if outdated := [one for one in self.records.values() if one.settings not in (None, wanted)]:
+            self.stop(outdated, RESTART_SECONDS)
+        for record in outdated:
+            self._note("setting", reason=f"restarting {record.name} with the settings of the Raft log")
+            self._runtime.forget_process(record.name)
+            record.state.died("", self.clock())
+            record.forget_process()
+
     def _create_due(self, now: float) -> None:
         due = [one for one in self.records.values() if not one.state.is_alive and one.state.due <= now]
         gateways = (one for one in due if isinstance(one, GatewayRecord))
@@ -325,6 +340,7 @@ class Lifecycle:
             state.refused(f"{type(error).__name__}: {error}", now)
         else:
             self._begin(record)
+            record.settings = fixed_in(self._cluster())
 
     def _new_actor(self, record: ActorRecord) -> Any:
         """Raises ValueError if Ray still has an actor of that name, LookupError if there is no node for it
@@ -344,7 +360,7 @@ class Lifecycle:
         record.ray_node = ""
         record.state.created(self.clock())
         self._locate(record)
-        self._open(record)
+        record.open_again_at = -inf
 
     def _locate(self, record: ActorRecord) -> None:
         record.locate_again_at = inf
@@ -375,7 +391,9 @@ class Lifecycle:
         if isinstance(result, CallError):
             record.locate_again_at = self.clock() + LOOP_INTERVAL_SECONDS
             return
-        record.process_id, record.ray_node, record.version = result
+        record.process_id, record.ray_node, record.version, settings = result
+        if settings:
+            record.settings = decode_fixed(settings)
         record.placed_on = record.ray_node
         if record.directory and record.pin is not None:
             # An earlier supervisor may have moved the actor, and ended before it stored that.

@@ -1,4 +1,4 @@
-"""Pushes state to the serving actors: addresses, incarnations, settings, the spec, and the history's peers.
+"""Pushes state to the serving actors: addresses, incarnations, the spec, and the history's peers.
 
 Each piece of state has a version, and an idempotent method that replaces it in the actor. The rule is
 the same for all: send the newest version until the actor's current process has acknowledged it.
@@ -49,7 +49,7 @@ class _Delivery:
 
 
 def _settings_in(spec: ClusterSpec) -> object:
-    return spec.settings_version, spec.upkeep, spec.history
+    return spec.settings_version, spec.upkeep
 
 
 class Pusher:
@@ -132,7 +132,7 @@ class Pusher:
         if isinstance(record, MemberRecord) and record.pin is not None:
             yield _Update(calls.FENCE, addresses, lambda: (self._incarnations(),))
         yield _Update(calls.SET_STREAMS, addresses, lambda: (self._addresses(),))
-        # Also sent to a new process, which may have been created just before a change.
+        # Announces a new version of the log's settings, and carries those that cannot wait for a commit.
         yield _Update(calls.CONFIGURE, _settings_in(spec), lambda: (encode_spec(spec),))
         if isinstance(record, HistoryRecord):
             peers = self._histories.peers_of(record)

@@ -24,6 +24,7 @@ from etcray.protocol.spec import (
     HistorySpec,
     MemberSpec,
     NodePin,
+    Settings,
     Transport,
     encode_spec,
     gateway_actor_name,
@@ -102,6 +103,8 @@ class ActorRecord(ABC):
         self.unanswered_since: float | None = None
         """When the first status call after the last answer was made."""
         self.version = ""
+        self.settings: Settings | None = None
+        """The settings with which the process began, if they are known."""
         self.has_opened = False
         """Whether the actor has opened since this supervisor started."""
         self.locate_again_at = inf
@@ -128,7 +131,7 @@ class ActorRecord(ABC):
     def forget_process(self) -> None:
         """Clear what was known about a process that has ended."""
         self.process_id, self.status_calls, self.version = 0, 0, ""
-        self.unanswered_since = None
+        self.unanswered_since = self.settings = None
         self.locate_again_at = self.open_again_at = inf
 
     def silent_seconds(self, now: float) -> float:

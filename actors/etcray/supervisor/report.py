@@ -78,6 +78,7 @@ def make_report(
         tuning=spec.tuning,
         client_tls=spec.client_tls,
         authority=_authority_of(spec),
+        launch_changes=spec.launch_changes,
         follows=spec.source.endpoints,
     )
 

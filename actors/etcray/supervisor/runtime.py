@@ -13,8 +13,8 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, Final, Protocol
 
-from etcray.protocol.spec import ClusterSpec, MemberSpec
-from etcray.runtime import inventory, ray_private, ray_runtime, state_file
+from etcray.protocol.spec import ClusterSpec, MemberSpec, Secrets
+from etcray.runtime import inventory, ray_private, ray_runtime, spec_secrets, state_file
 from etcray.supervisor.calls import Method
 from etcray.supervisor.placement.disks import inspector, remover
 from etcray.supervisor.placement.matching import check_directory
@@ -194,6 +194,7 @@ class RayRuntime:
         return stored is not None and (stored.cluster_id, stored.age) == (spec.cluster_id, spec.age)
 
     def save_spec(self, directory: str, spec: ClusterSpec) -> None:
+        spec_secrets.remember(Secrets(spec.token, spec.authority))  # the CA may have come from the log
         path = Path(directory)
         if os.path.exists(path / state_file.FILE_NAME) and not state_file.is_of_other_cluster(path, spec):
             state_file.save(path, spec)

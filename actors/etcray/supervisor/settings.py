@@ -1,14 +1,14 @@
-"""Keeps the spec's settings and the Raft log's equal, and applies changes to them.
+"""Reads the settings from the Raft log, and changes them there by compare-and-swap.
 
-A change is made in the spec first. Whenever the spec differs from the log, it is proposed as a
-compare-and-swap on the version from which it was derived. The members' statuses show the result:
+1. The members start with the settings of `cluster.json`, which may be outdated. Their statuses show the
+   log's. The newest replace the spec's, and the options of the start are applied to them.
+2. Once a leader has applied all earlier entries, the result is proposed. Every supervisor writes once, so
+   that a late proposal of its predecessor fails.
+3. The settings are *known* when the log has this start's. Only then do gateways and the history open.
+   `lifecycle` restarts any process that began with other settings.
 
-- This supervisor's own write. The spec was current, and is committed now. A new supervisor always writes
-  once, which makes that a linearizable read.
-- Another write. The spec was outdated: it takes the log's settings, and waiting changes are applied again.
-
-Callers are answered, and controllers act, only on what is committed. Below cluster version 9 the log cannot
-hold settings: the controllers then rely on the spec, and users' changes are refused.
+A user's change reaches the spec, and so the actors, after its commit. The exceptions are `_OVERRIDES`.
+Below cluster version 9 the log cannot hold settings: the spec's then count, and other changes are refused.
 """
 
 from __future__ import annotations
@@ -18,21 +18,22 @@ import secrets
 import threading
 from collections import deque
 from dataclasses import dataclass, field
-from typing import Final
+from math import inf
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from etcray.config.settings import changed, changes, decode_changes
+from etcray.config.settings import changed, changes, decode_changes, with_launch
 from etcray.errors import OptionsError
 from etcray.protocol import logged_settings
-from etcray.protocol.logged_settings import LoggedSettings, logged_in
+from etcray.protocol.logged_settings import PROGRESS, LoggedSettings, fields_of, logged_in, overridden
 from etcray.protocol.spec import ClusterSpec
 from etcray.supervisor import calls
 from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.records import MemberRecord, members_of
-from etcray.supervisor.report import find_leader
-from etcray.supervisor.spec_store import SpecStore
+from etcray.supervisor.report import find_leader, newest_status
+from etcray.supervisor.spec_store import FIRST_VERSION, SpecStore
 from etcray.support.event_log import Note
 from etcray_storage import versions
 from etcray_storage.commands import CommandKind
@@ -42,12 +43,12 @@ PROPOSE_SECONDS: Final = 2.0
 PROPOSALS_MAX: Final = 4
 """Unanswered proposals at one process of a member."""
 REQUESTS_MAX: Final = 64
-"""Changes that are kept until they are committed, to be applied again if the spec was outdated."""
+"""Changes that are kept until they are committed."""
 
 NO_QUORUM: Final = "there is no quorum"
 _VERSION: Final = {"cluster_version", "hold_cluster_version"}
-_WITHOUT_LOG: Final = {*_VERSION, "quota_backend_bytes", "quota_prefix"}
-"""These settings are needed for recovery, so they take effect even while they cannot be committed."""
+_OVERRIDES: Final = {*_VERSION, "quota_backend_bytes", "quota_prefix"}
+"""These settings are needed for recovery, so they take effect before they are committed."""
 
 
 @dataclass(eq=False)
@@ -60,28 +61,52 @@ class Request:
     """One line for each setting that the request has changed."""
     refusal: str = ""
     is_applied: bool = False
+    is_committed: bool = False
     waits_for: str = "the supervisor has not begun it"
     done: threading.Event = field(default_factory=threading.Event)
 
+    def apply(self, spec: ClusterSpec) -> ClusterSpec:
+        try:
+            after = changed(spec, self.options)
+        except OptionsError as error:
+            self.refusal = str(error)
+            self.done.set()
+            return spec
+        self.lines = list(changes(spec, after)) or self.lines
+        return after
+
+
+class _Proposal(NamedTuple):
+    """It is repeated unchanged until the log has a newer version."""
+
+    writer: int
+    spec: ClusterSpec
+    requests: list[Request]
+
 
 class SettingsController:
-    """Applies changes of settings. Only `submit` may be used outside the control loop."""
+    """Only `submit` may be used outside the control loop."""
 
     def __init__(
         self, lifecycle: Lifecycle, spec_store: SpecStore, launched: ClusterSpec, note: Note
     ) -> None:
+        self.are_known = launched.version == FIRST_VERSION  # a new log has no other settings
+        self.refusal = ""
+        """Why the options of the start do not fit the log's settings."""
         self._lifecycle = lifecycle
         self._store = spec_store
         self._launched = launched
         self._note = note
-        self._writer = secrets.randbits(63)
+        self._read_version = 0
+        self._read_index = inf
+        """The lowest last index of a leader. Everything that was committed before is at or below it."""
+        self._has_read = self._has_log = False
         self._logged: LoggedSettings | None = None
-        """The log's settings at the spec's version; None until a write of this supervisor has shown them."""
-        self._has_launch = not launched.launch_options
-        """The log has the options of the start, or cannot hold settings yet."""
+        """The log's settings, if this supervisor wrote them."""
         self._leader: MemberRecord | None = None
-        self._proposed: tuple[object, float] = None, 0.0
-        """What was last proposed to which process, and when to repeat that."""
+        self._proposal: _Proposal | None = None
+        self._sent: tuple[object, float] = None, 0.0
+        """What was last sent to which process, and when to repeat that."""
         self._unanswered: tuple[object, int] = None, 0
         self._submitted: queue.SimpleQueue[Request] = queue.SimpleQueue()
         """Bounded by the number of the supervisor's threads, because each waits for its request."""
@@ -97,44 +122,33 @@ class SettingsController:
     @property
     def is_current(self) -> bool:
         """Whether controllers may act on the spec."""
-        return self.is_committed or (self._leader is not None and not self._has_log)
-
-    @property
-    def awaits_launch(self) -> bool:
-        """Whether the options of the start are about to be committed."""
-        return self._has_log and not self._has_launch
-
-    @property
-    def _has_log(self) -> bool:
-        statuses = [one.status for one in members_of(self._lifecycle.records) if one.status is not None]
-        is_raised = any(one.cluster_version >= versions.CONTROL_RECORDS for one in statuses)
-        return is_raised or self._store.spec.settings_version > 0
+        return self.is_committed or (self._has_read and self._leader is not None and not self._has_log)
 
     def turn(self) -> None:
-        leader = find_leader(self._lifecycle)
-        self._leader = next(
-            (one for one in members_of(self._lifecycle.records) if one.spec.id == leader), None
-        )
         self._read_log()
-        self._has_launch |= self._leader is not None and not self._has_log
-        if self._store.spec.launch_id != self._launched.launch_id:
-            self._apply_launch()
         self._raise_version()
         while not self._submitted.empty():
-            self._requests.append(self._submitted.get())
-        for request in self._requests:
-            if not request.is_applied and not request.done.is_set():
-                self._begin(request)
+            self._requests.append(request := self._submitted.get())
+            if not request.done.is_set() and decode_changes(request.options).keys() <= _OVERRIDES:
+                self._store.replace(request.apply(self._store.spec))
+                request.is_applied = True
 
     def propose(self) -> None:
         """Call this after all controllers have had their turn."""
         leader, spec, now = self._leader, self._store.spec, self._lifecycle.clock()
-        if leader is None or not leader.is_serving or not self._has_log or self.is_committed:
+        if leader is None or not (leader.is_serving and self._has_read and self._has_log) or self._obstacle():
             return
-        process = leader.name, leader.state.generation
+        if self._proposal is None:
+            requests = [one for one in self._requests if not one.is_committed]
+            if self.is_committed and not requests:
+                return
+            requests = [one for one in requests if one.is_applied or not one.done.is_set()]
+            for request in requests:
+                spec = spec if request.is_applied else request.apply(spec)
+            self._proposal = _Proposal(secrets.randbits(63), spec, requests)
+        process, (writer, spec, _) = (leader.name, leader.state.generation), self._proposal
         unanswered = self._unanswered[1] if self._unanswered[0] == process else 0
-        attempt = process, spec.settings_version
-        if unanswered >= PROPOSALS_MAX or (attempt == self._proposed[0] and now < self._proposed[1]):
+        if unanswered >= PROPOSALS_MAX or ((process, writer) == self._sent[0] and now < self._sent[1]):
             return
 
         def on_reply(_reply: object) -> None:
@@ -143,59 +157,91 @@ class SettingsController:
             if leader.is_serving:
                 self._lifecycle.refresh(leader, lambda: None)
 
-        self._proposed, self._unanswered = (attempt, now + PROPOSE_SECONDS), (process, unanswered + 1)
-        batch = calls.own_batch(CommandKind.CONTROL, logged_settings.command_for(spec, self._writer))
+        self._sent, self._unanswered = ((process, writer), now + PROPOSE_SECONDS), (process, unanswered + 1)
+        batch = calls.own_batch(CommandKind.CONTROL, logged_settings.command_for(spec, writer))
         self._lifecycle.call(leader, calls.PROPOSE, batch, then=on_reply)
 
     def answer(self, behind: list[str]) -> None:
         """Wake the callers whose change is committed, once no actor is `behind` it."""
-        is_committed = self.is_committed
-        for request in [one for one in self._requests if one.is_applied and not one.done.is_set()]:
-            names, obstacle = decode_changes(request.options).keys(), "" if is_committed else self._obstacle()
-            if not is_committed and not (obstacle and names <= _WITHOUT_LOG):
-                request.waits_for = (
-                    f"it is not committed, but may still be: {obstacle or 'no leader answers'}"
-                )
-            elif behind:
-                request.waits_for = f"it is stored, but not yet applied by {', '.join(behind)}"
-            else:
-                if obstacle and not names <= _VERSION:
+        for request in list(self._requests):
+            if not request.done.is_set():
+                self._answer(request, behind)
+            if request.done.is_set() and (request.is_committed or request.refusal or not request.is_applied):
+                self._requests.remove(request)
+
+    def _answer(self, request: Request, behind: list[str]) -> None:
+        obstacle = "" if request.is_committed else self._obstacle()
+        if request.is_committed or (request.is_applied and obstacle):
+            if obstacle:  # overrides concern only the members
+                behind = [one.name for one in self._store.spec.members if one.name in behind]
+            request.waits_for = f"it is stored, but not yet applied by {', '.join(behind)}"
+            if not behind:
+                if obstacle and not decode_changes(request.options).keys() <= _VERSION:
                     until = "there is a quorum" if obstacle == NO_QUORUM else "the cluster version is raised"
                     request.lines.append(f"warning: this is in force, but only in cluster.json until {until}")
                 request.done.set()
-        for request in [one for one in self._requests if one.done.is_set()]:
-            if is_committed or not request.is_applied:
-                self._requests.remove(request)
+        elif not obstacle or (self._proposal is not None and request in self._proposal.requests):
+            request.waits_for = f"it is not committed, but may still be: {obstacle or 'no leader answers'}"
+        elif obstacle == NO_QUORUM:
+            request.waits_for = f"nothing was changed: {obstacle}"
+        else:
+            request.refusal = f"nothing was changed: {obstacle}"
+            request.done.set()
 
     def _read_log(self) -> None:
-        statuses = [one.status for one in members_of(self._lifecycle.records) if one.status is not None]
-        newest, spec = max(statuses, key=lambda one: one.settings_version, default=None), self._store.spec
-        if newest is None or newest.settings_version <= spec.settings_version:
+        members, leader = members_of(self._lifecycle.records), find_leader(self._lifecycle)
+        self._leader = next((one for one in members if one.spec.id == leader), None)
+        if self._leader is not None and self._leader.status is not None:
+            self._read_index = min(self._read_index, self._leader.status.last_index)
+        if (newest := newest_status(self._lifecycle)) is None:
             return
-        found, writer = logged_settings.decode(newest.settings, spec.token)
-        self._has_launch |= found.launch_id == self._launched.launch_id
-        if writer == self._writer:
-            self._logged = found
-            self._store.replace(replace(spec, settings_version=newest.settings_version))
-            return
-        self._logged = None if self._logged is None else found
-        self._store.replace(logged_settings.with_logged(spec, newest.settings_version, newest.settings))
-        for request in [one for one in self._requests if one.is_applied]:
-            self._apply(request)
+        self._has_read |= newest.applied_index >= self._read_index
+        self._has_log |= newest.cluster_version >= versions.CONTROL_RECORDS
+        spec = self._store.spec
+        will_log = min(spec.founding_version, spec.upkeep.cluster_version) >= versions.CONTROL_RECORDS
+        self.are_known |= self._has_read and not (self._has_log or will_log)
+        if newest.settings_version > self._read_version:
+            try:
+                self._take(newest.settings_version, newest.settings)
+                self._read_version, self.refusal = newest.settings_version, ""
+            except OptionsError as error:
+                if self._has_read:  # a newer record may still fit
+                    self.refusal = (
+                        f"this start does not fit the settings that the cluster has stored: {error}"
+                    )
 
-    def _apply_launch(self) -> None:
-        """The launch has applied its options to a spec that was outdated."""
-        self._apply(request := Request(self._launched.launch_options))
-        self._store.replace(replace(self._store.spec, launch_id=self._launched.launch_id))
-        if request.refusal:
-            self._note("trouble", reason=f"the options of this start are not applied: {request.refusal}")
+    def _take(self, version: int, stored: bytes) -> None:
+        """Take a record of the log. Raises OptionsError if the start cannot use it."""
+        record, own, proposal = logged_settings.decode(stored), self._store.spec, self._proposal
+        has_launch = record.settings.launch_id == self._launched.launch_id
+        if proposal is not None and record.writer == proposal.writer:
+            spec, self._logged = replace(own, settings_version=version), logged_in(proposal.spec)
+            for request in [one for one in proposal.requests if not one.refusal]:
+                spec = spec if request.is_applied else request.apply(spec)
+                request.is_committed = True
+            for line in () if self.are_known else spec.launch_changes:
+                self._note("setting", reason=line)
+        elif version < own.settings_version:  # the member lags, or a recovery lost the end of the log
+            self.are_known |= has_launch
+            return
+        else:
+            spec, self._logged = logged_settings.with_logged(own, version, stored), None
+            if not has_launch:
+                spec = with_launch(spec, self._launched, is_complete=logged_settings.is_complete(stored))
+            if version == own.settings_version:  # an earlier supervisor could not commit these
+                spec = replace(spec, upkeep=overridden(spec.upkeep, own.upkeep), **fields_of(own, *PROGRESS))
+            spec = self._store.with_gateways_for(spec)
+        for request in [one for one in self._requests if one.is_applied and not one.is_committed]:
+            spec = request.apply(spec)
+        self._store.replace(spec)
+        self._proposal, self.are_known = None, self.are_known or has_launch
 
     def _raise_version(self) -> None:
         """The leader raises the cluster version to the spec's, once all members support that."""
         upkeep = self._store.spec.upkeep
-        if upkeep.cluster_version < versions.NEWEST and not upkeep.is_version_held and not self._outdated():
-            upkeep = replace(upkeep, cluster_version=versions.NEWEST)
-            self._store.replace(replace(self._store.spec, upkeep=upkeep))
+        is_held = upkeep.is_version_held or (self._store.spec.settings_version and not self.are_known)
+        if upkeep.cluster_version < versions.NEWEST and not is_held and not self._outdated():
+            self._store.change(upkeep=replace(upkeep, cluster_version=versions.NEWEST))
 
     def _outdated(self) -> list[str]:
         """The actors that are not known to run this release. One that is down will when it starts."""
@@ -208,8 +254,8 @@ class SettingsController:
         """Why no change can be committed; empty if one can, or will in a moment."""
         if self._leader is None or self._leader.silent_seconds(self._lifecycle.clock()) >= SILENT_SECONDS:
             return NO_QUORUM
-        if self._has_log:
-            return ""
+        if self._has_log or not self._has_read:
+            return self.refusal
         needs, upkeep = f"changes need cluster version {versions.CONTROL_RECORDS}", self._store.spec.upkeep
         if upkeep.cluster_version < versions.CONTROL_RECORDS and upkeep.is_version_held:
             release = f"`etcray config set cluster-version={versions.NEWEST}` raises it"
@@ -220,25 +266,3 @@ class SettingsController:
             )
         away = [one.name for one in members_of(self._lifecycle.records) if not one.is_serving]
         return f"{needs}, which waits until {', '.join(away)} serves or is replaced" if away else ""
-
-    def _begin(self, request: Request) -> None:
-        obstacle = self._obstacle()
-        if not obstacle or decode_changes(request.options).keys() <= _WITHOUT_LOG:
-            self._logged = None  # also a request that changes nothing is committed
-            self._apply(request)
-        elif obstacle == NO_QUORUM:
-            request.waits_for = f"nothing was changed: {obstacle}"
-        else:
-            request.refusal = f"nothing was changed: {obstacle}"
-            request.done.set()
-
-    def _apply(self, request: Request) -> None:
-        before = self._store.spec
-        try:
-            after = changed(before, request.options)
-        except OptionsError as error:
-            request.refusal, request.is_applied = str(error), False
-            request.done.set()
-        else:
-            request.lines, request.is_applied = list(changes(before, after)), True
-            self._store.replace(after)

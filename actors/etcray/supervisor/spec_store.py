@@ -1,9 +1,8 @@
 """Owns the cluster's spec: all changes go through `SpecStore`.
 
 Each change atomically replaces `cluster.json` on the launcher's node, and every member's directory gets a
-copy (`push`). A start, and a supervisor that Ray has restarted with its original spec, take the newest copy
-that they find. That is what they need before there is a quorum: the members and their places. Its settings
-may be outdated; `settings` corrects them from the Raft log."""
+copy (`push`). The copies hold what is needed before there is a quorum, and so cannot come from the log: the
+members, their places and their minimum states. No copy decides a setting; see `settings`."""
 
 from __future__ import annotations
 
@@ -11,21 +10,21 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
-import msgspec
+from msgspec.structs import replace
 
 from etcray.config.gateway_plan import gateways_on
+from etcray.config.gateways import replanned
+from etcray.protocol.logged_settings import PROGRESS, fields_of
 from etcray.protocol.spec import (
     ClusterSpec,
     GatewaySpec,
-    HistoryCopy,
-    Intent,
     MemberSpec,
     cluster_directory,
     gateway_actor_name,
     member_actor_name,
 )
 from etcray.supervisor.calls import READ_SPEC
-from etcray.supervisor.placement.matching import nodes_at, pins_of
+from etcray.supervisor.placement.matching import nodes_at, pin_of, pins_of, suited
 from etcray.supervisor.records import MemberRecord
 from etcray.supervisor.runtime import Runtime
 from etcray_storage.errors import DataDirectoryError
@@ -82,12 +81,21 @@ class SpecStore:
         return set() if is_own and are_all_up else unopened
 
     def _take(self, found: ClusterSpec) -> None:
-        """Adopt a newer spec of this cluster, but keep the gateways: a stored spec may have those of an
-        earlier launch."""
-        if found.age > self.spec.age and found.cluster_id == self.spec.cluster_id:
-            self.spec = msgspec.structs.replace(
-                found, gateways=self.spec.gateways, gateway_plan=self.spec.gateway_plan
-            )
+        """Adopt a newer spec of this cluster. That of another start contributes only its hints."""
+        own = self.spec
+        if found.age <= own.age or found.cluster_id != own.cluster_id:
+            return
+        if found.launch_id == own.launch_id:
+            self.spec = found
+        else:
+            unlogged = () if own.settings_version else PROGRESS
+            self.spec = replace(own, **fields_of(found, "members", "formed", "version", *unlogged))
+
+    def with_gateways_for(self, spec: ClusterSpec) -> ClusterSpec:
+        """Adapt the gateways to other settings. Raises OptionsError."""
+        nodes = self._runtime.live_nodes() if any(one.pin for one in spec.gateways) else []
+        here = next((pin_of(one) for one in nodes if one["NodeID"] == self._runtime.own_node), None)
+        return replanned(self.spec, spec, here, pins_of(suited(nodes, spec.placement.gateways_on)))
 
     def find_gateways(self) -> None:
         """After a restart with one gateway on each machine, list the gateways that run."""
@@ -100,21 +108,21 @@ class SpecStore:
 
     def serve_by(self, gateways: tuple[GatewaySpec, ...]) -> None:
         """Set the gateways without storing them: each launch chooses its own."""
-        self.spec = msgspec.structs.replace(self.spec, gateways=gateways)
+        self.spec = replace(self.spec, gateways=gateways)
 
     def add(self, member: MemberSpec) -> None:
         """Call this before the member's actor is created, or a restart would forget the member."""
-        self._change(members=(*self.spec.members, member))
+        self.change(members=(*self.spec.members, member))
 
     def remove(self, name: str) -> None:
-        self._change(members=tuple(member for member in self.spec.members if member.name != name))
+        self.change(members=tuple(member for member in self.spec.members if member.name != name))
 
     def record(self, records: Iterable[MemberRecord]) -> None:
         """Store where the members last opened, their minimum state, and drains. A member that has opened must
         never start with an empty directory again."""
         known = {one.name: one for one in records}
         members = tuple(
-            msgspec.structs.replace(
+            replace(
                 member,
                 pin=one.home,
                 minimum=one.minimum,
@@ -126,45 +134,31 @@ class SpecStore:
             for member in self.spec.members
         )
         if members != self.spec.members:
-            self._change(members=members)
+            self.change(members=members)
         elif self.problem:
             self._save()
 
     def require_directories(self, names: Collection[str]) -> None:
         """Record that these members must never start with an empty directory."""
-        members = tuple(
-            msgspec.structs.replace(member, joining=False) if member.name in names else member
-            for member in self.spec.members
-        )
-        if members != self.spec.members:
-            self._change(members=members)
-
-    def record_history(self, copies: tuple[HistoryCopy, ...], last_number: int) -> None:
-        self._change(history_copies=copies, last_history_copy=last_number)
-
-    def record_intents(self, intents: tuple[Intent, ...]) -> None:
-        self._change(intents=intents)
-
-    def replace(self, spec: ClusterSpec) -> None:
-        """Take a spec that was derived from the current one."""
-        if spec != self.spec:
-            self.spec = spec
-            self._change()
+        self.change(members=self._with_joining(names, False))
 
     def formed(self, unopened: Collection[str]) -> None:
         """Mark the cluster as formed. From now on, only the founders in `unopened` may start with an empty
         directory."""
         if not self.spec.formed:
-            members = tuple(
-                msgspec.structs.replace(member, joining=True) if member.name in unopened else member
-                for member in self.spec.members
-            )
-            self._change(formed=True, members=members)
+            self.change(formed=True, members=self._with_joining(unopened, True))
 
-    def _change(self, **changes: Any) -> None:
-        founders, version = self.spec.first_members, self.spec.version + 1
-        self.spec = msgspec.structs.replace(self.spec, version=version, founders=founders, **changes)
-        self._save()
+    def _with_joining(self, names: Collection[str], joining: bool) -> tuple[MemberSpec, ...]:
+        return tuple(replace(one, joining=joining) if one.name in names else one for one in self.spec.members)
+
+    def change(self, **fields: Any) -> None:
+        self.replace(replace(self.spec, **fields))
+
+    def replace(self, spec: ClusterSpec) -> None:
+        """Take a spec that was derived from the current one."""
+        if spec != self.spec:
+            self.spec = replace(spec, version=spec.version + 1, founders=self.spec.first_members)
+            self._save()
 
     def _save(self) -> None:
         try:

@@ -18,6 +18,7 @@ What is simulated
     lost; volumes are mounted late, wiped, damaged, cloned or read-only; the whole Ray cluster is lost, and
     starts again before its disks are back. An operator resizes the cluster, changes its settings and
     redactions, also by a start's options, and erases keys. Some clusters begin at an earlier cluster version.
+    A start changes any of the `stored_options` while a host is away, and the next start finds only that host.
 
 What is checked
     One cluster for each name: no launch opens one cluster while another's writes are visible, unless the
@@ -25,7 +26,7 @@ What is checked
     removed members are set aside, the most complete history is never discarded, no member with an intact disk
     is replaced before `--replace-after`, and none is built on a machine whose volume is awaited. In the end
     the membership is full and spread, the history has its copies, and every actor has the current state. No
-    acknowledged setting, redaction or erasure is undone, in the log or in a copy (`promises`).
+    acknowledged setting, redaction or erasure is undone, in the log or in an actor (`promises`).
 
 Out of scope
     Raft itself (`tests.simulation`), partitions between live nodes, the autoscaler, and real files.

@@ -19,6 +19,7 @@ from etcray.protocol import member as api
 from etcray.protocol.counts import Durations, MemberCounts, PeerCounts
 from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.history import CopyStatus, HistoryStatus
+from etcray.protocol.logged_settings import fixed_in
 from etcray.protocol.spec import ClusterSpec, decode_spec, encode_spec, peer_url
 from etcray.support.process_usage import ProcessUsage
 from etcray_storage import commands, control, versions
@@ -98,6 +99,8 @@ class Disk:
 
 
 class Actor:
+    began_with: ClusterSpec
+
     def __init__(self, world: World, host: Host, ray_name: str, spec: bytes) -> None:
         self.world, self.host, self.ray_name, self.node = world, host, ray_name, host.node
         self.name = ray_name.rpartition("/")[2]
@@ -112,11 +115,19 @@ class Actor:
     def is_running(self) -> bool:
         return self.is_open and self.is_alive and not self.host.is_paused
 
-    def locate(self) -> tuple[int, str, str]:
-        return self.process_id, self.node, "1"
+    def locate(self) -> tuple[int, str, str, bytes]:
+        return self.process_id, self.node, "1", api.encode(fixed_in(self.began_with))
 
-    def set_streams(self, addresses: dict[int, api.StreamAddress]) -> None:
-        self.addresses = {member: address.port for member, address in addresses.items()}
+    @property
+    def protocol(self) -> object:
+        """Processes understand each other only if this is equal."""
+        return self.began_with.transport, self.began_with.client_tls and self.began_with.authority
+
+    def set_streams(self, addresses: dict[int, Any]) -> None:
+        self.addresses = {
+            member: one.port if isinstance(one, api.StreamAddress) else one._handle.process_id
+            for member, one in addresses.items()
+        }
 
     def configure(self, spec: bytes) -> None:
         self.cluster = decode_spec(spec)
@@ -151,6 +162,7 @@ class Gateway(Actor):
         super().__init__(world, host, ray_name, b"")
 
     def open(self) -> str:
+        self.world.check_process(self)
         self.is_open = True
         return ""
 
@@ -203,6 +215,7 @@ class History(Actor):
 
     def open(self) -> bytes:
         if not self.is_open:
+            self.world.check_process(self)
             self._open_directory(0)
             self.is_open = True
             self.control = ControlCache(self.cluster, Store(self.directory), self, bool)
@@ -339,7 +352,7 @@ class Member(Actor):
         found = self.host.disk.directories.get(self.name)
         return encode_spec(found.spec) if found and found.spec else b""
 
-    def status(self) -> bytes:
+    def status(self, _after_seconds: float = 0.0) -> bytes:
         index, leads = len(self.log), self.leader == self.id
         status = api.MemberStatus(
             member=self.id,

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from etcray.protocol import logged_settings
 from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import identity
+from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.placement import locating
 from etcray.supervisor.spec_store import SpecStore
 
@@ -39,6 +40,11 @@ def _spec_wins(spec: ClusterSpec, version: int, _stored: bytes) -> ClusterSpec:
     return replace(spec, settings_version=version)
 
 
+def _open_at_once(lifecycle: Lifecycle, **_options: bool) -> None:
+    _turn(lifecycle)
+
+
+_turn = Lifecycle.turn
 _decide, _formed = identity.decide, SpecStore.formed
 
 PLANTED = {
@@ -49,6 +55,7 @@ PLANTED = {
     "late volume": Planted(
         mock.patch.object(locating, "_awaits_volume", return_value=False), "before --replace-after"
     ),
+    "early gateway": Planted(mock.patch.object(Lifecycle, "turn", _open_at_once), "setting is undone"),
     "outdated spec": Planted(
         mock.patch.object(logged_settings, "with_logged", _spec_wins), "acknowledged setting is undone"
     ),

@@ -12,16 +12,18 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from etcray.config.gateway_plan import gateways_on
-from etcray.config.option_table import LaunchOptions
-from etcray.config.settings import changed
+from etcray.config.client_tls import authority_for, secured
+from etcray.config.gateways import parse_client_urls, parse_listen, plan_gateways
+from etcray.config.option_table import LaunchOptions, options_from
+from etcray.config.options import merged
+from etcray.config.settings import for_launch
 from etcray.errors import OptionsError
 from etcray.protocol.goals import Goal, Lead, Resize
 from etcray.protocol.history_copies import copies_of
 from etcray.protocol.spec import (
     DEFAULT_UPKEEP,
+    ClientApi,
     ClusterSpec,
-    GatewayPlan,
     HistorySpec,
     Placement,
     Transport,
@@ -36,6 +38,7 @@ from etcray_storage.errors import DataDirectoryError
 from etcray_storage.lineage import Ancestor
 from tests.simulation.control_plane import launcher
 from tests.simulation.control_plane.actors import Disk, Gateway, History, Member, ViolationError
+from tests.simulation.control_plane.stored_options import RESETS, STARTS
 from tests.simulation.control_plane.world import REPLACE_AFTER, Host, SupervisorLostError, World
 
 NAME, DATA, DIRECTORY = "c", Path("/data"), "/data/c"
@@ -50,6 +53,8 @@ class Scenario:
         self.voters, self._gateways = voters, gateways
         self.replicas = 0
         self.has_launch_options = False
+        self.options: dict[str, str] = {}
+        """The options of the next start."""
         self.placement = Placement()
         self.counts = Counter[str]()
         self.loop: ControlLoop | None = None
@@ -59,6 +64,7 @@ class Scenario:
         """Of the cluster that the operator wants."""
         self._was_resized = False
         self._is_restarted = False
+        self.founding_version = 0
         self.upkeep = DEFAULT_UPKEEP
         """That of a new cluster."""
         self._requests: list[tuple[Request, float, Callable[[], None]]] = []
@@ -105,19 +111,40 @@ class Scenario:
     def _start(self, spec: ClusterSpec, host: Host) -> ClusterSpec:
         world = self.world
         world.note("up starts", token=spec.token, version=spec.version, host=host.name)
-        plan = GatewayPlan(host="", port=2379, limit=self._gateways)
-        gateways = gateways_on(plan, pins_of(world.live_nodes()), ())
+        spec = self._with_options(spec)
+        api, pins = spec.client_api, pins_of(world.live_nodes())
+        listen, urls = parse_listen(api.listen or None, 1), parse_client_urls(api.advertise_client_urls)
+        gateways, plan = secured(*plan_gateways(api.gateways, *listen, urls, pins[0], pins), spec.client_tls)
         spec = replace(
             spec, gateways=gateways, gateway_plan=plan, founders=spec.first_members, version=spec.version + 1
         )
-        spec, self._launch = replace(spec, launch_id=f"launch{next(world.numbers)}", launch_options=""), None
-        if self.has_launch_options and self.random.random() < 0.5:
-            options, self._launch = self._change(spec.cluster_id)
-            spec = replace(changed(spec, json.dumps(options)), launch_options=json.dumps(options))
         host.disk.spec = self.first_spec = spec
         self._is_restarted = False
         world.own_node, self.cluster_id = host.node, self.cluster_id or spec.cluster_id
         return spec
+
+    def _with_options(self, stored: ClusterSpec) -> ClusterSpec:
+        given, self.options, promises = self.options, {}, self.world.promises[stored.cluster_id]
+        keywords, acknowledge = {}, lambda: None
+        if self.has_launch_options and self.random.random() < 0.5:
+            keywords, acknowledge = self._change(stored.cluster_id)
+        options = options_from(keywords | {name.replace("-", "_"): value for name, value in given.items()})
+        try:
+            spec = merged(stored, options, Path(DIRECTORY))
+        except OptionsError:  # the operator tries other options
+            return self._with_options(stored)
+        for name in (*given, *(other for one in given for other in RESETS.get(one, ()))):
+            promises.options.pop(name, None)
+
+        def on_serving() -> None:
+            self.counts["acknowledged options"] += len(given)
+            promises.options |= given
+            promises.authority = promises.authority or self.loop.spec_store.spec.authority
+            acknowledge()
+            self.world.check_promises(stored.cluster_id)
+
+        self._launch = on_serving
+        return for_launch(stored, replace(spec, authority=authority_for(spec)), options)
 
     def _new_spec(self) -> ClusterSpec:
         token = f"token{next(self.world.numbers)}"
@@ -127,12 +154,13 @@ class Scenario:
             cluster_id=derive_cluster_id(NAME, token),
             members=compose_members(NAME, token, DIRECTORY, [None] * self.voters),
             gateways=(),
+            client_api=ClientApi(gateways=self._gateways),
             transport=Transport.DIRECT,
             replace_after_seconds=REPLACE_AFTER,
             replicas=self.replicas,
             placement=self.placement,
             upkeep=self.upkeep,
-            founding_version=self.upkeep.cluster_version,
+            founding_version=self.founding_version or self.upkeep.cluster_version,
         )
         spec = place_members(spec, self.world.live_nodes(), self.placement, first_is_here=False)
         return replace(spec, history=HistorySpec(directory=f"{DIRECTORY}/history", pin=spec.members[0].pin))
@@ -179,7 +207,8 @@ class Scenario:
             return "nothing was committed"
         listed, running = log[-1].members.all, {one.id: one for one in self.world.running(Member)}
         roles = Counter((one.is_learner, one.is_replica) for one in listed)
-        wanted = Counter({(False, False): self.voters, (True, True): self.replicas})
+        replicas = self.loop.spec_store.spec.replicas if self.loop else self.replicas
+        wanted = Counter({(False, False): self.voters, (True, True): replicas})
         if roles != wanted or len(listed) != wanted.total():
             return f"the members are {listed}"
         if running.keys() != {one.id for one in listed} or any(
@@ -198,20 +227,21 @@ class Scenario:
         able = [host for host in world.hosts if host.node and not host.disk.is_read_only]
         if len(used) < min(self.voters, len(able)):
             return f"the members are on {len(used)} of {len(able)} hosts"
-        preferred = {one.id for one in voters if one.host.name in self.placement.leader_on}
+        preferred = {one.id for one in voters if one.host.name in spec.placement.leader_on}
         if preferred and voters[0].leader not in preferred:
             return "the leader does not match --leader-on"
         served = [one.host for one in world.running(Gateway)]
-        if len(served) != min(self._gateways, len(world.nodes)) or len(set(served)) < len(served):
+        if len(served) != min(spec.client_api.gateways, len(world.nodes)) or len(set(served)) < len(served):
             return f"the gateways are on {[host.name for host in served]}"
         urls = {gateway.url for gateway in spec.gateways}
         active = [one for one in copies if one.is_active]
-        if len({one.host for one in copies}) < min(2, len(used)) or len(active) != 1:
+        is_short = len({one.host for one in copies}) < min(2, len(used)) or len(active) != 1
+        if is_short if spec.history else copies:
             return f"the history has {len(copies)} copies, of which {len(active)} are active"
         addresses = {member.id: member.process_id for member in members}
         for actor in (*members, *copies, *world.running(Gateway)):
             if isinstance(actor, Gateway):
-                is_current = actor.history is active[0] and set(actor.urls) == urls
+                is_current = actor.history is next(iter(active), None) and set(actor.urls) == urls
             else:
                 is_current = (
                     actor.control.spec if isinstance(actor, History) else actor.cluster
@@ -222,6 +252,8 @@ class Scenario:
                 return f"{actor.name} has outdated state"
         if not (self.loop.settings.is_committed or spec.upkeep.is_version_held):
             return "the settings are not committed"
+        for actor in (*members, *copies, *world.running(Gateway)):
+            world.check_process(actor)
         status = self.loop.status()
         reported = {one.name: one.node for one in status.actors}
         stored = {one.name: one.pin for one in (*spec.members, *copies_of(spec))}
@@ -242,6 +274,10 @@ class Scenario:
                     f"\n  {one.name} on {one.node}: {one.phase} {one.problem}" for one in status.actors
                 )
                 raise ViolationError(f"the cluster did not heal: {problem}; {status.membership}{actors}")
+            if self.loop is not None and self.loop.settings.refusal:
+                self.counts["options refused by the log"] += 1
+                self.halt_all()
+                self._restart()
             if self._was_resized and self.loop is not None and self.world.is_quiet:
                 self.pursue(Resize(self.voters), 10.0)  # the operator repeats an interrupted command
             self.run(2)
@@ -388,7 +424,7 @@ class Scenario:
             if request.done.is_set() or self.world.time > deadline:
                 request.done.set()
                 self._requests.remove(waiting)
-        if self._launch is not None and not self.loop.settings.awaits_launch and self.loop.status().serving:
+        if self._launch is not None and self.loop.settings.are_known and self.loop.status().serving:
             self._launch, acknowledge = None, self._launch
             if self.loop.spec_store.spec.settings_version:  # below cluster version 9 nothing is promised
                 acknowledge()
@@ -404,6 +440,29 @@ class Scenario:
             if self.up(must_exist=self.random.random() < 0.3):
                 self._run_beside_returning_hosts()
         self._restart()
+
+    def return_stale_disk(self, host: Host) -> None:
+        """A start changes options while the host is away. After a power failure, that host is up first."""
+        self._wait_for_quiet()
+        names = [one for one in STARTS if not one.startswith("auto-compaction") and one != "history-redact"]
+        first, second = (STARTS[self.random.choice(names)] for _ in range(2))  # `_change` has the others
+        self.start_on([one for one in self.world.hosts if one is not host], first)
+        self.run(self.random.randint(5, 18))
+        if self.start_on([host], second if self.random.random() < 0.3 else {}) is None:
+            self._restart()
+            return
+        self.run(self.random.randint(0, 6))
+        self.world.boot(self.head)
+        for other in self.world.hosts:
+            self.world.after(self.random.randint(1, 8), lambda other=other: self.world.boot(other))
+
+    def start_on(self, hosts: list[Host], options: dict[str, str]) -> ClusterSpec | None:
+        """All hosts go down, and the operator starts the cluster when these have returned."""
+        self.halt_all()
+        for host in hosts:
+            self.world.boot(host)
+        self.options = options
+        return self.up(selected=self.cluster_id)
 
     def restore(self, _host: Host) -> None:
         """All hosts go down, and the operator restores a backup on new ones. Then the old disks return."""
@@ -477,6 +536,7 @@ class Scenario:
                 self.erase,
             ),
             self.lose_ray,
+            *2 * [self.return_stale_disk],
         ]
         faults += [self.restore] * (self.random.random() < 0.4)
         at_risk = sum(member.host is host for member in self.world.running(Member))

@@ -7,19 +7,22 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from etcray.config.settings import settings_of
 from etcray.protocol.goals import Lead
-from etcray.protocol.logged_settings import upkeep_in
+from etcray.protocol.logged_settings import decode
 from etcray.protocol.spec import DEFAULT_UPKEEP
 from etcray.supervisor.settings import Request
 from etcray_storage import versions
 from tests.simulation.control_plane.actors import Gateway, Member
 from tests.simulation.control_plane.scenario import Scenario
+from tests.simulation.control_plane.stored_options import STARTS
 
 GIB = 1 << 30
 
 
-def started(**upkeep) -> Scenario:
+def started(founding_version: int = 0, **upkeep) -> Scenario:
     scenario = Scenario(0, 3)
+    scenario.founding_version = founding_version
     scenario.upkeep = replace(DEFAULT_UPKEEP, **upkeep)
     scenario.up()
     scenario.heal()
@@ -43,6 +46,76 @@ def redacted(scenario: Scenario) -> list[bytes]:
 def pause_others(scenario: Scenario, is_paused: bool = True) -> None:
     for host in scenario.world.hosts:
         host.is_paused = is_paused and host.node != scenario.world.own_node
+
+
+def start_from_stale_disk(scenario: Scenario, missed: dict[str, str], options: dict[str, str]) -> None:
+    """The first host misses a start, and is alone at the beginning of the next."""
+    stale, *others = scenario.world.hosts
+    scenario.start_on(others, missed)
+    scenario.run(14)
+    assert scenario.world.promises[scenario.cluster_id].options == missed
+    scenario.start_on([stale], options)
+    scenario.run(5)
+    assert not scenario.world.running(Gateway)
+    for host in others:
+        scenario.world.boot(host)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", STARTS)
+def test_a_stale_disk_undoes_no_stored_option(name):
+    held = {"cluster_version": 7, "is_version_held": True} if name == "cluster-version" else {}
+    scenario = started(versions.NEWEST, **held)
+    start_from_stale_disk(scenario, STARTS[name], {})
+    assert settings_of(scenario.first_spec).get(name) != STARTS[name][name]
+    scenario.heal()
+    assert settings_of(scenario.world.hosts[0].disk.spec)[name] == STARTS[name][name]
+    assert scenario.loop.status().launch_changes == ()
+
+
+def test_the_gateways_follow_the_log_and_a_new_supervisor_restarts_nothing():
+    scenario = started()
+    start_from_stale_disk(scenario, {"auto-tls": "true", "listen": ":2479"}, {"auto-tls": "true"})
+    scenario.heal()
+    processes, scenario.loop = set(scenario.world.actors.values()), None
+    scenario.heal()
+    assert set(scenario.world.actors.values()) == processes
+    assert {(one[:8], one[-5:]) for one in scenario.loop.status().endpoints} == {("https://", ":2479")}
+
+
+def test_a_start_that_weakens_the_logs_settings_says_so_although_its_file_lacks_them():
+    scenario = started()
+    start_from_stale_disk(
+        scenario, STARTS["cert-file"] | STARTS["audit"], {"cert-file": "off", "audit": "off"}
+    )
+    scenario.world.promises.clear()
+    scenario.heal()
+    assert scenario.first_spec.launch_changes == ()
+    assert scenario.loop.status().launch_changes[-2:] == (
+        "warning: because of --cert-file, clients now connect without TLS",
+        "warning: because of --audit, requests are no longer audited",
+    )
+
+
+def test_options_that_do_not_fit_the_log_are_refused_and_leave_no_trace():
+    scenario = started()
+    start_from_stale_disk(scenario, {"history": "false"}, {"audit": "1G"})
+    scenario.run(15)
+    status = scenario.loop.status()
+    assert "--audit cannot be used with --no-history" in status.launch_refusal
+    assert (status.serving, scenario.world.running(Gateway)) == (False, [])
+    scenario.heal()
+    assert settings_of(scenario.loop.spec_store.spec)["audit"] == "off"
+
+
+def test_a_start_that_never_had_a_quorum_changes_nothing_but_reaches_its_members():
+    scenario = started()
+    scenario.start_on(scenario.world.hosts[:1], {"election-timeout": "5000"})
+    scenario.run(8)
+    assert [one.began_with.timing.election_ms for one in scenario.world.running(Member)] == [5000]
+    assert scenario.start_on(scenario.world.hosts, {}).timing.election_ms == 5000
+    scenario.heal()
+    assert {one.began_with.timing.election_ms for one in scenario.world.running(Member)} == {600}
 
 
 def test_a_supervisor_that_finds_only_the_launchs_spec_keeps_a_redaction():
@@ -78,7 +151,10 @@ def test_without_a_quorum_a_quota_takes_effect_and_other_settings_wait(is_paused
     for host in scenario.world.hosts:
         host.disk.is_read_only = host.is_paused = False
     scenario.heal()
-    assert (upkeep_in(last(scenario).control.settings).quota_bytes, redacted(scenario)) == (8 * GIB, [])
+    assert (decode(last(scenario).control.settings).settings.upkeep.quota_bytes, redacted(scenario)) == (
+        8 * GIB,
+        [],
+    )
 
 
 def test_a_held_version_refuses_changes_and_says_how_to_raise_it():

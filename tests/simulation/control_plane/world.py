@@ -12,6 +12,7 @@ from typing import Any
 
 from ray.exceptions import ActorDiedError, ActorUnavailableError
 
+from etcray.history.links import NoAnswerError
 from etcray.protocol.spec import ClusterSpec, Intent, MemberSpec
 from etcray.supervisor.calls import Method
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord
@@ -116,7 +117,7 @@ class World:
             host.node = f"node{next(self.numbers)}"
             self._booted[host.node] = host
             names = dict.fromkeys(("NodeName", "NodeManagerHostname", "NodeManagerAddress"), host.name)
-            self.nodes[host.node] = {"NodeID": host.node, **names}
+            self.nodes[host.node] = {"NodeID": host.node, "Labels": {"pool": "all"}, **names}
             self.note("boots", host=host.name, node=host.node)
 
     def halt(self, host: Host, noticed_after: float = 0.0) -> None:
@@ -172,6 +173,7 @@ class World:
                 if member.addresses.get(one.id) == one.process_id
                 and one.addresses.get(member.id) == member.process_id
                 and one is not member
+                and one.protocol == member.protocol
                 and frozenset((one.host, member.host)) not in self.cut
             ]
         self._drained |= {
@@ -199,7 +201,7 @@ class World:
         is_lost = call.actor is not None and self.random.random() < self.call_loss
         try:
             reply = None if is_lost and self.random.random() < 0.5 else call.run()
-        except OperatingError as error:
+        except (OperatingError, NoAnswerError) as error:
             call.future.set_exception(error)
             return True
         if is_lost:
@@ -223,6 +225,10 @@ class World:
     def check_promises(self, cluster: int) -> None:
         if problem := self.promises[cluster].broken_by_log(self.acknowledged[cluster][-1].control):
             raise ViolationError(problem)
+
+    def check_process(self, actor: Actor) -> None:
+        if problem := self.promises[actor.began_with.cluster_id].broken_by_process(actor.began_with):
+            raise ViolationError(f"in {actor.name}, {problem}")
 
     def check_copy(self, copy: History) -> None:
         """A copy that has just confirmed the records has them all."""
@@ -287,6 +293,7 @@ class World:
             raise ValueError("the name is taken")
         host = self.host_of(node)
         actor = KINDS[type(record)](self, host or Host("", node=node), record.ray_name, arguments[0])
+        actor.began_with = cluster
         actor.is_alive = host is not None and node not in self.draining
         self.calls[type(actor).__name__, "create"] += 1
         self.actors[record.ray_name] = actor

@@ -73,9 +73,15 @@ class ControlCache:
         )
 
     def configure(self, spec: ClusterSpec) -> None:
-        """Take the supervisor's spec, unless its settings are older. Raises StorageFullError."""
+        """Read the settings from the log, if the supervisor knows newer ones. Its own count only as long as
+        the log has none. Raises StorageFullError, or NoAnswerError."""
+        if spec.settings_version:
+            is_behind = self.is_known and spec.settings_version > self.records.settings_version
+            if is_behind and (problem := self.confirm()):
+                raise NoAnswerError(problem)
+            return
         with self._applying:
-            if spec.settings_version >= self.spec.settings_version:
+            if not self.spec.settings_version:
                 self.spec = spec
             if not self.is_known:
                 return
@@ -132,7 +138,7 @@ class ControlCache:
         return change if is_new else None
 
     def _apply(self, records: Control) -> None:
-        if records.settings_version > self.spec.settings_version:
+        if records.settings and records.settings_version >= self.spec.settings_version:
             self.spec = with_logged(self.spec, records.settings_version, records.settings)
         history = stored_history(self.spec)
         self._store.retention = Retention(

@@ -10,7 +10,7 @@ from etcray.member.consensus.cluster_version import PeerVersions
 from etcray.member.consensus.internal_commands import InternalCommands
 from etcray.member.maintenance.alarms import AlarmMonitor
 from etcray.member.maintenance.compactor import Compactor
-from etcray.protocol.logged_settings import upkeep_in
+from etcray.protocol.logged_settings import decode, overridden
 from etcray.protocol.spec import ClusterSpec, Upkeep
 from etcray_storage.commands import CommandKind, PrefixQuotas, encode_cluster_version, encode_prefix_quotas
 from etcray_storage.machine.machine import StateMachine
@@ -54,15 +54,16 @@ class LeaderDuties:
             self._commands.propose("compaction", CommandKind.COMPACT, request)
 
     def set_upkeep(self, upkeep: Upkeep, settings_version: int = 0) -> None:
-        """Take the quota and compaction settings of the supervisor's spec, from any thread. The next `poll`
-        acts on them, unless the log has newer ones."""
+        """Take the supervisor's settings, from any thread. Once this member has applied their version, only
+        those count that can be changed without a quorum, and only until the next version."""
         self._of_spec = settings_version, upkeep
         self._follow_settings()
 
     def _follow_settings(self) -> None:
         (version, upkeep), control = self._of_spec, self.applier.machine.control
-        if control.settings_version > version:
-            upkeep = upkeep_in(control.settings)
+        if control.settings and control.settings_version >= version:
+            logged = decode(control.settings).settings.upkeep
+            upkeep = overridden(logged, upkeep) if control.settings_version == version else logged
         before, self._upkeep = self._upkeep, upkeep
         self.alarms.quota_bytes = upkeep.quota_bytes
         if (upkeep.keep_seconds, upkeep.keep_revisions) != (before.keep_seconds, before.keep_revisions):

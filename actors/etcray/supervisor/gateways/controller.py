@@ -36,6 +36,7 @@ class GatewayController:
         self._living: object = None
         """The list of nodes that was last handled."""
         self._served: tuple[NodePin, ...] = ()
+        self._gateways = spec_store.spec.gateways
         self._policy: IdleMachines | None = None
         self._usage: Usage | None = None
         """The last observation that the policy has seen."""
@@ -46,6 +47,7 @@ class GatewayController:
 
     def turn(self, usage: Usage | None) -> None:
         """Stop the gateways of machines that are gone or idle, and start one on each other machine."""
+        self._follow_spec(is_first=True)  # the log's settings may ask for other gateways than the start did
         spec = self._spec_store.spec
         living = self._machines.living
         if spec.gateway_plan is None or (living is self._living and usage is self._usage):
@@ -62,9 +64,14 @@ class GatewayController:
         if not seen or seen == self._served:
             return
         self._served = seen
-        before = spec.gateways
-        now = gateways_on(spec.gateway_plan, seen, before)
-        self._spec_store.serve_by(now)
+        self._spec_store.serve_by(gateways_on(spec.gateway_plan, seen, spec.gateways))
+        self._follow_spec(is_first=False)
+
+    def _follow_spec(self, *, is_first: bool) -> None:
+        spec = self._spec_store.spec
+        before, now, self._gateways = self._gateways, spec.gateways, spec.gateways
+        if now is before:
+            return
         kept = set(before) & set(now)
         for gateway in before:
             if gateway not in kept:
@@ -74,7 +81,7 @@ class GatewayController:
                 self._lifecycle.dismiss(gateway.name, seconds=IDLE_STOP_SECONDS if is_idle else 0.0)
         for gateway in now:
             if gateway not in kept:
-                self._lifecycle.adopt(GatewayRecord(spec.name, gateway, is_first=False))
+                self._lifecycle.adopt(GatewayRecord(spec.name, gateway, is_first=is_first))
 
     def _find_idle(self, ids: dict[str, list[str]], usage: Usage) -> frozenset[str]:
         """`ids` maps each address to its Ray nodes."""

@@ -88,6 +88,8 @@ class HistoryController:
         """Copies are added and removed only while the spec `is_current`; see `supervisor.settings`."""
         history = self._spec_store.spec.history
         if history is None:
+            for record in self._copies():  # the start had an outdated spec
+                self._lifecycle.dismiss(record.name, seconds=0.0)
             return
         self._now = self._lifecycle.clock()
         self._sample_revision()
@@ -265,9 +267,8 @@ class HistoryController:
         if pin is not None:
             number = spec.last_history_copy + 1
             self._adding = copy_name(number), homes[pin]
-            self._spec_store.record_history(
-                (*copies_of(spec), HistoryCopy(name=copy_name(number), pin=pin)), number
-            )
+            copies = (*copies_of(spec), HistoryCopy(name=copy_name(number), pin=pin))
+            self._spec_store.change(history_copies=copies, last_history_copy=number)
 
     def _remove(self, name: str) -> None:
         self._lifecycle.dismiss(name, seconds=0.0)
@@ -276,13 +277,11 @@ class HistoryController:
         self._discarding = ""
         self._note("history_removed", who=name)
         spec = self._spec_store.spec
-        self._spec_store.record_history(
-            tuple(one for one in copies_of(spec) if one.name != name), spec.last_history_copy
-        )
+        self._spec_store.change(history_copies=tuple(one for one in copies_of(spec) if one.name != name))
 
     def _store(self) -> None:
         """Store where each copy last opened."""
         spec, records = self._spec_store.spec, self._lifecycle.records
         copies = tuple(HistoryCopy(name=one.name, pin=records[one.name].home) for one in copies_of(spec))
         if copies != copies_of(spec):
-            self._spec_store.record_history(copies, spec.last_history_copy)
+            self._spec_store.change(history_copies=copies)

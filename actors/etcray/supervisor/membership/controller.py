@@ -410,7 +410,7 @@ class MembershipController:
 
     def _begin(self, change: Change, now: float, facts: Facts) -> None:
         if isinstance(change, RecordIntents):
-            self._spec_store.record_intents(change.intents)
+            self._spec_store.change(intents=change.intents)
             return
         leader = next(m for m in members_of(self._lifecycle.records) if m.spec.id == facts.leader)
         self._in_flight = _ChangeInFlight(change, facts.leader, now + CHANGE_SECONDS)

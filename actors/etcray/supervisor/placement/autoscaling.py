@@ -62,7 +62,6 @@ class Autoscaling:
     """`turn` is for the control loop; `usage` and `described` may be read from any thread."""
 
     def __init__(self, spec: ClusterSpec, machines: Machines, note: Note) -> None:
-        """Only settings that are fixed at launch are read from `spec`."""
         self.usage: Usage | None = None
         """The latest observation of the nodes; None unless idle gateways are to be stopped."""
         self.described = ""
@@ -84,6 +83,7 @@ class Autoscaling:
         threading.Thread(target=self._run, name="autoscaling", daemon=True).start()
 
     def turn(self, lifecycle: Lifecycle, spec: ClusterSpec) -> None:
+        self._spec = spec
         stateful = [one for one in lifecycle.records.values() if not isinstance(one, GatewayRecord)]
         voters = spec.nodes - (spec.nodes + 1) % 2  # a replacement makes their number even for a while
         self._needs = Needs(

@@ -1,0 +1,66 @@
+"""A start's options mean to the supervisor what they meant to the launcher, and weakenings are announced."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from etcray.config.option_table import options_from
+from etcray.config.options import merged
+from etcray.config.settings import for_launch, settings_of, weakened, with_launch
+from etcray.errors import OptionsError
+from etcray.protocol.logged_settings import command_for, with_logged
+from etcray.protocol.spec import Transport
+from etcray_storage import control
+from tests.cluster.test_launch_checks import make_spec
+from tests.simulation.control_plane.stored_options import STARTS
+
+DIRECTORY = Path("/data/c")
+NEW = merged(make_spec(DIRECTORY), options_from({}), DIRECTORY)
+STRICT = (
+    "cert-file", "trusted-ca-file", "client-crl-file", "client-cert-allowed-hostname", "tls-min-version",
+    "cipher-suites", "auth-token", "cors", "audit", "history-redact",
+)  # fmt: skip
+
+
+def launched(stored, given):
+    options = options_from({name.replace("-", "_"): value for name, value in given.items()})
+    return for_launch(stored, merged(stored, options, DIRECTORY), options)
+
+
+def test_relative_paths_are_those_of_the_launcher(tmp_path, monkeypatch):
+    for given in STARTS.values():
+        monkeypatch.chdir(tmp_path)
+        spec = launched(NEW, {name: value.replace("/files/", "./") for name, value in given.items()})
+        monkeypatch.chdir("/")
+        assert settings_of(with_launch(NEW, spec, is_complete=True)) == settings_of(spec)
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "cert-file=off", "trusted-ca-file=off", "client-crl-file=off", "client-cert-allowed-hostname=off",
+        "trusted-ca-file=off client-cert-auth=false client-crl-file=off client-cert-allowed-hostname=off",
+        "tls-min-version=TLS1.2", "cipher-suites=off", "auth-token=simple", "auth-token-ttl=301",
+        "bcrypt-cost=4", "cors=*", "audit=off", "audit=1M", "history=false", "history-redact=off",
+    ],
+)  # fmt: skip
+def test_a_weakening_is_announced_and_its_reversal_is_not(words):
+    strict = launched(NEW, {name: value for one in STRICT for name, value in STARTS[one].items()})
+    weak = launched(strict, dict(word.split("=") for word in words.split()))
+    (warning,) = [line for line in weak.launch_changes if line.startswith("warning: ")]
+    assert f"--{words.partition('=')[0]}," in warning
+    assert weakened(weak, strict) == weakened(strict, strict) == {}
+
+
+def test_tls_that_only_the_log_has_keeps_data_and_secrets_off_a_ray_without_encryption():
+    secure = with_launch(NEW, launched(NEW, STARTS["auto-tls"]), is_complete=True)
+    stored = control.decode_change(command_for(replace(secure, transport=Transport.RAY), 1)).settings
+    stale = replace(NEW, is_ray_readable=True)
+    logged = with_logged(stale, 1, stored)
+    spec = with_launch(logged, launched(stale, {}), is_complete=True)
+    assert (spec.transport, spec.withholds_secrets, spec.authority) == ("direct", True, secure.authority)
+    with pytest.raises(OptionsError, match="in the clear"):
+        with_launch(logged, launched(stale, {"transport": "ray"}), is_complete=True)
