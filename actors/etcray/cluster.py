@@ -53,8 +53,8 @@ from etcray.operations.backing_up import (
 from etcray.operations.cluster_membership import CHANGE_SECONDS, Membership, Teller, free_name, silent
 from etcray.operations.reconfiguring import reconfigure
 from etcray.operations.restarting import restart
-from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
-from etcray.runtime import ray_connection, ray_runtime, run_file
+from etcray.protocol.status import ClusterStatus, Death, decode_status, nearest_first
+from etcray.runtime import ray_connection, ray_deaths, ray_runtime, run_file
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.ray_runtime import STATUS_SECONDS
 from etcray.support.job_paths import persistent_location
@@ -410,10 +410,15 @@ class Cluster(Membership, Programs):
         self._asked = None
         status = self.look(STATUS_SECONDS)
         if status is None:
+            causes = "".join(f"; {one.name} died: {one.cause}" for one in self._unreported_deaths())
             raise NotReadyError(
-                f"the supervisor of {self.name!r} has not answered for {STATUS_SECONDS:.0f} s"
+                f"the supervisor of {self.name!r} has not answered for {STATUS_SECONDS:.0f} s{causes}"
             )
         return status
+
+    def _unreported_deaths(self) -> list[Death]:
+        with ray_connection.calls(self._session):
+            return ray_deaths.unreported(self.name)
 
     def look(self, seconds: float = LOOK_SECONDS) -> ClusterStatus | None:
         """Like `status`, for polling: None if the supervisor has not responded within `seconds`. The next
@@ -424,6 +429,8 @@ class Cluster(Membership, Programs):
                 answered, _ = ray.wait([asked], timeout=seconds)
                 self._asked = None if answered else asked
                 status = decode_status(ray.get(asked)) if answered else None
+            except ray.exceptions.OutOfMemoryError:
+                return None  # Ray restarts the supervisor, but may not repeat the call
             except ray.exceptions.RayError as error:
                 raise self._ended(error) from error
             except msgspec.ValidationError as error:  # the first release has other fields

@@ -39,7 +39,7 @@ def test_the_log_says_why_the_leader_changed(tmp_path: Path) -> None:
         wait_until_healed(cluster, before)
 
         def has_died() -> bool:
-            return any(event["event"] == "died" for event in logs("supervisor", "--name", "told"))
+            return any(event["event"] == "death_cause" for event in logs("supervisor", "--name", "told"))
 
         wait_for(has_died, "the supervisor's word")
         wait_for(lambda: [event for _, event in told()].count("opened") >= 7, "everybody's word")
@@ -49,6 +49,10 @@ def test_the_log_says_why_the_leader_changed(tmp_path: Path) -> None:
         assert died["who"] == leader.name
         assert died["reason"] == f"process {leader.process_id} ended"
         assert Path(died["output"]).is_file(), "Ray's own log of that process"
+        (cause,) = [event for event in events if event["event"] == "death_cause"]
+        assert (cause["who"], cause["process"]) == (leader.name, leader.process_id)
+        assert "SIGKILL" in cause["reason"]
+        assert [(one.name, one.cause) for one in cluster.status().deaths] == [(leader.name, cause["reason"])]
         opened = [event["actor"] for event in events if event["event"] == "opened"]
         assert sorted(opened) == sorted(
             ["gateway0", "history", "member1", "member2", "member3", "supervisor", leader.name]

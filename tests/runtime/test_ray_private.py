@@ -230,6 +230,20 @@ def test_work_with_the_autoscaler_names_what_it_lacks(remove, path, use):
         use()
 
 
+@pytest.mark.parametrize(
+    "path",
+    [
+        "ray._private.state:state._connect_and_get_accessor",
+        "ray._raylet:GlobalStateAccessor",
+        "ray.core.generated.gcs_pb2:WorkerTableData",
+    ],
+)
+def test_the_lookup_of_a_death_names_what_it_lacks(remove, path):
+    remove(path)
+    with pytest.raises(MissingNameError, match=f"has no {path.replace(':', '.')}.* why an actor has died"):
+        ray_private.worker_exit("")
+
+
 def test_nodes_are_listed_although_drains_cannot_be_seen(remove, monkeypatch):
     remove("ray._private.state:state.get_draining_nodes")
     monkeypatch.setattr(ray_runtime, "living_nodes", lambda: [{"NodeID": "a"}])

@@ -89,7 +89,7 @@ class RaySupervisorChannel:
         try:
             return await getattr(self._handle, method).remote(*arguments)
         except RayError as error:
-            raise SupervisorUnreachableError(str(error)) from error
+            raise SupervisorUnreachableError(ray_runtime.problem_of(error)) from error
 
     def _find(self) -> Any:
         try:

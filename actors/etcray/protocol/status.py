@@ -165,6 +165,20 @@ class SupervisorReport(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
 
 
+class Death(msgspec.Struct, frozen=True, kw_only=True):
+    """An end of an actor's process that etcray did not ask for, with the cause that Ray gives."""
+
+    name: str
+    node: str
+    process_id: int
+    time_ms: int
+    cause: str
+
+    @property
+    def process(self) -> tuple[str, str, int]:
+        return self.name, self.node, self.process_id
+
+
 class AlarmReport(msgspec.Struct, frozen=True, kw_only=True):
     """An active alarm. It is also a condition."""
 
@@ -231,6 +245,8 @@ class ClusterStatus(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_o
     """Set while Ray's head does not answer the supervisor, which then cannot restart or replace actors."""
     leftovers: tuple[str, ...] = ()
     """Data on the nodes that the cluster does not use, each with the command that deals with it."""
+    deaths: tuple[Death, ...] = ()
+    """The last death of up to ten actors within the last day, oldest first."""
     follows: str = ""
     """The endpoints of `--follow`. If set, the cluster is a read-only copy."""
     conditions: tuple[Condition, ...] = ()

@@ -5,6 +5,7 @@ ray_settings    the environment for one `ray.init`; `idle_agent` replaces Ray's 
 ray_directory   the directory of a Ray that etcray started; `ray_logs` bounds its logs
 ray_protection  warnings about a joined Ray without authentication or TLS
 ray_runtime     Ray's nodes, actors, tasks and errors; `client_handles` adapts Ray Client's handles
+ray_deaths      asks Ray's head why actors have died
 ray_private     every use of a private name of Ray, each with a fallback or an error
 actor_classes   keeps the pickles of actor classes loadable during an upgrade or a rollback
 actor_settings  the Ray settings that actors need: large inline messages, a short TCP timeout

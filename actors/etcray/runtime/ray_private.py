@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import reduce
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from etcray.errors import RayError
 
@@ -351,6 +351,66 @@ def node_usage(seconds: float) -> dict[str, tuple[float, bool]]:
 def implicit_resource(name: str) -> str:
     """A resource of which every node has one unit without declaring it. Raises MissingNameError."""
     return f"{_need('ray._raylet:IMPLICIT_RESOURCE_PREFIX', 'request nodes from the autoscaler')}{name}"
+
+
+# --- deaths -----------------------------------------------------------------------------------
+
+_DEATHS: Final = "report why an actor has died"
+_HEAD_CLIENT: Final = "ray._private.worker:global_worker.gcs_client"
+
+
+class ActorProcess(NamedTuple):
+    name: str
+    worker: str
+    node: str
+    process_id: int
+    end_ms: int
+
+
+class WorkerExit(NamedTuple):
+    time_ms: int
+    detail: str
+
+
+def _head_table(method: str, message: str) -> tuple[Any, Any]:
+    """A function that reads encoded records from the head, and one that decodes a record."""
+    decode = _need(f"ray.core.generated.gcs_pb2:{message}.FromString", _DEATHS)
+    _need(f"ray._raylet:GlobalStateAccessor.{method}", _DEATHS)
+    return getattr(_need("ray._private.state:state._connect_and_get_accessor", _DEATHS)(), method), decode
+
+
+def dead_actors(job: str, namespace: str, prefix: str) -> list[ActorProcess]:
+    """The job's dead actors that had a process, and a name with the prefix, which is removed. Raises
+    MissingNameError."""
+    read, decode = _head_table("get_actor_table", "ActorTableData")
+    return [
+        ActorProcess(
+            actor.name.removeprefix(prefix),
+            actor.address.worker_id.hex(),
+            actor.address.node_id.hex(),
+            actor.pid,
+            actor.end_time,
+        )
+        for actor in map(decode, read(_need("ray:JobID", _DEATHS)(bytes.fromhex(job)), "DEAD"))
+        if actor.ray_namespace == namespace and actor.name.startswith(prefix) and actor.address.worker_id
+    ]
+
+
+def worker_exit(worker: str) -> WorkerExit | None:
+    """None if the worker's raylet has reported no exit. Raises MissingNameError."""
+    read, decode = _head_table("get_worker_info", "WorkerTableData")
+    found = decode(read(_need("ray:WorkerID", _DEATHS)(bytes.fromhex(worker))) or b"")
+    return WorkerExit(found.end_time_ms, found.exit_detail) if found.exit_detail else None
+
+
+def get_from_head(key: bytes, seconds: float) -> bytes:
+    """Unlike `head_store`, this has a timeout. Empty for a missing key. Raises MissingNameError."""
+    return _need(f"{_HEAD_CLIENT}.internal_kv_get", _DEATHS)(key, None, seconds) or b""
+
+
+def put_in_head(key: bytes, value: bytes, seconds: float) -> None:
+    """Raises MissingNameError."""
+    _need(f"{_HEAD_CLIENT}.internal_kv_put", _DEATHS)(key, value, True, None, seconds)
 
 
 # --- users' functions -------------------------------------------------------------------------

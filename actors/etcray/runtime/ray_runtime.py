@@ -27,6 +27,7 @@ STATUS_SECONDS: Final = 30.0
 """A killed supervisor restarts well within this time."""
 STOP_SECONDS: Final = 60.0
 UPLOAD_SECONDS: Final = 300.0
+CAUSE_CHARACTERS_MAX: Final = 300
 
 _environment: Final[ContextVar[Mapping[str, Any] | None]] = ContextVar("environment", default=None)
 
@@ -132,19 +133,33 @@ class Failure(Enum):
 
 def failure_of(error: BaseException) -> Failure:
     """Checks Ray's errors first, because a task error is also an instance of the actor's exception class."""
-    from ray.exceptions import ActorDiedError, ActorUnschedulableError, RayActorError
+    from ray.exceptions import ActorDiedError, ActorUnschedulableError, OutOfMemoryError, RayActorError
 
-    if isinstance(error, ActorDiedError | ActorUnschedulableError):
+    if isinstance(error, ActorDiedError | ActorUnschedulableError | OutOfMemoryError):
         return Failure.DEAD
     return Failure.UNAVAILABLE if isinstance(error, RayActorError) else Failure.RAISED
 
 
 def problem_of(error: BaseException) -> str:
-    """A one-line summary: the first line of an error of Ray, or the last line of the traceback if the actor
+    """A one-line summary: the cause in an error of Ray, or the last line of the traceback if the actor
     raised in a method or in its constructor."""
     lines = (str(error).strip() or type(error).__name__).splitlines()
     has_raised = failure_of(error) is Failure.RAISED or "creation task" in lines[0]
-    return lines[-1] if has_raised else lines[0]
+    return lines[-1] if has_raised else cause_in("\n".join(lines))
+
+
+def cause_in(report: str) -> str:
+    """Shorten Ray's report of a death to one line. One about memory goes on with the command lines of other
+    programs, which may hold secrets."""
+    if "running low on memory" in report:
+        sizes = re.search(r"([\d.]+)GB(?: used)? / ([\d.]+)GB", report)
+        usage = f"used {sizes[1]} of {sizes[2]} GiB" if sizes else "was low on memory"
+        return f"Ray's memory monitor killed it, because its node {usage}"
+    if "connection error code" in report:
+        return "its process ended abruptly, as after a crash, or a SIGKILL from a user or the kernel"
+    # Indented lines identify the actor, and the cause follows them.
+    cause = re.split(r"(?:\n\t.*)+\n", report, maxsplit=1)[-1]
+    return cause.strip().partition("\n")[0][:CAUSE_CHARACTERS_MAX]
 
 
 def start_problem(error: BaseException) -> str:
@@ -313,7 +328,7 @@ def answer_of(reference: Any) -> Any:
 
     try:
         return ray.get(reference)
-    except ray.exceptions.RayActorError:
+    except (ray.exceptions.RayActorError, ray.exceptions.OutOfMemoryError):
         return None
 
 

@@ -36,6 +36,7 @@ Modules
     placement/     chooses nodes, finds disks, and requests nodes from the autoscaler
     settings       reads the settings from the Raft log, and changes them there by compare-and-swap
     leftovers      finds other clusters' data and replaced members' directories on the nodes
+    deaths         reports the causes that Ray gives for deaths
     links          finds broken links between running members
     report         collects the status for `etcray.health`; `ray_metrics` exports its main values through Ray
 

@@ -8,11 +8,14 @@ import time
 import traceback
 from typing import Final
 
+import msgspec
+
 from etcray.health.supervised import with_delays
 from etcray.protocol.goals import Forecast, decode_goal, encode_forecast
 from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import encode_status
 from etcray.supervisor.control_loop import ControlLoop
+from etcray.supervisor.deaths import Deaths
 from etcray.supervisor.membership.controller import PendingGoal
 from etcray.supervisor.membership.forecast import forecast_for
 from etcray.supervisor.placement.autoscaling import Autoscaling
@@ -47,7 +50,8 @@ class Supervisor:
             {MemberRecord: member_class, GatewayRecord: gateway_class, HistoryRecord: history_class}
         )
         is_restarted = get_runtime_context().was_current_actor_reconstructed
-        self._loop = ControlLoop(self._runtime, first, self._log.note, is_restarted=is_restarted)
+        self._deaths = Deaths(first.name, self._log.note, is_restarted=is_restarted)
+        self._loop = ControlLoop(self._runtime, first, self._deaths.note, is_restarted=is_restarted)
         self._spec_store, self._membership = self._loop.spec_store, self._loop.membership
         self._autoscaling = Autoscaling(self._spec_store.spec, self._loop.machines, self._log.note)
         self._metrics = RayMetrics(metrics)
@@ -55,7 +59,7 @@ class Supervisor:
         self._stop_lock = threading.Lock()
         self._report, self._reported_at = self._loop.status(), time.monotonic()
         if is_restarted:
-            self._log.note("died", who="supervisor", reason="Ray has restarted it", process=0)
+            self._deaths.note("died", who="supervisor", reason="Ray has restarted it", process=0)
         self._log.note("opened", process=os.getpid())
         self._log.start(self._log_membership_step)
         if first.gateway_plan is not None or any(member.pin for member in first.members):
@@ -76,7 +80,8 @@ class Supervisor:
             self._loop.machines.head_silent_seconds,
             time.monotonic() - self._reported_at,
         )
-        return encode_status(with_delays(self._report, head_seconds, loop_seconds, wall_ms()))
+        report = msgspec.structs.replace(self._report, deaths=self._deaths.recent)
+        return encode_status(with_delays(report, head_seconds, loop_seconds, wall_ms()))
 
     def scan_again(self) -> None:
         """Called after `etcray delete`, so that the status no longer lists what it has deleted."""

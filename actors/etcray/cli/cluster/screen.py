@@ -18,6 +18,7 @@ from etcray.protocol.spec import ClientTls
 from etcray.protocol.status import (
     ActorReport,
     ClusterStatus,
+    Death,
     HistoryReport,
     MemberReport,
     SupervisorReport,
@@ -155,6 +156,7 @@ class LiveScreen:
 
         parts: list[RenderableType] = [Text(headline(status), style="bold"), cluster_table(status)]
         parts += [Text(condition_line(one), style=STYLES[one.severity]) for one in status.conditions]
+        parts += [Text(death_line(one), style="dim") for one in status.deaths]
         parts += [Text(line, style="bold red") for line in deviations(status.tuning)]
         if status.serving:
             parts += [Text(line) for line in how_to_connect(status)]
@@ -187,6 +189,11 @@ def condition_line(condition: Condition) -> str:
     where = f" on {condition.host}" if condition.host else ""
     since = f" since {show_time(condition.since_ms).partition('.')[0]}" if condition.since_ms else ""
     return f"{condition.severity}: {condition.name}{where}{since}: {condition.text}"
+
+
+def death_line(death: Death) -> str:
+    when = show_time(death.time_ms).partition(".")[0]
+    return f"died at {when}: {death.name} (pid {death.process_id} on {death.node}): {death.cause}"
 
 
 def how_to_connect(status: ClusterStatus) -> list[str]:
@@ -365,6 +372,7 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
         if status.history.follow is not None:
             lines.append(status.history.follow.text)
     lines.append(f"supervisor, {process_of(status, status.supervisor)}")
+    lines += map(death_line, status.deaths)
     lines.append(f"transport {status.transport}, cluster version {status.cluster_version}")
     if status.is_version_held and (newest := status.supported_version) > status.configured_version:
         lines[-1] += f", held back; to finish the upgrade: etcray config set cluster-version={newest}"
@@ -400,6 +408,7 @@ def changes(before: ClusterStatus | None, now: ClusterStatus) -> list[str]:
         ):
             process = f" (pid {actor.process_id})" if actor.process_id else ""
             lines.append(f"{actor.name}{process} is {state_of(actor)}")
+    lines += [death_line(one) for one in now.deaths if before is None or one not in before.deaths]
     if before is None or headline(before) != headline(now):
         lines.append(headline(now))
     lines += condition_changes(before.conditions if before else (), now.conditions)

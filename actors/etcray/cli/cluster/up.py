@@ -28,7 +28,7 @@ from typing import Final
 
 import typer
 
-from etcray.cli.cluster.screen import Screen, headline, open_screen
+from etcray.cli.cluster.screen import Screen, death_line, headline, open_screen
 from etcray.cli.output import print_json
 from etcray.cluster import Cluster, with_address_of_job
 from etcray.config.option_table import LaunchOptions
@@ -47,6 +47,8 @@ from etcray_storage.compiled import is_compiled
 
 LOG_NAME: Final = "up.log"
 REFRESH_SECONDS: Final = 1.0
+SILENCE_SECONDS: Final = 5.0
+"""While the supervisor does not answer, Ray is asked this often whether actors have died."""
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 RAY_RESTARTS_MAX: Final = 3
 RAY_RESTARTS_SECONDS: Final = 600.0
@@ -172,10 +174,7 @@ def _serve(
     died, has_failed = None, False
     try:
         systemd.ready(headline(cluster.wait_ready(watch=watch, tell=tell)))
-        while not signals.wait(REFRESH_SECONDS):
-            if (status := cluster.look()) is not None:
-                screen.show(status)
-                systemd.status(headline(status))
+        _show_until_signal(cluster, screen, signals, systemd)
     except RayDiedError as error:
         # A signal to the whole process group ends Ray too, and may reach this process a moment later.
         died = None if signals.wait(REFRESH_SECONDS) else error
@@ -218,6 +217,21 @@ def dry_run(options: LaunchOptions, as_json: bool) -> None:
         typer.echo("\n".join([f"decision: {action}", *why, *notes, *["settings:"] * bool(given), *given]))
     if isinstance(decision, Refuse):
         raise decision.error
+
+
+def _show_until_signal(cluster: Cluster, screen: Screen, signals: _Signals, systemd: Notifier) -> None:
+    informed_at, shown = time.monotonic(), set[str]()
+    while not signals.wait(REFRESH_SECONDS):
+        if (status := cluster.look()) is not None:
+            informed_at, shown = time.monotonic(), set()
+            screen.show(status)
+            systemd.status(headline(status))
+        elif time.monotonic() > informed_at + SILENCE_SECONDS:
+            for death in cluster._unreported_deaths():
+                if death.name not in shown:
+                    shown.add(death.name)
+                    screen.step(f"warning: {death_line(death)}")
+            informed_at = time.monotonic()
 
 
 # --- in the background ------------------------------------------------------------------------
