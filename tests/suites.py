@@ -24,6 +24,7 @@ PARTS: Final = {
     "larger": "tests of .ci/run with more examples, more operations or gigabytes of data",
     "consistency": "campaigns against real clusters with planted bugs",
     "hosts": "campaigns in which four to six hosts come and go; .ci/run has one of them",
+    "ray-failures": "campaigns with restarts of Ray's head, and its memory monitor; .ci/run has one restart",
     "churn": "soak runs on five hosts",
     "laboratory": "measurements: every experiment at one point",
     "experiments": "measurements: the manual's examples",

@@ -102,6 +102,11 @@ class Machine:
         for one, link, peer in ((self, near, other), (other, far, self)):
             one.run(f"ip link set {link} up\nip route add {peer.address} dev {link} src {one.address}")
 
+    def cut_power(self):
+        """Unlike after `close`, connected machines get no TCP reset."""
+        self.run("for link in $(ip -brief link | grep -o '^to-[^@]*'); do ip link delete $link; done")
+        self.close()
+
     def run(self, script, *, answers=(), seconds=SECONDS_MAX):
         """Run a bash script in which every command must succeed. Returns its standard output and error.
 

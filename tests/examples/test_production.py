@@ -1,19 +1,23 @@
 """production.md on three hosts. They have no systemd, so the test runs the units' commands."""
 
 import configparser
-import itertools
+import json
 import os
 import re
 import shutil
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager
+import time
+import uuid
+from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
 from etcray_bench import failures
 from tests.examples.blocks import example
-from tests.examples.machine import Machine
+from tests.examples.machine import SECONDS_MAX, Machine
+from tests.waiting import wait_for
 
 CONFIG = "lib/etcray/config"
 AS_HEAD, AS_WORKER = "--head --include-dashboard=false", "--address=10.0.0.1:6379"
@@ -21,39 +25,128 @@ UNITS = {
     "ray": example("production.md", "ray start").replace("/opt/etcray", sys.prefix),
     "etcray": example("production.md", "Type=notify").replace("/opt/etcray", sys.prefix),
 }
+CREATE_SECRETS = example("production.md", "openssl rand")
+ENV_FILE = example("production.md", "RAY_USE_TLS")
+SETTINGS = example("production.md", "auto-restore:")
 HEALTH_CHECK = example("production.md", "--require healthy")
 USERS = example("production.md", "auth enable")
 ENVIRONMENT = USERS.splitlines()[0]
+IN_REPOSITORY = f"env PYTHONPATH=${{PYTHONPATH:+$PYTHONPATH:}}{Path(__file__).parents[2]} python -m"
+RAY_STARTED = "Ray runtime started"
+POLL_SECONDS = 0.3
 
 
-@contextmanager
-def three_hosts(directory, share):
-    with ExitStack() as stack:
-        hosts = [
-            stack.enter_context(Machine(directory / str(n), f"10.0.0.{n}", f"host{n}")) for n in (1, 2, 3)
-        ]
-        for one, other in itertools.combinations(hosts, 2):
-            one.connect(other)
-        for host in hosts:
-            host.run(f"mkdir /var/backups/etcray && mount --bind {share} /var/backups/etcray")
-        yield hosts
-
-
-def start(host, unit, until):
+def service_of(unit):
     parsed = configparser.ConfigParser()
-    parsed.read_string(unit)
-    service = parsed["Service"]
-    return host.start(f"cd /\n. {service['EnvironmentFile']}\n{service['ExecStart']}", until=until)
+    parsed.read_string(UNITS[unit])
+    return parsed["Service"]
 
 
-def start_services(hosts, config):
-    """Returns the terminal of `etcray up`."""
-    for host in hosts:
-        shutil.copytree(config, host.var / CONFIG, dirs_exist_ok=True)
-    start(hosts[0], UNITS["ray"], "Ray runtime started")
-    for ray in [start(host, UNITS["ray"].replace(AS_HEAD, AS_WORKER), "") for host in hosts[1:]]:
-        ray.wait_for("Ray runtime started")
-    return start(hosts[0], UNITS["etcray"], "is ready")
+class Site(ExitStack):
+    """`site[n]` is the host 10.0.0.n. Sites in one `directory` share the configuration and the backups.
+
+    With `is_lean`, Ray starts without the processes that etcray does not use."""
+
+    def __init__(self, directory, name, *, is_lean=False):
+        super().__init__()
+        self.config, self._share, self._disks = directory / "config", directory / "share", directory / name
+        self._share.mkdir(exist_ok=True)
+        self.is_lean = is_lean
+        self._hosts = {}
+
+    def __getitem__(self, number):
+        return self._hosts[number]
+
+    def boot(self, *numbers):
+        """A host that ran before keeps its disk, without the temporary files."""
+        for number in numbers:
+            disk = self._disks / str(number)
+            shutil.rmtree(disk / "var/tmp", ignore_errors=True)
+            host = self.enter_context(Machine(disk, f"10.0.0.{number}", f"host{number}"))
+            (host.var / "boot_id").write_text(f"{uuid.uuid4()}\n")
+            host.run(
+                "mount --bind /var/boot_id /proc/sys/kernel/random/boot_id\n"
+                f"mkdir -p /var/backups/etcray && mount --bind {self._share} /var/backups/etcray"
+            )
+            for other in self._hosts.values():
+                host.connect(other)
+            self._hosts[number] = host
+
+    def cut_power(self, number):
+        failures.expect("died")
+        self._hosts.pop(number).cut_power()
+
+    def create_configuration(self):
+        self[1].run(CREATE_SECRETS + "\ncd")
+        shutil.move(self[1].var / CONFIG, self.config)
+        (self.config / "ca.key").unlink()
+        (self.config / "env").write_text(ENV_FILE)
+        (self.config / "etcray.yaml").write_text(SETTINGS)
+
+    def copy_configuration(self):
+        for host in self._hosts.values():
+            shutil.copytree(self.config, host.var / CONFIG, dirs_exist_ok=True)
+            host.run(ENVIRONMENT)
+
+    def start(self, number, unit, until=""):
+        """Returns the service's terminal."""
+        service = service_of(unit)
+        command = service["ExecStart"].replace(AS_HEAD, AS_HEAD if number == 1 else AS_WORKER)
+        if self.is_lean:
+            command = command.replace(f"{sys.prefix}/bin/ray", f"{IN_REPOSITORY} tests.cluster.ray_command")
+        script = f"cd /\n. {service['EnvironmentFile']}\necho $$ >/var/tmp/{unit}.pid\nexec {command}"
+        return self[number].start(script, until=until)
+
+    def stop(self, number, unit):
+        """As `systemctl stop`."""
+        signal = service_of(unit).get("KillSignal", "SIGTERM")
+        self[number].run(
+            f"main=$(cat /var/tmp/{unit}.pid); kill -s {signal} $main; tail --pid $main -s 0.1 -f /dev/null"
+        )
+
+    def start_services(self, launcher=1):
+        """Returns the terminal of `etcray up`."""
+        self.start(1, "ray", RAY_STARTED)
+        for ray in [self.start(number, "ray") for number in (2, 3)]:
+            ray.wait_for(RAY_STARTED)
+        return self.start(launcher, "etcray", "is ready")
+
+    def status(self):
+        """The supervisor's status as a gateway has it, or None. This takes far less CPU than a
+        command that joins Ray."""
+        return self._get("cluster/status")["supervised"]
+
+    def _get(self, path):
+        return json.loads(
+            self[2].retry(f"curl -fsS --cacert /var/{CONFIG}/ca.pem https://10.0.0.2:2379/{path}")
+        )
+
+    def check_health(self, number):
+        """Run the page's check. Each attempt takes seconds of CPU, so wait for the conditions first."""
+
+        def has_no_warning():
+            time.sleep(POLL_SECONDS)
+            found = self._get("metrics/conditions/json")
+            return all(one["severity"] == "info" and not one.get("degrades") for one in found)
+
+        wait_for(has_no_warning, lambda: str(self._get("metrics/conditions/json")), SECONDS_MAX)
+        return self[number].retry(HEALTH_CHECK)
+
+    def members(self):
+        """By the number of their host."""
+        return {int(one["node"][-1]): one for one in wait_for(self.status, "a supervisor")["members"]}
+
+    def wait_until_healthy(self):
+        """Also until each host has a serving gateway, and the history has both copies."""
+
+        def is_healthy():
+            time.sleep(POLL_SECONDS)
+            if not (status := self.status()) or not status["healthy"]:
+                return False
+            copies = [one["is_usable"] for one in (status["history"], *status["history_standbys"])]
+            return copies == [True] * 2 and [one["phase"] for one in status["gateways"]] == ["serving"] * 3
+
+        wait_for(is_healthy, "a healthy cluster", SECONDS_MAX)
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not on PATH")
@@ -69,55 +162,55 @@ def test_systemd_accepts_the_units(tmp_path):
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(os.geteuid() != 0, reason="links between machines need root")
 def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_disks(tmp_path):
-    share, config = tmp_path / "share", tmp_path / "config"
-    share.mkdir()
-    with three_hosts(tmp_path / "old", share) as hosts:
-        head = hosts[0]
-        head.run(example("production.md", "openssl rand"))
-        shutil.move(head.var / CONFIG, config)
-        (config / "ca.key").unlink()
-        (config / "env").write_text(example("production.md", "RAY_USE_TLS"))
-        (config / "etcray.yaml").write_text(settings := example("production.md", "auto-restore:"))
-        printed = start_services(hosts, config).output
+    with Site(tmp_path, "old") as site:
+        site.boot(1, 2, 3)
+        site.create_configuration()
+        site.copy_configuration()
+        printed = site.start_services().output
         assert "created a new cluster" in printed
         assert "this Ray cluster" not in printed, "Ray has no token or no TLS"
-        (config / "etcray.yaml").write_text(f"{settings}must-exist: true\n")
+        with (site.config / "etcray.yaml").open("a") as settings:
+            settings.write("must-exist: true\n")
+        site.copy_configuration()
 
-        head.run("cd")
+        head, other = site[1], site[2]
         head.run(USERS, answers=["root's", "root's", "app's", "app's", "app's"])
-        head.retry(HEALTH_CHECK)
-        assert "transport direct" in head.run("etcray status")
-        assert [len(list(host.var.glob("lib/etcray/data/default/member*"))) for host in hosts] == [1, 1, 1]
+        assert "transport direct" in site.check_health(1)
+        assert [len(list(site[n].var.glob("lib/etcray/data/default/member*"))) for n in (1, 2, 3)] == [1] * 3
         assert "user name is empty" in head.run("! etcray get /app/greeting")
         assert "permission denied" in head.run('! etcray put /other 1 --user "app:app\'s"')
 
-        failures.expect("died")
-        head.close()
-        other = hosts[1]
-        other.run(ENVIRONMENT)
+        site.stop(1, "etcray")
+        site.cut_power(1)
         other.retry('etcray put /app/greeting again --user "app:app\'s"')
         printed = other.run("etcray status --require healthy || echo exit $?")
         assert "SupervisorDown" in printed
         assert printed.endswith("exit 4\n")
         other.retry("etcray backup --check /var/backups/etcray | grep 'revisions 1 to [3-9]'")
 
-    with three_hosts(tmp_path / "new", share) as hosts:
-        service = start_services(hosts, config)
+        site.is_lean = True  # the page's own `ray start` has run above
+        site.boot(1)
+        site.start(1, "ray", RAY_STARTED)
+        assert "taking over" in site.start(1, "etcray", "is ready").output
+        assert re.search(r"died at .*: supervisor .*: its Ray node has ended", site.check_health(2))
+
+    with Site(tmp_path, "new", is_lean=True) as site:
+        site.boot(1, 2, 3)
+        site.copy_configuration()
+        service = site.start_services()
+        head, other = site[1], site[2]
         assert "auto-restore: restored the newest backup" in service.output
-        other = hosts[1]
-        other.run(ENVIRONMENT)
-        other.retry(HEALTH_CHECK)
+        site.check_health(2)
         assert other.run('etcray get /app/greeting --user "app:app\'s"') == "/app/greeting\nagain\n"
         assert "user name is empty" in other.run("! etcray get /app/greeting")
 
-        head = hosts[0]
-        head.run(ENVIRONMENT)
         head.run("sleep 1; before=$(date '+%F %T.%3N'); sleep 1")
         head.run('etcray del /app/ --prefix --user "app:app\'s"')
-        service.interrupt()
+        head.run("etcray down")
+        service.wait()
         checked = head.run("etcray backup --check /var/backups/etcray").replace(",", "")
         head.run(f"last={max(map(int, re.findall(r'revisions? [0-9]+ to ([0-9]+)', checked)))}")
         assert "warning: the original cluster" not in head.run(example("production.md", "--take-over"))
-        assert "auto-restore: using the data" in start(head, UNITS["etcray"], "is ready").output
-        other.retry(HEALTH_CHECK)
+        assert "auto-restore: using the data" in site.start(1, "etcray", "is ready").output
+        site.check_health(2)
         assert other.run('etcray get /app/greeting --user "app:app\'s"') == "/app/greeting\nagain\n"
