@@ -144,6 +144,8 @@ class Cluster(Membership, Programs):
         self._launched = launched
         self._asked: Any = None
         """The pending status call, if the last `look` timed out."""
+        self._owes_changes = launched is not None and not launched.outcome.action.was_running
+        """The settings that this launch has changed are still to be reported."""
         self._is_held = True
         self._ending = threading.RLock()
 
@@ -466,6 +468,10 @@ class Cluster(Membership, Programs):
         waiting = Waiting(self.name, clock(), timeout)
         while True:
             status = self.look()
+            if status is not None and status.serving and self._owes_changes:
+                self._owes_changes = False
+                for line in status.launch_changes:
+                    tell(line)
             watch(status)
             if waiting.is_over(status, clock()):
                 assert status is not None, "no answer, and yet it serves"

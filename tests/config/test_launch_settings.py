@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from etcray.config.option_table import options_from
 from etcray.config.options import merged
-from etcray.config.settings import for_launch, settings_of, weakened, with_launch
+from etcray.config.settings import for_launch, settings_of, with_launch
+from etcray.config.weakening import weakened
 from etcray.errors import OptionsError
 from etcray.protocol.logged_settings import command_for, with_logged
 from etcray.protocol.spec import Transport

@@ -13,7 +13,7 @@ import msgspec
 from etcray.config import client_tls, compaction, transports
 from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_from, value_of
 from etcray.config.options import check_cluster_version, merged
-from etcray.config.weakening import weakened as weakened
+from etcray.config.weakening import weakened
 from etcray.errors import OptionsError
 from etcray.protocol.spec import BackupPlan, ClusterSpec, cluster_directory, stored_history
 from etcray.protocol.tuning import DEFAULT_TUNING
@@ -87,7 +87,7 @@ def for_launch(stored: ClusterSpec | None, spec: ClusterSpec, options: LaunchOpt
         spec,
         launch_id=secrets.token_hex(8),
         launch_options=encode_changes(options, spec),
-        launch_changes=() if stored is None else _announced(stored, spec),
+        launch_changes=() if stored is None else announced(stored, spec),
     )
 
 
@@ -104,11 +104,11 @@ def with_launch(logged: ClusterSpec, launched: ClusterSpec, *, is_complete: bool
         spec,
         authority=client_tls.authority_for(spec),
         launch_id=launched.launch_id,
-        launch_changes=_announced(logged, spec) if is_complete else launched.launch_changes,
+        launch_changes=announced(logged, spec) if is_complete else launched.launch_changes,
     )
 
 
-def _announced(before: ClusterSpec, now: ClusterSpec) -> tuple[str, ...]:
+def announced(before: ClusterSpec, now: ClusterSpec) -> tuple[str, ...]:
     warnings = (f"warning: because of --{name}, {loss}" for name, loss in weakened(before, now).items())
     return (*changes(before, now), *warnings)
 

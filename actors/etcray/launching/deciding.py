@@ -20,10 +20,11 @@ from msgspec.structs import replace
 from etcray.config.gateways import parse_listen
 from etcray.config.option_table import BLANK_SPEC, OPTIONS, RESTORING, UNSET, LaunchOptions, without
 from etcray.config.options import check_against_stored, merged, restore_source
-from etcray.config.settings import changes, settings_of
+from etcray.config.settings import announced, settings_of
+from etcray.config.weakening import weakened
 from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
 from etcray.launching.facts import Action, Decision, Facts, Refuse, Start, Wait
-from etcray.protocol.logged_settings import shown_in
+from etcray.protocol.logged_settings import is_complete, shown_in
 from etcray.protocol.spec import ClusterSpec, cluster_directory, stored_history
 from etcray.runtime import identity
 from etcray.runtime.identity import Reason
@@ -117,7 +118,7 @@ def _beside_running(facts: Facts) -> Start | Wait | None:
         note = f"warning: {runs}, and was launched elsewhere: using it. Only stop() stops it"
         return Start(Action.CONNECT, spec, options, runs, (note,))
     note = f"warning: taking over {spec.name!r}, which still runs" + f"; it keeps its {unmet}" * bool(unmet)
-    spec, changed = (wanted, tuple(changes(spec, wanted))) if applies else (spec, ())
+    spec, changed = (wanted, announced(spec, wanted)) if applies else (spec, ())
     return Start(Action.TAKE_OVER, spec, options, f"{runs} without its launcher", (note, *changed))
 
 
@@ -177,8 +178,9 @@ def _with_data(facts: Facts, stored: ClusterSpec) -> Start:
     for backups in filter(None, (facts.backups, facts.source)):
         notes += _compare(facts, stored, backups)
     action = Action.RECOVER if facts.is_recovery else Action.REOPEN
-    notes += changes(stored, spec)
-    return Start(action, spec, options, f"using the data in {facts.directory}", tuple(notes))
+    return Start(
+        action, spec, options, f"using the data in {facts.directory}", tuple(notes), announced(stored, spec)
+    )
 
 
 def _compare(facts: Facts, stored: ClusterSpec, backups: Overview) -> Iterator[str]:
@@ -218,13 +220,15 @@ def _compare(facts: Facts, stored: ClusterSpec, backups: Overview) -> Iterator[s
 
 def _without_data(facts: Facts) -> Start:
     options, backups = facts.options, facts.backups
+    if facts.source is not None and facts.source.problem:
+        raise DataDirectoryError(f"--from-backup: {facts.source.problem}")
     if options.has_past:
         return _restoring(facts, facts.source, "the options name what to restore")
     if options.auto_restore and backups is not None:
         if backups.problem:
             raise DataDirectoryError(
                 f"no node has the data of {options.name!r}, and --auto-restore cannot tell whether it has "
-                f"backups: {backups.problem}"
+                f"backups: {backups.problem}{'' if backups.exists else ', or create it for a first start'}"
             )
         if backups.newest is not None and (other := backups.newest.cluster) != options.name:
             raise OptionsError(
@@ -251,14 +255,11 @@ def _restoring(facts: Facts, source: Overview | None, reason: str) -> Start:
         history = replace(stored_history(new), redact=redact, audit_bytes=stored_history(old).audit_bytes)
         new = replace(new, client_tls=old.client_tls, client_auth=old.client_auth, history=history)
     spec = merged(new, facts.options, facts.directory)
-    usual, now = settings_of(facts.new), settings_of(spec)
-    notes = [
-        f"--{name} is {value}, as in the original cluster"
-        if now.get(name) == value
-        else f"--{name} is now {now.get(name) or 'not set'}; in the original cluster it was {value}"
-        for name, value in settings_of(new).items()
-        if value not in (usual.get(name, OPTIONS[name].default), "", "false")
-    ]
+    notes = [f"warning: because of --{name}, {loss}" for name, loss in weakened(new, spec).items()]
+    if newest is not None and not (newest.settings and is_complete(newest.settings)):
+        notes += ["this backup does not record TLS or audit settings: only those in the options apply"]
+    elif new.client_tls is not None and spec.client_tls is not None:
+        notes += ["clients connect with TLS, as in the original cluster"]
     return Start(Action.RESTORE, spec, facts.options, reason, tuple(notes))
 
 

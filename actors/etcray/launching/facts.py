@@ -110,7 +110,8 @@ class Start(NamedTuple):
     """The options that apply to this start."""
     reason: str
     notes: tuple[str, ...] = ()
-    """Warnings, and the settings that change."""
+    changes: tuple[str, ...] = ()
+    """The stored settings that change, as far as the disks tell. A launch reports those of the Raft log."""
 
 
 class Wait(NamedTuple):

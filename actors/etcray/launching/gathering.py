@@ -17,13 +17,14 @@ from typing import Final
 from etcray.config.option_table import NODES_DEFAULT, LaunchOptions
 from etcray.config.options import merged, restore_source
 from etcray.config.restore_options import DRILLS, BackupMoment
+from etcray.errors import OptionsError
 from etcray.launching import deciding
 from etcray.launching.facts import Decision, Disks, Facts, Neighbour, Running, Wait
 from etcray.launching.finding import find_supervisor
 from etcray.protocol.spec import ClusterSpec, compose_members, decode_spec, derive_cluster_id
 from etcray.runtime import identity, inventory, ray_connection, ray_runtime, run_file, state_file
 from etcray.runtime.inventory import HERE, Nodes
-from etcray.support.job_paths import location_to_read, persistent_location
+from etcray.support.job_paths import is_object_url, location_to_read, persistent_location, to_read
 from etcray.support.quantities import OFF
 from etcray.support.tick_clock import wall_ms
 from etcray_storage import versions
@@ -176,12 +177,24 @@ def with_backups(facts: Facts) -> Facts:
         given, moment, cluster_id = options.backups.directory, restore_source(options), ""
         location = persistent_location(given) if given and given != OFF else ""
         source = location_to_read(moment.directory) if isinstance(moment, BackupMoment) else ""
+        if (path := source or os.fspath(options.from_snapshot or "")) and not is_object_url(path):
+            _check_kind(to_read(path), is_backup=bool(source))
     if not location and not source:
         return facts
     from etcray_storage.backup.overview import overview_of
 
     backups, read = (overview_of(one, cluster_id) if one else None for one in (location, source))
     return facts._replace(backups=backups, source=read, now_ms=wall_ms())
+
+
+def _check_kind(path: Path, *, is_backup: bool) -> None:
+    """Raises OptionsError if the path belongs to the other option, or is an etcd's data directory."""
+    if is_backup and path.is_file():
+        raise OptionsError(f"--from-backup takes a directory; for the file {path} use --from-snapshot")
+    if not is_backup and (path / state_file.ETCDS).is_file():
+        raise OptionsError(f"--from-snapshot takes a file: {path / state_file.ETCDS}")
+    if not is_backup and any(path.glob("backup-*.json")):
+        raise OptionsError(f"--from-snapshot takes a file; for the backups in {path} use --from-backup")
 
 
 def with_recency(facts: Facts, nodes: Nodes) -> Facts:

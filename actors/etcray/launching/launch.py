@@ -7,7 +7,6 @@ fails, the earlier ones are undone. The last step creates the supervisor, which 
 from __future__ import annotations
 
 import os
-import secrets
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -35,7 +34,7 @@ from etcray.config.options import (
     restore_options,
     restore_source,
 )
-from etcray.config.settings import changes, encode_changes
+from etcray.config.settings import changes, for_launch
 from etcray.errors import NotReadyError, OptionsError, RayError
 from etcray.launching import auto_restore, deciding, environments, gathering, restoring
 from etcray.launching.awaiting_nodes import awaited_nodes
@@ -364,14 +363,13 @@ def _placed(facts: Facts, start: Start, session: RaySession | None, report: Repo
     spec = transports.kept_private(spec, options.transport, session, report)
     # Gateways that have outlived their supervisor hold their ports, and are taken over.
     are_running = bool(nodes and ray_runtime.actor_names(gateway_actor_name(spec.name, "")))
-    return msgspec.structs.replace(
+    spec = msgspec.structs.replace(
         _with_gateways(spec, nodes, options.placed_gateways, are_running=are_running),
         authority=client_tls.authority_for(spec),
         founders=spec.first_members,
         version=spec.version + 1,
-        launch_id=secrets.token_hex(8),
-        launch_options=encode_changes(options, spec),
     )
+    return for_launch(facts.disks.stored, spec, options)
 
 
 def arrange(facts: Facts, machines: inventory.Nodes) -> None:

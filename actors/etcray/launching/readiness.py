@@ -13,7 +13,7 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
-from etcray.errors import NotReadyError
+from etcray.errors import NotReadyError, OptionsError
 from etcray.protocol.history import SKIPPED
 from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
 from etcray.supervisor.supervision import Phase
@@ -53,8 +53,11 @@ class Waiting:
 
     def is_over(self, status: ClusterStatus | None, now: float) -> bool:
         """True once the cluster serves. `status` is None if the supervisor did not answer. Raises
-        NotReadyError, saying what is missing, if the start cannot succeed or has timed out."""
+        NotReadyError, saying what is missing, if the start cannot succeed or has timed out, and
+        OptionsError if its options do not fit the settings in the Raft log."""
         if status is not None:
+            if status.launch_refusal:
+                raise OptionsError(status.launch_refusal)
             if status.serving:
                 self._serving_since = min(self._serving_since, now)
                 is_late = self._limit is not None and now >= self._began + self._limit

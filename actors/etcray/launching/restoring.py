@@ -110,8 +110,6 @@ def restore(
     assert source is not None, "nothing to restore"
     first, reported_at = new.members[0], time.monotonic()
     location = os.fspath(source.directory if isinstance(source, BackupMoment) else source)
-    if not is_object_url(location):
-        _check_kind(to_read(location), is_backup=isinstance(source, BackupMoment))
     file = urls.shown(location)
     report(f"reading {file}")
 
@@ -140,16 +138,6 @@ def restore(
     for note in notes:
         report(note)
     return new
-
-
-def _check_kind(path: Path, *, is_backup: bool) -> None:
-    """Raises OptionsError if the path belongs to the other option, or is an etcd's data directory."""
-    if is_backup and path.is_file():
-        raise OptionsError(f"--from-backup takes a directory; for the file {path} use --from-snapshot")
-    if not is_backup and (path / state_file.ETCDS).is_file():
-        raise OptionsError(f"--from-snapshot takes a file: {path / state_file.ETCDS}")
-    if not is_backup and any(path.glob("backup-*.json")):
-        raise OptionsError(f"--from-snapshot takes a file; for the backups in {path} use --from-backup")
 
 
 def _fill_from_snapshot(

@@ -45,7 +45,7 @@ def overview_of(location: str, cluster_id: str = "") -> Overview:
     """`cluster_id` is that of the stored cluster that is about to start, if there is one."""
     found = Overview(urls.shown(location))
     if not urls.scheme_of(location) and not Path(location).exists():
-        problem = f"{location} does not exist. Mount it, or create it if this is the first start"
+        problem = f"{location} does not exist. Mount it"
         return found._replace(problem=problem, exists=False)
     try:
         with tempfile.TemporaryDirectory(prefix="etcray-backups-") as staging:
@@ -56,7 +56,7 @@ def overview_of(location: str, cluster_id: str = "") -> Overview:
             ):
                 raise DataDirectoryError(
                     f"{found.name} has parts of a backup, but no manifest. Add the manifests, or use another "
-                    "--backup-dir"
+                    "location"
                 )
             found = found._replace(
                 has_manifests=current.has_manifests,

@@ -119,6 +119,6 @@ def test_a_restore_says_whether_scheduled_backups_will_work(store, tmp_path: Pat
     told: list[str] = []
     for name in ("other", "jobs"):
         options = options_in(tmp_path, name=name, auto_restore=False, from_backup=str(tmp_path / "b"))
-        told += after_silence(gathering.of_options(options, tmp_path)).notes
+        told += after_silence(gathering.of_options(options, tmp_path)).notes[-1:]
     assert told[0].startswith("warning: scheduled backups will fail")
     assert told[1].startswith("this cluster takes over the backups")

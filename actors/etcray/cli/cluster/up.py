@@ -203,7 +203,7 @@ def dry_run(options: LaunchOptions, as_json: bool) -> None:
     notes: tuple[str, ...] = ()
     settings: dict[str, str] = {}
     if isinstance(decision, Start):
-        action, reason, notes = decision.action.value, decision.reason, decision.notes
+        action, reason, notes = decision.action.value, decision.reason, decision.notes + decision.changes
         settings = settings_of(decision.spec)
     elif isinstance(decision, Wait):
         action, reason = "wait", decision.reason
