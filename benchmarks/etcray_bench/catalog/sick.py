@@ -11,6 +11,8 @@ from threading import Event as Flag
 from time import perf_counter
 from typing import Final
 
+from etcray.health import kinds
+from etcray.protocol.conditions import is_healthy
 from etcray_bench import failures
 from etcray_bench.catalog import sick_faults
 from etcray_bench.catalog.sick_rows import ALL, FAULTS, WHO, is_row, why_not
@@ -27,7 +29,10 @@ from etcray_bench.systems.system import HEAL_SECONDS_MAX, System
 
 LEASES_PER_ENDPOINT: Final = 3
 LOOK_SECONDS: Final = 0.5
-EFFECT_SECONDS_MAX: Final = 30.0
+EFFECT_SECONDS_MAX: Final = 10.0
+LATE_STATUS: Final = (("history", "hung-writes"), ("history", "stuck-thread"), ("supervisor", "stuck-thread"))
+LATE_STATUS_SECONDS_MAX: Final = 35.0
+"""The status waits 10 to 30 s before it reports these faults, so they are kept until it does."""
 STATUS: Final = "status"
 """The name of an event whose detail is a condition that the status began to show."""
 
@@ -75,9 +80,8 @@ class Matrix(Experiment):
 
     def measure(self, system: System, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         who, fault, started_at = str(point["who"]), str(point["fault"]), now()
-        if fault == "hung-reads":
-            sick_faults.prepare_reads(system, who)
-        _await(lambda: system.is_whole() and not system.conditions(), "the cluster is not healthy")
+        sick_faults.prepare(system, who, fault)
+        _await(lambda: system.is_whole() and is_healthy(system.conditions()), "the cluster is not healthy")
         load = Load(endpoints=system.endpoints)
         with system.client() as client:
             leases = {
@@ -102,6 +106,11 @@ class Matrix(Experiment):
             }
             figures["lost_leases"] = sum(lease not in alive for one in sickness.well for lease in leases[one])
             figures["elections"] = client.status().raft_term - term
+        # For a minute, etcray is more patient after an election or a stall, and avoids a relay that failed.
+        has_stalled = any(event.detail == kinds.MEMBER_STALLED.name for event in events)
+        system.is_spent = system.name == ETCRAY and bool(
+            figures["elections"] or has_stalled or who == "relay"
+        )
         return Sample(
             system=system.name,
             started_at=started_at,
@@ -124,11 +133,14 @@ def _suffer(
         sick_faults.provoke(system, who, fault)
         _await(has_effect, "the fault has had no effect", EFFECT_SECONDS_MAX)
         end = perf_counter() + seconds
-        while (left := end - perf_counter()) > 0:
+        last = end + (LATE_STATUS_SECONDS_MAX if (who, fault) in LATE_STATUS else 0.0)
+        while (left := (end if shown else last) - perf_counter()) > 0:
             time.sleep(min(left, LOOK_SECONDS))
-            for name, subject, message in system.conditions():
-                is_of_other = subject and not any(one in f"{subject} {message}" for one in names)
-                shown.setdefault(f"{name} of another" if is_of_other else name, perf_counter() - begun)
+            for one in system.conditions():
+                is_named = any(name in f"{one.subject} {one.message}" for name in names)
+                if one.needs_person or (one.subject and is_named):
+                    text = f"{one.name} of another" if one.subject and not is_named else one.name
+                    shown.setdefault(text, perf_counter() - begun)
     return [
         Event(at_seconds=0.0, name=fault, detail=names[0]),
         *(Event(at_seconds=at, name=STATUS, detail=name) for name, at in shown.items()),

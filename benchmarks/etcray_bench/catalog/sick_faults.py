@@ -17,7 +17,8 @@ from etcray_bench.errors import LaboratoryError
 from etcray_bench.injection import faults
 from etcray_bench.injection.interceptor import Rule
 from etcray_bench.systems import throttling
-from etcray_bench.systems.system import Actor, System
+from etcray_bench.systems.system import HEAL_SECONDS_MAX, Actor, System
+from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX
 
 DISKS: Final = {
     "hung-writes": faults.HUNG_WRITES,
@@ -126,13 +127,19 @@ def _busiest(groups: dict[int, list[int]]) -> int:
     return key
 
 
-def prepare_reads(system: System, who: str) -> None:
-    """Store values that no cache has, for `provoke`."""
+def prepare(system: System, who: str, fault: str) -> None:
+    """Store what `provoke` needs: a revision to compact, and values that are only in files."""
     with system.client() as client:
-        for number in range(COLD_VALUES):
-            client.put(f"cold/{number}", os.urandom(COLD_VALUE_BYTES))
+        client.put("prepared", b"")
+        if fault != "hung-reads":
+            return
+        count = HISTORY_TAIL_BYTES_MAX // COLD_VALUE_BYTES if who == "history" else COLD_VALUES
+        for number in range(count):
+            client.put(f"cold/{number % COLD_VALUES}", os.urandom(COLD_VALUE_BYTES))
         if who == "history":
-            client.sql("SELECT 1")  # starts a query worker
+            for _ in range(2):  # the history seals its full tail when the next revision arrives
+                client.put("prepared", b"")
+                client.sql("SELECT 1", timeout=HEAL_SECONDS_MAX)
         else:
             client._call(DEFRAGMENT)
 
@@ -145,5 +152,7 @@ def provoke(system: System, who: str, fault: str) -> None:
         elif fault == "hung-reads":  # every member reads the values that a writing transaction compares
             compares = [Value(f"cold/{number}") > b"\0" for number in range(COLD_VALUES)]
             client.txn().compare(*compares).then(Put("cold/read", b"")).commit()
+        elif fault in DISKS and who == "history" and (prepared := client.get("prepared")):
+            client.compact(prepared.mod_revision)  # the history syncs its tail only then
         elif fault == "stuck-thread" and who in MEMBERS:  # small entries bypass the applier's thread
             client.put("large", bytes(CACHE_BYTES // 2))

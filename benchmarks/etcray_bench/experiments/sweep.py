@@ -90,6 +90,7 @@ def measure_once(
     started_at, load, spec = now(), load_average(), experiment.spec(point)
     samples: tuple[Sample, ...] = ()
     problem = ""
+    is_spent = spec.is_restored  # the next repetition starts from the restored data again
     try:
         if experiment.measures_alone:
             samples = (experiment.measure_alone(point, settings, report),)
@@ -100,13 +101,14 @@ def measure_once(
             with using(system.access):
                 samples = (experiment.measure(system, point, settings, report),)
             system.collect_failures()
+            is_spent |= system.is_spent
         clusters.watch.check()
         conditions = {**_conditions_of(experiment, point, settings), **samples[0].conditions}
         samples = (replace(samples[0], conditions=conditions),)
     except Exception as error:
         samples = ()
         problem = str(error) if type(error) is LaboratoryError else f"{type(error).__name__}: {error}"
-    if problem or spec.is_restored:  # the next repetition starts from the restored data again
+    if problem or is_spent:
         clusters.discard(spec)
     return Point(
         variables=point,

@@ -36,24 +36,27 @@ def table(run: Run) -> Table:
     for who, fault, more in product(WHO, FAULTS, dict.fromkeys(key[-1] for key in points)):
         if is_row(who, fault) and who in values_of(run, "who") and fault in values_of(run, "fault"):
             reason = why_not(ETCRAY, who, fault)
-            status = (
-                f"{NOT_APPLICABLE}: {reason}" if reason else _status(points.get((ETCRAY, who, fault, more)))
-            )
-            row = [who, fault + more, status]
+            named = _status(points.get((ETCRAY, who, fault, more)))
+            row = [who, fault + more, *((f"{NOT_APPLICABLE}: {reason}", "") if reason else named)]
             for system in systems:
                 absent = NOT_APPLICABLE if why_not(system, who, fault) else ""
                 row += _cells(points.get((system, who, fault, more)), absent)
             rows.append(row)
     figures = [f"etcd: {column}" if system == ETCD else column for system in systems for column in COLUMNS]
     title = "Longest pauses in seconds (median of the rounds); lost leases and elections (worst round)"
-    return Table(title, ["who", "fault", "status names", *figures], rows, 3).without_empty_columns()
+    return Table(title, ["who", "fault", "status names", "after", *figures], rows, 3).without_empty_columns()
 
 
-def _status(point: Point | None) -> str:
+def _status(point: Point | None) -> tuple[str, str]:
+    """The conditions of all rounds, and the seconds until the first one in the slowest round."""
     if point is None or point.error:
-        return ""
-    names = {event.detail for sample in point.samples for event in sample.events if event.name == STATUS}
-    return ", ".join(sorted(names)) or "nothing"
+        return "", ""
+    rounds = [[event for event in sample.events if event.name == STATUS] for sample in point.samples]
+    names = {event.detail for events in rounds for event in events}
+    if not all(rounds):
+        return ", ".join([*sorted(names), "nothing"]), ""
+    seconds = max(min(event.at_seconds for event in events) for events in rounds)
+    return ", ".join(sorted(names)), f"{seconds:.0f}"
 
 
 def _cells(point: Point | None, absent: str) -> list[str]:

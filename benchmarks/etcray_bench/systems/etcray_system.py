@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from etcray.protocol.conditions import Condition, Severity
 from etcray_bench import failures
 from etcray_bench.injection.interceptor import command_prefix
 from etcray_bench.load import Load, LoadError, Part, Progress
@@ -117,9 +118,10 @@ class EtcraySystem(System):
     def threads(self) -> list[tuple[int, int, str]]:
         return [tuple(one) for one in self.ask("threads")["threads"]]
 
-    def conditions(self) -> list[tuple[str, str, str]]:
-        found = self.ask("conditions")["conditions"]
-        return [("no answer", "", "")] if found is None else [tuple(one) for one in found]
+    def conditions(self) -> list[Condition]:
+        if (found := self.ask("conditions")["conditions"]) is None:
+            return [Condition(name="no answer", severity=Severity.WARNING, message="")]
+        return msgspec.convert(found, list[Condition])
 
     def places(self) -> str:
         if not self._address:

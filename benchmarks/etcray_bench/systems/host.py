@@ -76,10 +76,9 @@ class Host:
         return {"status": msgspec.to_builtins(self._cluster.status()), "ray": own_ray_processes()}
 
     def do_conditions(self) -> dict[str, Any]:
-        """The conditions that need attention; None if the supervisor does not answer in time."""
+        """They are None if the supervisor does not answer in time."""
         status = self._cluster.look(LOOK_SECONDS_MAX)
-        found = status and [(c.name, c.subject, c.message) for c in status.conditions if c.needs_person]
-        return {"conditions": found}
+        return {"conditions": status and msgspec.to_builtins(status.conditions)}
 
     def do_threads(self) -> dict[str, Any]:
         return {"threads": actors.threads_of(self._cluster.name)}

@@ -11,6 +11,7 @@ from signal import Signals
 from typing import Any, Final, NamedTuple, Self
 
 from etcray.client import Client, EtcrayError
+from etcray.protocol.conditions import Condition
 from etcray.support.processes import descendants
 from etcray_bench.load import Load, Part, prepare
 from etcray_bench.load.access import from_environment
@@ -62,6 +63,8 @@ class System(ABC):
         """The TLS arguments that a `Client` needs."""
         self.warnings: Sequence[str] = ()
         """Warnings from the cluster's start."""
+        self.is_spent = False
+        """A repetition sets this if its effects would change the next one, which then gets a new cluster."""
         self._roles: dict[str, list[Process]] = {}
         """The processes by role, as of the last `refresh_roles`."""
 
@@ -124,8 +127,8 @@ class System(ABC):
         """See `actors.threads_of`."""
         raise SystemFailedError(f"the threads of {self.name} have no names")
 
-    def conditions(self) -> list[tuple[str, str, str]]:
-        """The name, subject and message of each warning and critical condition in etcray's status."""
+    def conditions(self) -> list[Condition]:
+        """The conditions in etcray's status."""
         return []
 
     def places(self) -> str:
