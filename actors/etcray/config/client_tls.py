@@ -25,6 +25,7 @@ from etcray.protocol.spec import Authority, ClientTls, ClusterSpec, GatewayPlan,
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import authority
 from etcray.support.quantities import OFF, with_fields
+from etcray.support.spellings import as_text, split_items
 from etcray.support.tls_files import TlsFileError
 
 MADE: Final = (".tls/cert.pem", ".tls/key.pem")
@@ -116,10 +117,7 @@ def _absolute(path: str | None) -> str | None:
 
 
 def _listed(said: str | Sequence[str] | None) -> tuple[str, ...] | None:
-    if not said:
-        return None
-    listed = said.split(",") if isinstance(said, str) else said
-    return tuple(one.strip() for one in listed if one.strip() and one != OFF)
+    return tuple(item for item in split_items(as_text(said, ",")) if item not in ("", OFF)) if said else None
 
 
 def check_listen(listen: str | None, tls: ClientTls | None) -> None:

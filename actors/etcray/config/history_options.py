@@ -35,16 +35,15 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
     for name, limit in limits.items():
         if isinstance(limit, int) and limit <= 0:
             raise OptionsError(f"--{name} must be above 0, or {OFF} to keep everything")
-        if limit is not None and not has_history:
+    redacted = PREFIXES.merge((), OPTIONS["history-redact"].read(options.history_redact))
+    others = {"history-replicas": options.history_replicas, "history-redact": redacted or None}
+    for name, value in (*limits.items(), *others.items()):
+        if value is not None and not has_history:
             raise OptionsError(f"--{name} cannot be used with --no-history")
-    if options.history_replicas is not None and not has_history:
-        raise OptionsError("--history-replicas cannot be used with --no-history")
     if isinstance(options.audit, int) and options.audit < AUDIT_BYTES_MIN:
         raise OptionsError(f"--audit must be at least {show_bytes(AUDIT_BYTES_MIN)}, or {OFF}")
     if isinstance(options.audit, int) and not has_history:
         raise OptionsError("--audit cannot be used with --no-history: the history stores the audit log")
-    if PREFIXES.merge((), OPTIONS["history-redact"].read(options.history_redact)) and not has_history:
-        raise OptionsError("--history-redact cannot be used with --no-history")
     every_seconds = options.backups.every_seconds
     if every_seconds is not None and every_seconds < EVERY_SECONDS_MIN:
         raise OptionsError(f"--backup-every must be at least {EVERY_SECONDS_MIN}s, not {every_seconds}s")

@@ -138,7 +138,7 @@ class ClientAuthOptions:
         setting="client_auth.bcrypt_cost",
     )
     cors: str | None = _etcds(
-        types.nonempty_text("ORIGIN,..."),
+        text("ORIGIN,...", off=OFF, merge=types.unless_empty),
         "Origins allowed by CORS. private: this machine and private networks. *: all.",
         setting="client_auth.cors",
     )
@@ -224,7 +224,7 @@ class LaunchOptions:
         setting="placement.leader_on",
     )
     zone_label: str | None = option(
-        types.nonempty_text("KEY"),
+        text("KEY", off=OFF, merge=types.unless_empty),
         "The Ray node label that names a node's zone. Members are spread over zones first.",
         setting="placement.zone_label",
     )

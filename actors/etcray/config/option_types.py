@@ -101,6 +101,9 @@ def _signed(parse: Callable[[str], int]) -> Callable[[str], int]:
     return lambda text: -parse(text.strip()[1:]) if re.fullmatch(r"-\d+", text.strip()) else parse(text)
 
 
+_integer: Final = _signed(parse_count)
+
+
 def _time_in(unit: str, per_second: int) -> Type:
     """A whole number of this unit, as in etcd, or a duration."""
 
@@ -190,7 +193,7 @@ def _auth_token(stored: str, setting: str) -> str:
     return ",".join(parts) or stored
 
 
-def _unless_empty(stored: str, given: str) -> str:
+def unless_empty(stored: str, given: str) -> str:
     return given or stored
 
 
@@ -213,17 +216,12 @@ def text(metavar: str, reset: str = "", **more: Any) -> Type:
     return Type(metavar, parse, reset=reset, separator="," * is_list, is_free_text=True, **more)
 
 
-def nonempty_text(metavar: str) -> Type:
-    """A string type for which an empty string keeps the stored value."""
-    return text(metavar, off=OFF, merge=_unless_empty)
-
-
 def integer(metavar: str = "N", reset: str = "") -> Type:
-    return Type(metavar, _signed(parse_count), python=(int,), reset=reset)
+    return Type(metavar, _integer, python=(int,), reset=reset)
 
 
 SWITCH: Final = Type(None, _boolean, lambda value: str(value).lower(), (bool,))
-PATH: Final = Type("FILE", _absolute, reset=OFF, merge=_unless_empty)
+PATH: Final = Type("FILE", _absolute, reset=OFF, merge=unless_empty)
 SECONDS: Final = Type("DURATION", parse_duration, show_duration)
 """A Go duration, or a number of seconds."""
 SECONDS_OR_NEVER: Final = Type("DURATION", parse_duration, show_duration, off="0")
