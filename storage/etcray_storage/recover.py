@@ -55,7 +55,7 @@ from etcray_storage.machine.control import PART as CONTROL
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.mvcc.tables.tables import Tables
-from etcray_storage.recency import Recency, count_auth_changes
+from etcray_storage.recency import Recency, count_auth_changes, last_removal_in
 from etcray_storage.types import NOBODY, ClusterId, Entry, EntryKind, HardState, Index, MemberId, Term
 
 
@@ -86,7 +86,7 @@ class Survivor(NamedTuple):
 
     @property
     def recency(self) -> Recency:
-        return Recency(self.revision, self.auth_changes, self.control.version)
+        return Recency(self.revision, self.auth_changes, self.control.version, last_removal_in(self.control))
 
     @property
     def reach(self) -> tuple[int, int, int]:
@@ -164,9 +164,11 @@ def stored_recency(path: Path) -> Recency:
     newest = sorted(path.glob("tables/mvcc-*.duckdb"))[-1:]
     items, auth = [StateItem(*row) for file in newest for row in peek(file, query)], Auth()
     auth.restore([item for item in items if item.part == AUTH])
-    versions = [decode_control(item.value).version for item in items if item.part == CONTROL and item.value]
+    control = next(
+        (decode_control(one.value) for one in items if one.part == CONTROL and one.value), Control()
+    )
     changes = count_auth_changes(auth.revision, auth.is_enabled)
-    return Recency(stored_revision(path), changes, max(versions, default=0))
+    return Recency(stored_revision(path), changes, control.version, last_removal_in(control))
 
 
 def recency_in(

@@ -57,9 +57,10 @@ NEWEST = Backup(
     time_ms=NOW_MS - 86_400_000,
     **dict.fromkeys(("parts", "gaps", "compactions", "leases"), ()),
     erasures=(Erasure(id=1, kind="redact", key=b"/secret/", is_prefix=True, before=NO_LIMIT, revision=1),),
+    last_removal=9,
     settings=decode_change(command_for(ORIGINAL, 0)).settings,
 )
-CURRENT = Recency(9, 9, 9)
+CURRENT = Recency(9, 9, 9, 9)
 RECORD = RunRecord(name="jobs", data_directory=str(HOME), process_id=1, process_started=1.0, is_command=False)
 
 

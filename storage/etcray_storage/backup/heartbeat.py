@@ -27,6 +27,8 @@ class Heartbeat(msgspec.Struct, frozen=True):
     time_ms: int
     is_last: bool = False
     """The cluster has stopped cleanly."""
+    format: int = 1
+    """Later formats may only add fields, because every release must see that a cluster runs."""
 
 
 def read_heartbeat(directory: Directory) -> Heartbeat | None:

@@ -79,13 +79,14 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     """If not empty, the content of the last of `parts`, which then has no file. No other backup shares it."""
     settings: builtins.bytes = b""
     """`Control.settings`, of which a restore keeps those that protect the data. Releases that do not know
-    this field, or the next two, ignore them."""
+    this field, or the next three, ignore them."""
     settings_version: int = 0
     control_version: int = 0
+    last_removal: int = 0
 
     @property
     def recency(self) -> Recency:
-        return Recency(self.revision, self.users.changes, self.control_version)
+        return Recency(self.revision, self.users.changes, self.control_version, self.last_removal)
 
     @property
     def lineage(self) -> Lineage:

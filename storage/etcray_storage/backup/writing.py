@@ -32,7 +32,7 @@ from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.merge import in_groups_by_key
 from etcray_storage.history.parts import write_part
 from etcray_storage.history.store import Snapshot
-from etcray_storage.recency import Recency
+from etcray_storage.recency import Recency, last_removal_in
 
 INLINE_BYTES_MAX: Final = 64 * 1024
 """The largest part that a manifest contains. Each continuous backup uploads it again, and reads it back."""
@@ -69,7 +69,12 @@ class Content(NamedTuple):
 
     @property
     def recency(self) -> Recency:
-        return Recency(max(1, self.snapshot.position), self.users.changes, self.control.version)
+        return Recency(
+            max(1, self.snapshot.position),
+            self.users.changes,
+            self.control.version,
+            last_removal_in(self.control),
+        )
 
     def is_in(self, backup: Backup) -> bool:
         """Whether nothing has changed since that backup."""
@@ -133,6 +138,7 @@ def add_backup(
             settings=content.control.settings,
             settings_version=content.control.settings_version,
             control_version=content.control.version,
+            last_removal=last_removal_in(content.control),
         )
         if not is_continuous:  # it may be the only one that is kept, so it gets a listing of its own
             directory.refresh()

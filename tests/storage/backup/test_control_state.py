@@ -18,6 +18,8 @@ from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import BackupPlan, HistorySpec, stored_history
 from etcray.runtime import state_file
 from etcray_storage import control, recover, versions
+from etcray_storage.backup.directories import Directory
+from etcray_storage.backup.heartbeat import Heartbeat, read_heartbeat
 from etcray_storage.backup.overview import overview_of
 from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind
 from tests.history.local_history import rows_from, serving_history
@@ -26,6 +28,7 @@ from tests.member.local_cluster import LocalCluster
 from tests.storage.backup.test_auto_restore import options_in
 from tests.storage.backup.test_restoring import PLAIN, restore
 from tests.storage.bbolt.test_backups import fetch
+from tests.storage.bbolt.test_restore import write
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -77,8 +80,18 @@ def test_a_disk_that_lacks_only_control_state_is_refused(recorded: Path) -> None
         overview_of(str(recorded / "b")).newest.recency
     )
     assert start("new") is Action.REOPEN
-    with pytest.raises(OptionsError, match="it lacks changes of settings, redactions or erasures"):
+    with pytest.raises(OptionsError, match="it lacks changes of settings, and redactions or erasures"):
         start("old")
+
+
+def test_one_that_started_unchecked_cannot_outrun_the_backups(recorded: Path, tmp_path: Path) -> None:
+    directory = shutil.copytree(recorded / "old", tmp_path / "test")
+    spec = state_file.load(directory, "test")
+    with LocalCluster(directory, spec=spec) as cluster:
+        for _ in range(overview_of(str(recorded / "b")).newest.control_version):
+            spec = cluster.store_settings(spec)  # as each start does
+        with serving_history(cluster, directory / "history") as service:
+            assert "older copy of its data" in service.backup(str(recorded / "b")).problem
 
 
 def test_a_recovery_takes_them_from_the_backups(recorded: Path, tmp_path: Path) -> None:
@@ -117,3 +130,11 @@ def test_an_idle_cluster_is_not_superseded_until_it_has_stopped(tmp_path: Path, 
         service.finish_backups()
         wait_for(lambda: overview_of(plan.directory).has_stopped, "the last heartbeat")
     assert (decide(), len(waits)) == (Action.RESTORE, 1)
+
+
+def test_the_first_formats_of_the_heartbeat_and_of_a_snapshots_removals_are_read(tmp_path: Path) -> None:
+    shutil.copy(Path(__file__).with_name("heartbeat_format_1.json"), tmp_path / "etcray-heartbeat.json")
+    assert read_heartbeat(Directory(tmp_path)) == Heartbeat("cafe", "host", 5_000, is_last=True)
+    removals = [(b"removals-1", Path(__file__).with_name("removals_format_1.msgpack").read_bytes())]
+    file = write(tmp_path / "db", {b"key": [], b"meta": [], b"etcray": removals})
+    assert stored_history(restore(str(file), tmp_path / "here", PLAIN)[0]).redact == ("/secret",)
