@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcray.gateway.dispatch.batch_policy import FURTHER_COMMANDS_MIN
+from etcray.gateway.dispatch.proposals import OVERLOAD_SECONDS_MAX
 from etcray.gateway.dispatch.routing import REQUEST_SECONDS, RESEND_SECONDS, SILENCE_SECONDS, BatchType
+from etcray.protocol.member import call_of_batch
 from etcray.protocol.tuning import BATCH_BYTES_MAX, BATCHES_IN_FLIGHT_MAX
 from etcray_storage import commands, limits
 from etcray_storage.commands import CommandKind
@@ -68,6 +71,23 @@ def test_at_most_so_many_batches_are_in_flight() -> None:
             sim.put(f"{wave}/{number}")
         sim.advance()
     assert len(sim.sends) == BATCHES_IN_FLIGHT_MAX
+
+
+@pytest.mark.parametrize(("is_applying", "extra"), [(False, 0), (True, OVERLOAD_SECONDS_MAX)])
+def test_a_write_waits_longer_while_the_leader_applies_those_ahead_of_it(is_applying, extra) -> None:
+    sim = opened()
+    sim.put("a")
+    sim.advance()
+    (send,) = sim.sends
+    batch = commands.decode_batch(send.data)
+    status = SimpleNamespace(member=send.member, leader=send.member, term=sim.term, role="leader", stall="")
+    status.working_on = (call_of_batch(batch.session, batch.sequence),)
+    for second in range(1, 60):
+        status.applied_index = second if is_applying else 1
+        sim.router.polled(sim.now + second, status)
+        if sim.proposals.tick(sim.now + second + 0.1):
+            break
+    assert second == REQUEST_SECONDS + extra
 
 
 def test_batch_is_closed_by_its_size() -> None:

@@ -230,6 +230,18 @@ def test_the_leader_tells_the_seconds_that_are_left(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("timeouts", "rounds"), [(1000, [1, 1, 2, 2]), (0, [1, 2, 3, 4])])
+def test_only_known_leases_are_renewed_on_a_recent_round(tmp_path, monkeypatch, timeouts, rounds):
+    monkeypatch.setattr("etcray.member.consensus.calls.RENEWAL_ELECTION_TIMEOUTS", timeouts)
+    with LocalCluster(tmp_path, timing=STEADY) as cluster:
+        client = Client(cluster)
+        client.grant(1, ttl_seconds=60)
+        state = cluster.leader()._require_open().driver._raft.state
+        for lease, count in zip([1, 1, 2, 1], rounds, strict=True):
+            assert client.keep_alive(lease) == [60 if lease == 1 else 0]
+            assert state.last_read_token == count
+
+
 def test_only_the_leader_renews(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, timing=STEADY) as cluster:
         client = Client(cluster)

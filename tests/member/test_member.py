@@ -11,6 +11,7 @@ import pytest
 from etcray.protocol.member import Outcome, ProposeReply, ReadReply, ReadRequest, decode_read_reply, encode
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Timing, Upkeep
+from etcray.support.waiters import run
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage import limits, versions
 from etcray_storage.commands import ReadKind, encode_batch
@@ -275,6 +276,19 @@ def test_a_trickle_of_writes_leaves_a_bounded_number_of_log_files(tmp_path, monk
             storage.flush()
             assert len({path.stem for path in log.directory.glob("log-*")}) <= 4
         assert log.first_index < log.last_index
+
+
+def test_a_batch_that_is_resent_on_its_way_enters_the_log_once(tmp_path):
+    with LocalCluster(tmp_path, 1) as cluster:
+        cluster.open_session(SESSION)
+        opened, batch = cluster.leader()._require_open(), put_batch(SESSION, 1, {b"resent": b""})
+        calls = [opened.calls.propose(encode_batch(batch)) for _ in range(3)]
+        with opened.applier._turn:
+            waits = [next(call) for call in calls]
+        assert all(wait.waiter.wait(30) for wait in waits)
+        assert [run(call).answer.revisions for call in calls] == [[2]] * 3
+        log = opened.storage.log
+        assert sum(b"resent" in entry.data for entry in log.entries(1, log.last_index, 10**6)) == 1
 
 
 @pytest.mark.slow

@@ -41,6 +41,8 @@ AREAS: Final[dict[str, Sequence[Mutant]]] = {
 MUTANTS: Final = tuple(mutant for mutants in AREAS.values() for mutant in mutants)
 
 SIMULATED: Final = {
+    "a leader whose log hangs goes on leading": "R23",
+    "a stalled leader goes on leading": "R23",
     "vote answered before its sync": "R1",
     "ack before its sync": "R4",
     "commit of an old term by counting": "R5",

@@ -275,9 +275,12 @@ def _heartbeat_at(state: State, leading: Leadership, progress: Progress) -> floa
 
 
 def _step_down_at(state: State, leading: Leadership) -> float:
-    """A quorum has as long to answer an idle leader's heartbeat as any other."""
+    """A quorum has as long to answer an idle leader's heartbeat as any other. It has another election timeout
+    while the leader has more to replicate than a window holds, because heartbeats wait behind the entries."""
     heard_at = state.quorum_heard_at()
-    return heard_at + state.silence_s() + _idle_delay(state, leading, heard_at)
+    is_backlogged = leading.uncommitted_bytes > state.config.appends_in_flight_bytes_max
+    delay = state.config.election_s if is_backlogged else _idle_delay(state, leading, heard_at)
+    return heard_at + state.silence_s() + delay
 
 
 def tick(state: State, leading: Leadership) -> None:

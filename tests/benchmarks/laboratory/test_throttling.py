@@ -40,6 +40,8 @@ def test_a_quota_is_a_cgroup_that_is_removed_afterwards(roles):
             _, group = throttling._cgroup_of(leader)
             quota = Path(group, "cpu.cfs_quota_us" if is_v1 else "cpu.max").read_text()
             assert throttling._cgroup_of(gateway)[1] == home
+        with throttling.limited(roles, {"cluster_cpu": 0.5}):
+            assert throttling._cgroup_of(gateway)[1] == throttling._cgroup_of(leader)[1] != home
     except LaboratoryError as error:
         pytest.skip(str(error))
     assert quota.split()[0] == "25000"

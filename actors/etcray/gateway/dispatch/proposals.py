@@ -45,6 +45,11 @@ QUICK_ROUND_SECONDS: Final = 0.2
 """Full batches overlap only while the last one was answered this quickly. Heartbeats travel behind
 entries, so megabytes in flight to members that are short of CPU would cause elections."""
 
+PROGRESS_SECONDS: Final = 5.0
+OVERLOAD_SECONDS_MAX: Final = 20.0
+"""Commands get this much more time while the leader has applied entries within PROGRESS_SECONDS. They then
+only wait for their turn, and a client that is told of a timeout would send the same bytes again."""
+
 
 class Reply:
     """A successful answer of the cluster."""
@@ -289,7 +294,7 @@ class Proposals:
         self._router.answered(batch_id, member, leader, term)
         del self._in_flight[batch_id]
         self._unanswered -= len(flight.commands) - flight.expired
-        self._round_seconds = now - flight.sent_at
+        self._round_seconds, self._router.applied_at = now - flight.sent_at, now
         count = len(flight.commands)
         self.policy.answered(
             now, sent_at=flight.sent_at, count=count, pending=len(self._pending), unanswered=self._unanswered
@@ -340,6 +345,8 @@ class Proposals:
 
     def tick(self, now: float) -> list[Result]:
         """Return timeouts for the commands whose deadline has passed."""
+        if now < self._router.applied_at + PROGRESS_SECONDS:
+            now -= OVERLOAD_SECONDS_MAX
         expired = list(takewhile(lambda command: command.deadline <= now, self._pending))
         del self._pending[: len(expired)]
         self._pending_bytes -= sum(len(command.request) for command in expired)

@@ -120,6 +120,10 @@ def _kind_of(batch_type: BatchType) -> Kind:
     return Kind.KEEP_ALIVE if batch_type is BatchType.KEEP_ALIVE else Kind.READ
 
 
+def _transfer_seconds(data: bytes) -> float:
+    return max(0, len(data) - RELAYED_BYTES_MAX) / SENT_BYTES_PER_SECOND_MIN
+
+
 class _Check:
     """The state of a checked read."""
 
@@ -166,8 +170,7 @@ class _Batch:
     def silence(self, now: float) -> float:
         """Seconds since the newest attempt was sent, or since its last reported progress, less its transfer
         time."""
-        transfer_seconds = max(0, len(self.data) - RELAYED_BYTES_MAX) / SENT_BYTES_PER_SECOND_MIN
-        return now - max(self.sent_at, self.worked_at) - transfer_seconds
+        return now - max(self.sent_at, self.worked_at) - _transfer_seconds(self.data)
 
 
 class BatchRouter:
@@ -198,6 +201,9 @@ class BatchRouter:
         self._probing_since: float | None = None
         self._silence_seconds = SILENCE_SECONDS
         self.resend_count = 0
+        self.applied_at = NEVER
+        """When the leader was last seen to apply entries while it had a batch of this gateway."""
+        self._applied_index = 0
         self.relays = Relays()
         self.quorum: tuple[MemberId, ...] = ()
         """The followers that the leader has last named for checked reads."""
@@ -399,7 +405,8 @@ class BatchRouter:
         self._again(now, send, PAUSE_SECONDS if self._target(send.type) == send.member else 0.0)
 
     def busy(self, now: float, send: Send) -> None:
-        self._again(now, send, PAUSE_SECONDS)
+        """Sending a large batch takes the leader's time even if it is refused, so it waits longer."""
+        self._again(now, send, PAUSE_SECONDS + _transfer_seconds(send.data))
 
     def behind(self, now: float, send: Send, revision: int) -> bool:
         """Check the answer to a serializable read against its floor. Returns True if the read is resent.
@@ -439,6 +446,10 @@ class BatchRouter:
     def polled(self, now: float, status: api.MemberStatus) -> None:
         """Record a member's reply to a status poll."""
         self.working(now, status.member, status.working_on)
+        if status.role == "leader" and status.applied_index > self._applied_index:
+            self._applied_index = status.applied_index
+            if any(batch.call in status.working_on for batch in self._batches.values()):
+                self.applied_at = now
         self.observe_leader(status.member, status.leader, status.term)
         if status.leader != NOBODY and not status.stall:
             self.relays.has_leader(now, status.member)

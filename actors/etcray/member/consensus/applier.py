@@ -62,10 +62,12 @@ BatchId = tuple[int, int]
 class BatchWaiter(Waiter[BatchAnswer]):
     """A proposal that waits for its answers."""
 
-    __slots__ = ("committed_at",)
+    __slots__ = ("committed_at", "is_in_log")
 
     def __init__(self) -> None:
         super().__init__()
+        self.is_in_log = False
+        """This leader has appended the batch, for this call or an earlier one."""
         self.committed_at = 0.0
         """When this member learned of the commit, by `time.monotonic`. Set with the answers."""
 
@@ -167,7 +169,9 @@ class Applier:
         """Register for the answers to a batch, before it is proposed."""
         waiter = BatchWaiter()
         with self._changing:
-            self._answers.setdefault(batch, []).append(waiter)
+            waiting = self._answers.setdefault(batch, [])
+            waiter.is_in_log = any(earlier.is_in_log for earlier in waiting)
+            waiting.append(waiter)
             self._end_pause()
         return waiter
 

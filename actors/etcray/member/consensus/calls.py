@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Final, cast
 
 from etcray.member.consensus import refusals
@@ -104,6 +105,22 @@ def _is_brief(request: ReadRequest) -> bool:
     return len(kinds) == 1 and inner_kinds(kinds, request.requests) == _MAY
 
 
+@dataclass(slots=True)
+class _Proposal:
+    """One batch, from its call to its reply."""
+
+    id: BatchId
+    encoded: bytes
+    refused: dict[int, int]
+    """See `refusals.refused`. These commands are blank in `encoded`."""
+    takes_pieces: bool
+    waiter: BatchWaiter = field(init=False)
+    error: NotLeaderError | ProposalDroppedError | None = None
+    """Why Raft has not taken it."""
+    begun: float = 0.0
+    logged: float = 0.0
+
+
 def _stages(begun: float, logged: float, waiter: BatchWaiter) -> Stages | None:
     """Where a proposal has spent its time; None unless it was slow."""
     now = time.monotonic()
@@ -163,7 +180,7 @@ class Calls:
         self._member = fence.member
         self._write_seconds_max = write_seconds_max
         self._has_group_commit = has_group_commit
-        self._proposals = GroupCommit(clock, self._append_group)
+        self._proposals = GroupCommit(clock, lambda group: self._append([call.request for call in group]))
         self._rounds = GroupCommit(clock, self._confirm_group)
         self._applier = applier
         self._driver = driver
@@ -190,147 +207,103 @@ class Calls:
         Raises msgspec.DecodeError for a malformed batch, which does not enter the log.
         """
         batch = decode_batch(encoded_batch)
-        batch_id, takes_pieces = (batch.session, batch.sequence), batch.takes_pieces
-        call = call_of_batch(batch.session, batch.sequence)
-        self.meter.calls += 1
+        call, requests = call_of_batch(batch.session, batch.sequence), len(batch.kinds)
         self.working.add(call)
         try:
-            refused = self._refused(batch)
-            if refused:
-                return (yield from self._propose_without(batch, refused))
-            if len(batch.kinds) == 1 and is_reconfiguration(batch):
-                refusal = yield from self._examine(batch)
-                if refusal is not None:
-                    return refusal
-                return (yield from self._propose(batch_id, encoded_batch, EntryKind.MEMBERSHIP))
-            yield from self._answers.fetch_ahead(batch)
-            is_grouped = self._is_grouped(self._proposals, call, len(batch.kinds), len(encoded_batch))
+            proposal = yield from self._prepare(batch, encoded_batch)
+            is_change = requests == 1 and not proposal.refused and is_reconfiguration(batch)
+            if is_change and (refusal := (yield from self._examine(batch))) is not None:
+                return refusal
             del batch  # freeing it is cheapest while its requests are in the CPU cache
-            if is_grouped:
-                return (yield from self._propose_in_group(batch_id, encoded_batch, takes_pieces))
-            return (yield from self._propose(batch_id, encoded_batch, EntryKind.COMMANDS, takes_pieces))
+            self._expect(proposal)
+            if not is_change and self._is_grouped(self._proposals, call, requests, len(encoded_batch)):
+                yield from self._proposals.join(
+                    proposal, len(encoded_batch), proposal.waiter, ANSWER_TIMEOUT_SECONDS
+                )
+            else:
+                self._append([proposal], EntryKind.MEMBERSHIP if is_change else EntryKind.COMMANDS)
+                yield Wait(proposal.waiter, ANSWER_TIMEOUT_SECONDS)
+            return (yield from self._reply(proposal))
         finally:
             self.working.discard(call)
+
+    def propose_merged(self, encoded_batches: bytes) -> Steps[list[ProposeReply]]:
+        """As `propose`, for a relay's batches, which share one entry. A relay repeats its call as a whole, so
+        it gets no replies unless all are answered. Gateways send no membership change this way."""
+        proposals = []
+        for encoded in decode_merged_batches(encoded_batches):
+            proposal = yield from self._prepare(decode_batch(encoded), encoded)
+            proposals.append(proposal)
+        for proposal in proposals:
+            self._expect(proposal)
+        self._append(proposals)
+        for proposal in reversed(proposals):  # the last is resolved last, so one wait usually suffices
+            if not proposal.waiter.is_resolved:
+                yield Wait(proposal.waiter, ANSWER_TIMEOUT_SECONDS)
+            if proposal.waiter.value is None:
+                break
+        replies, used_bytes = [], 0
+        for proposal in proposals:
+            reply = yield from self._reply(proposal, used_bytes)
+            if reply.answer is not None:
+                used_bytes += sum(map(len, reply.answer.bodies))
+                replies.append(reply)
+        return replies if len(replies) == len(proposals) else []
 
     def _is_grouped(self, groups: GroupCommit, call: int, requests: int, size: int) -> bool:
         if not self._has_group_commit or len(self._applier.machine.membership.voters) == 1:
             return False
         return groups.admits(gateway_of_call(call), requests, size)
 
-    def _refused(self, batch: Batch) -> dict[int, int]:
+    def _prepare(self, batch: Batch, encoded: bytes) -> Steps[_Proposal]:
+        self.meter.calls += 1
         machine = self._applier.machine
-        return refusals.refused(batch, machine.cluster_version, machine.is_superseded)
+        if refused := refusals.refused(batch, machine.cluster_version, machine.is_superseded):
+            encoded = encode_batch(refusals.without(batch, refused))
+        else:
+            yield from self._answers.fetch_ahead(batch)
+        return _Proposal((batch.session, batch.sequence), encoded, refused, batch.takes_pieces)
 
-    def _propose_without(self, batch: Batch, refused: dict[int, int]) -> Steps[ProposeReply]:
-        """Propose the batch without the refused commands."""
-        encoded = encode_batch(refusals.without(batch, refused))
-        batch_id = (batch.session, batch.sequence)
-        reply = yield from self._propose(batch_id, encoded, EntryKind.COMMANDS)
-        if reply.answer is None:
-            return reply
-        return self._propose_reply(reply.outcome, answer=refusals.refusing(reply.answer, refused))
+    def _expect(self, proposal: _Proposal) -> None:
+        proposal.begun = proposal.logged = time.monotonic()
+        proposal.waiter = self._applier.expect(proposal.id)
 
-    def _propose(
-        self, batch_id: BatchId, encoded_batch: bytes, kind: EntryKind, takes_pieces: bool = False
-    ) -> Steps[ProposeReply]:
-        begun = time.monotonic()
-        waiter = self._applier.expect(batch_id)
-        payload = encode_payload(Payload(self._time_ms(), [encoded_batch]))
+    def _append(self, proposals: list[_Proposal], kind: EntryKind = EntryKind.COMMANDS) -> None:
+        """Propose one entry, or end the proposals' waits if Raft does not take it. A resent batch that is
+        still on its way is left out, so that a slow cluster does not get more work."""
+        new = [proposal for proposal in proposals if not proposal.waiter.is_in_log]
+        if not new:
+            return
+        payload = encode_payload(Payload(self._time_ms(), [proposal.encoded for proposal in new]))
         try:
             self._driver.propose(payload, kind=kind, inline=True)
-        except NotLeaderError as e:
-            self._applier.forget(batch_id, waiter)
-            return self._propose_reply(Outcome.NOT_LEADER, leader=e.leader)
-        except ProposalDroppedError:
-            self.failed_proposals += 1
-            self._applier.forget(batch_id, waiter)
-            return self._propose_reply(Outcome.BUSY)
-        logged = time.monotonic()
-        self._driver.write_and_apply(self._write_seconds_max)
-        yield Wait(waiter, ANSWER_TIMEOUT_SECONDS)
-        return (yield from self._reply(batch_id, waiter, begun, logged, takes_pieces))
-
-    def _propose_in_group(self, batch_id: BatchId, encoded: bytes, takes_pieces: bool) -> Steps[ProposeReply]:
-        begun, waiter = time.monotonic(), self._applier.expect(batch_id)
-        yield from self._proposals.join((batch_id, encoded), len(encoded), waiter, ANSWER_TIMEOUT_SECONDS)
-        return (yield from self._reply(batch_id, waiter, begun, begun, takes_pieces))
-
-    def _append_group(self, group: Merged) -> None:
-        if self._append([call.request[1] for call in group]):
-            self._driver.write_and_apply(self._write_seconds_max)
+        except (NotLeaderError, ProposalDroppedError) as error:
+            for proposal in new:
+                proposal.error = error.with_traceback(None)  # its frames would keep the batch in a cycle
+                self._applier.forget(proposal.id, proposal.waiter)
             return
-        for call in group:
-            self._applier.forget(call.request[0], cast(BatchWaiter, call.waiter))
-
-    def _reply(
-        self, batch_id: BatchId, waiter: BatchWaiter, begun: float, logged: float, takes_pieces: bool
-    ) -> Steps[ProposeReply]:
-        if waiter.value is None:
-            self.failed_proposals += 1
-            self._applier.forget(batch_id, waiter)
-            return self._propose_reply(Outcome.NOT_LEADER)
-        answer, stages = waiter.value, _stages(begun, logged, waiter)
-        if not any(answer.bodies):
-            return self._propose_reply(Outcome.ANSWERED, answer=answer, stages=stages)
-        columns = yield from self._answers.of_commands(answer, takes_pieces)
-        return self._reply_with(answer, columns, stages)
-
-    def _reply_with(self, answer: BatchAnswer, columns: Columns, stages: Stages | None) -> ProposeReply:
-        whole = BatchAnswer(
-            answer.session, answer.sequence, columns.revisions, columns.errors, columns.bodies
-        )
-        return self._propose_reply(Outcome.ANSWERED, answer=whole, stages=stages, held=columns.held or None)
-
-    def propose_merged(self, encoded_batches: bytes) -> Steps[list[ProposeReply]]:
-        """Replicate a relay's batches as one entry, and return a reply for each. An empty list means that the
-        relay has to send them again, perhaps to another leader. Gateways send no membership change this way.
-
-        Raises msgspec.DecodeError if a batch is malformed; none enters the log then.
-        """
-        encoded = decode_merged_batches(encoded_batches)
-        batches = [decode_batch(data) for data in encoded]
-        self.meter.calls += len(batches)
-        refused = [self._refused(batch) for batch in batches]
-        for at, batch in enumerate(batches):
-            if refused[at]:
-                encoded[at] = encode_batch(refusals.without(batch, refused[at]))
-            else:
-                yield from self._answers.fetch_ahead(batch)
-        begun = time.monotonic()
-        ids = [(batch.session, batch.sequence) for batch in batches]
-        waiters = [self._applier.expect(batch_id) for batch_id in ids]
-        is_applied = self._append(encoded)
         logged = time.monotonic()
+        for proposal in new:
+            proposal.waiter.is_in_log, proposal.logged = True, logged
         self._driver.write_and_apply(self._write_seconds_max)
-        for waiter in waiters[::-1]:  # the last is resolved last, so one wait usually suffices
-            if is_applied and waiter.value is None:
-                yield Wait(waiter, ANSWER_TIMEOUT_SECONDS)
-                is_applied = waiter.value is not None
-        replies: list[ProposeReply] = []
-        used_bytes = 0
-        for at, waiter in enumerate(waiters):
-            answer = waiter.value
-            if answer is None or not is_applied:
-                self._applier.forget(ids[at], waiter)
-                continue
-            if refused[at]:
-                answer = refusals.refusing(answer, refused[at])
-            columns = Columns(answer.revisions, answer.errors, answer.bodies)
-            if any(answer.bodies):
-                columns = yield from self._answers.of_commands(answer, batches[at].takes_pieces, used_bytes)
-                used_bytes += sum([len(body) for body in columns.bodies])
-            replies.append(self._reply_with(answer, columns, _stages(begun, logged, waiter)))
-        self.failed_proposals += len(waiters) - len(replies)
-        return replies
 
-    def _append(self, batches: list[bytes]) -> bool:
-        """Propose one entry with these batches. Returns False if this member does not take it now. The
-        caller calls `Driver.write_and_apply` next."""
-        try:
-            self._driver.propose(encode_payload(Payload(self._time_ms(), batches)), inline=True)
-        except (NotLeaderError, ProposalDroppedError):
-            return False
-        return True
+    def _reply(self, proposal: _Proposal, used_bytes: int = 0) -> Steps[ProposeReply]:
+        """`used_bytes` is the size of the other batches' bodies in the same reply."""
+        answer, held = proposal.waiter.value, None
+        if answer is None:
+            if isinstance(proposal.error, NotLeaderError):
+                return self._propose_reply(Outcome.NOT_LEADER, leader=proposal.error.leader)
+            self.failed_proposals += 1
+            self._applier.forget(proposal.id, proposal.waiter)
+            return self._propose_reply(Outcome.NOT_LEADER if proposal.error is None else Outcome.BUSY)
+        stages = _stages(proposal.begun, proposal.logged, proposal.waiter)
+        if proposal.refused:
+            answer = refusals.refusing(answer, proposal.refused)
+        if any(answer.bodies):
+            columns = yield from self._answers.of_commands(answer, proposal.takes_pieces, used_bytes)
+            answer = BatchAnswer(*proposal.id, columns.revisions, columns.errors, columns.bodies)
+            held = columns.held or None
+        return self._propose_reply(Outcome.ANSWERED, answer=answer, stages=stages, held=held)
 
     def _examine(self, batch: Batch) -> Steps[ProposeReply | None]:
         """Check a membership change. Returns the reply that refuses it, or None to propose it."""
