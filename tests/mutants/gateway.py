@@ -73,7 +73,7 @@ MUTANTS = (
         (
             Edit(
                 "routing.BatchRouter",
-                "        self._again(now, send, PAUSE_SECONDS)\n\n",
+                "        self._again(now, send, PAUSE_SECONDS + _transfer_seconds(send.data))\n\n",
                 "        self.remove(send.batch_id)\n\n",
             ),
         ),
@@ -110,7 +110,7 @@ MUTANTS = (
         (
             Edit(
                 "BatchRouter.tick",
-                "            elif silence >= RESEND_SECONDS:\n",
+                "            elif silence >= self._lost_seconds(batch):\n",
                 "            elif False:\n",
             ),
         ),

@@ -277,7 +277,8 @@ MUTANTS = (
             ),
             Edit(
                 "Calls._keep_alive",
-                "        if not (yield from self._confirm(request.call, len(request.leases), True)):\n",
+                "        if not (yield from _confirmed(self._driver.read_index, "
+                "ANSWER_TIMEOUT_SECONDS, True)):\n",
                 "        if False:\n",
             ),
         ),
