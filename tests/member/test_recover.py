@@ -56,6 +56,17 @@ def start(tmp_path: Path, spec: ClusterSpec) -> LocalCluster:
     return LocalCluster(tmp_path / "test", spec=spec)
 
 
+def test_of_the_changes_without_a_quorum_only_the_quota_is_kept(tmp_path: Path) -> None:
+    replace, directory = msgspec.structs.replace, tmp_path / "test"
+    directory.mkdir()
+    with LocalCluster(directory, 1) as cluster:
+        spec = cluster.store_settings(replace(cluster.spec, formed=True))
+    changed = replace(spec, upkeep=replace(spec.upkeep, quota_bytes=1 << 33), cache_bytes=1)
+    state_file.save(directory, changed)
+    recovered = carry_out(tmp_path)
+    assert (recovered.upkeep.quota_bytes, recovered.cache_bytes) == (1 << 33, spec.cache_bytes)
+
+
 def test_the_longest_log_is_chosen_and_the_possible_loss_is_said(tmp_path: Path) -> None:
     stopped_cluster(tmp_path)
     lose(tmp_path, "m1")

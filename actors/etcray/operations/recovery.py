@@ -256,9 +256,13 @@ class Recovery:
 
 
 def _with_newer(spec: ClusterSpec, other: Control | Backup) -> ClusterSpec:
-    if other.settings_version <= spec.settings_version:
+    """At the same version, the file may also have the options of a start that found no quorum."""
+    if not other.settings or other.settings_version < spec.settings_version:
         return spec
-    return logged_settings.with_logged(spec, other.settings_version, other.settings)
+    logged = logged_settings.with_logged(spec, other.settings_version, other.settings)
+    if other.settings_version > spec.settings_version:
+        return logged
+    return msgspec.structs.replace(logged, upkeep=logged_settings.overridden(logged.upkeep, spec.upkeep))
 
 
 def _redacting(spec: ClusterSpec, erasures: tuple[ErasureRecord, ...]) -> ClusterSpec:

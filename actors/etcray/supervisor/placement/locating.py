@@ -54,7 +54,9 @@ def locate(
     if isinstance(record, MemberRecord):
         members = [one for one in others if isinstance(one, MemberRecord)]
         statuses = [one.status for one in members if one.status is not None]
-        starting = [one.spec.id for one in members if one.status is None and one.state.is_alive]
+        unopened = [one for one in members if one.status is None]
+        # A member whose directory is still being searched for may start a moment after this one.
+        starting = [one.spec.id for one in unopened if one.state.is_alive or not one.state.problem]
         is_checked = not record.is_at_home and cluster.tuning.durability is Durability.SYNCED
         record.index_for_copy = implied_index(record.spec.id, statuses, starting) if is_checked else 0
     record.pin = pin_of(living[record.placed_on])  # an actor that was taken over may have an older pin
