@@ -273,8 +273,12 @@ def put_back(facts: Facts) -> None:
         run_file.write(facts.running.record)
 
 
-def _recorded(record: RunRecord, ray: RaySession) -> RunRecord:
-    fields = {"ray_address": ray.address, "ray_directory": ray.directory, "token_path": ray.token_path}
+def _recorded(record: RunRecord, session: RaySession) -> RunRecord:
+    fields = {
+        "ray_address": session.address,
+        "ray_directory": session.directory,
+        "token_path": session.token_path,
+    }
     run_file.write(record := msgspec.structs.replace(record, **fields))
     return record
 
