@@ -96,7 +96,7 @@ def test_silently_dropped_connections_between_all_actors_are_replaced(host: Host
     host.run(1, "nft", "delete table inet lost")
 
 
-def test_a_gateway_that_cannot_reach_the_leader_says_so(host: Hosts) -> None:
+def test_a_gateway_that_cannot_reach_the_leader_says_so_until_a_request_moves_the_leader(host: Hosts) -> None:
     """The other members and the supervisor keep their connections to it."""
     now = status(host)
     (leader,) = (member for member in now["members"] if member["id"] == now["leader"])
@@ -104,14 +104,13 @@ def test_a_gateway_that_cannot_reach_the_leader_says_so(host: Hosts) -> None:
     (port,) = (own for own, (process, _) in listening.items() if process == leader["process_id"])
     drop(host, {own for own, (_, other) in ports(host, "-Htnp", "ray::Gateway").items() if other == port})
     host.run(1, "nft", f"add rule inet lost input tcp dport {port} tcp flags == syn drop")
-    health = fetch(host, "/health")
-    assert health["health"] == "false"
-    assert health["advice"].startswith(f"member {leader['id']} leads, but this gateway does not reach it")
     wait_for(lambda: status(host)["gateways"][0]["is_cut_off"], "a report of it")
     command = host.start(1, "etcray", "status")
     shown, _ = command.communicate()
     assert command.returncode == 3
     assert re.search(r"does not serve at gateway\S*, which cannot reach the leader", shown), shown
     assert f"has not reached the leader {leader['name']} for" in shown
+    host.run(1, *PROGRAMS, "put", ENDPOINT)
+    wait_for(lambda: status(host)["leader"] not in (leader["id"], "0"), "another leader")
     host.run(1, "nft", "delete table inet lost")
     wait_for(lambda: status(host)["ready"], "a new connection")

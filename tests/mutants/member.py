@@ -277,8 +277,7 @@ MUTANTS = (
             ),
             Edit(
                 "Calls._keep_alive",
-                "        if not (yield from _confirmed(self._driver.read_index, "
-                "ANSWER_TIMEOUT_SECONDS, True)):\n",
+                "        if not (yield from self._confirm(call, len(request.leases), True)):\n",
                 "        if False:\n",
             ),
         ),

@@ -175,7 +175,7 @@ class Member:
         if kind in _FOR_ANY_MEMBER and watchdog.is_withdrawn:
             raise StalledError(f"member {self.spec.name} has stalled")
         if activity is Activity.REQUEST:
-            watchdog.receiving.end()
+            watchdog.called()
         work.begin()
         watchdog.calls.add(work)
         try:

@@ -60,7 +60,8 @@ class Watchdog:
         self._stalled_at = 0.0
         self.calls: set[Work] = set()
         """The calls in progress. Single operations on a set are atomic."""
-        self.receiving = Work(Activity.RECEIVE, self._is_call_missing)
+        self._receiving = Work(Activity.RECEIVE, self._is_call_missing)
+        self._called_at = -inf
         self._polled_at = self._sought_at = -inf
         """When a gateway has last searched for the leader here, and when a peer has last reported that."""
         self._stalled_peers: set[MemberId] = set()
@@ -93,6 +94,10 @@ class Watchdog:
         """By how much this thread has lately woken too late, as a median."""
         return sorted(self._delays)[DELAYS_KEPT // 2]
 
+    def called(self) -> None:
+        self._called_at = time.monotonic()
+        self._receiving.end()
+
     def leader_sought(self) -> None:
         self._polled_at = time.monotonic()
 
@@ -101,7 +106,8 @@ class Watchdog:
         return time.monotonic() < self._polled_at + SOUGHT_SECONDS
 
     def record(self, envelope: Envelope) -> None:
-        if envelope.is_leader_sought:
+        # An earlier report may be of a search that has ended here.
+        if envelope.is_leader_sought and time.monotonic() > self._called_at + SOUGHT_SECONDS:
             self._sought_at = time.monotonic()
         if envelope.is_stalled:
             self._stalled_peers.add(envelope.sender)
@@ -128,7 +134,7 @@ class Watchdog:
         before = self.stall
         if before is None:
             self._stalled_at = time.monotonic()
-        works = [*self._works(), *self.calls.copy(), self.receiving]
+        works = [*self._works(), *self.calls.copy(), self._receiving]
         self.stall = stall = self._detector.sample(works, late_seconds)
         self._driver.is_log_stalled = stall is Activity.LOG
         if stall is None:

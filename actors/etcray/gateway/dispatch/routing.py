@@ -550,6 +550,7 @@ class BatchRouter:
         is_sought = any(
             batch.member in (NOBODY, self.leader) and self._is_stuck(batch, now)
             for batch in self._batches.values()
+            if batch.type is not BatchType.READ_SERIALIZABLE
         )
         return api.SEEKS_LEADER if is_sought else b""
 

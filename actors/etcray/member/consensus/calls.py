@@ -482,11 +482,12 @@ class Calls:
         self.meter.calls += request.calls
         # Not the timeouts' clock, which skips pauses: a successor may have been elected during one.
         term, now = self._driver.soft_state.term, time.monotonic()
-        errors = None
-        if (term, now) <= self._renews_until and self._leases.holds_all(request.leases):
+        errors, is_recent = None, (term, now) <= self._renews_until
+        if is_recent and self._leases.holds_all(request.leases):
             errors = renewal_errors(request, self._applier.read)
         if errors is None or any(errors):
-            if not (yield from _confirmed(self._driver.read_index, ANSWER_TIMEOUT_SECONDS, True)):
+            call = request.call if is_recent else 0  # the periodic round waits for no group
+            if not (yield from self._confirm(call, len(request.leases), True)):
                 return self._keep_alive_reply(self._driver.soft_state.leader)
             self._renews_until = term, now + RENEWAL_ELECTION_TIMEOUTS * self._election_seconds
             errors = renewal_errors(request, self._applier.read)
