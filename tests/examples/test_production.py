@@ -12,8 +12,10 @@ import uuid
 from contextlib import ExitStack
 from pathlib import Path
 
+import msgspec
 import pytest
 
+from etcray.protocol.conditions import Condition, is_healthy
 from etcray_bench import failures
 from tests.examples.blocks import example
 from tests.examples.machine import SECONDS_MAX, Machine
@@ -33,7 +35,7 @@ USERS = example("production.md", "auth enable")
 ENVIRONMENT = USERS.splitlines()[0]
 IN_REPOSITORY = f"env PYTHONPATH=${{PYTHONPATH:+$PYTHONPATH:}}{Path(__file__).parents[2]} python -m"
 RAY_STARTED = "Ray runtime started"
-POLL_SECONDS = 0.3
+POLL_SECONDS = 0.5
 
 
 def service_of(unit):
@@ -121,15 +123,19 @@ class Site(ExitStack):
             self[2].retry(f"curl -fsS --cacert /var/{CONFIG}/ca.pem https://10.0.0.2:2379/{path}")
         )
 
-    def check_health(self, number):
-        """Run the page's check. Each attempt takes seconds of CPU, so wait for the conditions first."""
+    def wait_for_conditions(self):
+        """Until they would pass the page's health check. This needs no login."""
+        found = []
 
-        def has_no_warning():
+        def would_pass():
             time.sleep(POLL_SECONDS)
-            found = self._get("metrics/conditions/json")
-            return all(one["severity"] == "info" and not one.get("degrades") for one in found)
+            found[:] = msgspec.convert(self._get("metrics/conditions/json"), list[Condition])
+            return is_healthy(found) and not any(one.degrades for one in found)
 
-        wait_for(has_no_warning, lambda: str(self._get("metrics/conditions/json")), SECONDS_MAX)
+        wait_for(would_pass, lambda: str(found), SECONDS_MAX)
+
+    def check_health(self, number):
+        self.wait_for_conditions()  # each attempt of the check takes seconds of CPU
         return self[number].retry(HEALTH_CHECK)
 
     def members(self):
@@ -139,14 +145,14 @@ class Site(ExitStack):
     def wait_until_healthy(self):
         """Also until each host has a serving gateway, and the history has both copies."""
 
-        def is_healthy():
+        def is_complete():
             time.sleep(POLL_SECONDS)
             if not (status := self.status()) or not status["healthy"]:
                 return False
             copies = [one["is_usable"] for one in (status["history"], *status["history_standbys"])]
             return copies == [True] * 2 and [one["phase"] for one in status["gateways"]] == ["serving"] * 3
 
-        wait_for(is_healthy, "a healthy cluster", SECONDS_MAX)
+        wait_for(is_complete, "a healthy cluster", SECONDS_MAX)
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not on PATH")
@@ -191,8 +197,9 @@ def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_di
         site.is_lean = True  # the page's own `ray start` has run above
         site.boot(1)
         site.start(1, "ray", RAY_STARTED)
-        assert "taking over" in site.start(1, "etcray", "is ready").output
-        assert re.search(r"died at .*: supervisor .*: its Ray node has ended", site.check_health(2))
+        service = site.start(1, "etcray", "died at .*: supervisor .*: its Ray node has ended")
+        assert "taking over" in service.output
+        site.wait_for_conditions()
 
     with Site(tmp_path, "new", is_lean=True) as site:
         site.boot(1, 2, 3)
