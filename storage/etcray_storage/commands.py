@@ -51,7 +51,8 @@ class CommandKind(IntEnum):
     SPACE = 15
     """A `SpaceReport`: decided by the leader, never sent by a client."""
     AS_USER = 16
-    """A `ByUser` around any command except a membership change."""
+    """The request is a `ByUser`, which wraps another command with its sender. A membership change uses
+    RECONFIGURE_AS_USER instead."""
     AUTH_ENABLE = 17
     """The request is an `AuthEnable`."""
     AUTH_DISABLE = 18
@@ -149,7 +150,8 @@ class ReadKind(IntEnum):
     KEY = 7
     """A range of one key, without options, which takes the fast path: see `machine.plain`."""
     AS_USER = 8
-    """A `ByUser` around any read but a KEY."""
+    """The request is a `ByUser`, which wraps another read with its sender. A KEY read uses KEY_AS_USER
+    instead."""
     AUTH_STATUS = 9
     """This read needs no permission."""
     USER_GET = 10
@@ -165,12 +167,12 @@ class ReadKind(IntEnum):
     READABLE = 16
     """The request is empty and wrapped in AS_USER. The response is a `Readable`."""
     KEY_AS_USER = 17
-    """A `ByUser` around a KEY; it takes the fast path too."""
+    """The request is a `ByUser` that wraps a KEY read. It takes the fast path too."""
     CHILDREN = 18
     """A `Level`; answered with `Children`."""
     CONTROL = 19
-    """A version of the control records; answered with a `control.Control`, or nothing if it has that
-    version."""
+    """The request is the version of the control records that the caller has. The response is a
+    `control.Control`, or empty if that version is current."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -225,8 +227,6 @@ class MemberRemove(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class MemberUpdate(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Changes a member's peer URLs."""
-
     id: MemberId
     peer_urls: tuple[str, ...]
 
@@ -304,8 +304,6 @@ SECRET_BYTES: Final = 32
 
 
 class AuthEnable(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Enables authentication."""
-
     secret: bytes
     """SECRET_BYTES random bytes, for `Credentials.secret`. Ignored if authentication is already enabled."""
 

@@ -59,8 +59,6 @@ class ErasureRecord(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Pruning(msgspec.Struct, frozen=True):
-    """One request to prune the history."""
-
     id: int
     """The ID is the time of the request, in microseconds."""
     keep_bytes: int | None
@@ -75,14 +73,14 @@ class Control(msgspec.Struct, frozen=True, kw_only=True):
     settings_version: int = 0
     """It is 0 until the settings are first stored."""
     settings: bytes = b""
-    """An encoded `etcray.protocol.settings.Settings`."""
+    """The encoded settings; see `etcray.protocol.logged_settings.Record`."""
     erasures: tuple[ErasureRecord, ...] = ()
     prunings: tuple[Pruning, ...] = ()
 
 
 class SetSettings(msgspec.Struct, frozen=True, tag=True):
-    """Replaces the settings, unless their version is above `base`. It is below after `etcray recover` has
-    lost the end of the log."""
+    """Replaces the settings, unless their stored version is above `base`. The stored version can be below
+    `base` after `etcray recover` has lost the end of the log."""
 
     base: int
     settings: bytes

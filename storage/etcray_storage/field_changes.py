@@ -49,7 +49,8 @@ _encode: Final = msgspec.json.Encoder(order="sorted").encode
 _Difference = tuple[str, str, Any, Any]
 
 Cell = str | tuple[str, str, str] | None
-"""An equal line; a changed one in three parts, of which the second differs; or no line."""
+"""One side of a row: an unchanged line, a changed line in three parts of which the middle one differs, or no
+line."""
 
 
 class Field(msgspec.Struct, frozen=True):
@@ -125,7 +126,8 @@ def _cell(line: str | None, other: str | None) -> Cell:
 
 
 def _runs(old: list[str], new: list[str]) -> Iterator[tuple[list[str], list[str]] | int]:
-    """Both sides of each run of lines that differ or are context, and the numbers of the lines between."""
+    """Yield the old and the new lines of each run that differs or is context. Between two runs, yield the
+    number of equal lines that are left out."""
     done, leading = 0, 0
     for run in (*_unequal(old, new), None):
         equal = old[done : run[0].start if run else None]
@@ -208,7 +210,8 @@ def _by_identifier(items: list[Any], name: str) -> dict[str, Any] | None:
 
 
 def _unequal(old: Sequence[str], new: Sequence[str]) -> list[tuple[range, range]]:
-    """The places of the runs that were removed, and of those that replaced them."""
+    """For each difference, return the range of the old items and the range of the new items that replace
+    them."""
     start = _in_common(old, new)
     end = _in_common(old[start:][::-1], new[start:][::-1])
     olds, news = range(start, len(old) - end), range(start, len(new) - end)

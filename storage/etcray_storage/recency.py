@@ -15,7 +15,7 @@ from etcray_storage.control import Control
 
 
 class Recency(NamedTuple):
-    """How far one copy has come."""
+    """How recent one copy of the cluster's data is."""
 
     revision: int = 0
     auth_changes: int = 0

@@ -178,11 +178,11 @@ def recency_in(
     founders: list[ListedMember],
     enough: Recency,
 ) -> dict[MemberId, Recency]:
-    """Read those of the paths that are members' directories, until one has `enough`. After a clean stop the
-    tables tell. After a crash the log has to be applied to them, which takes as long as the member's start.
+    """Read the members' directories among the paths, until one is at least as recent as `enough`.
 
-    A directory below its member's entry in `incarnations` is an outdated copy. It is left alone, because
-    reading it would raise its incarnation."""
+    After a clean stop the tables are up to date. After a crash the log has to be applied to them, which takes
+    as long as the member's start. A directory whose incarnation is below its entry in `incarnations` is an
+    outdated copy. It is skipped, because reading it would raise its incarnation."""
     members: dict[Path, MemberId] = {}
     for path in paths:
         with suppress(OSError, OperatingError):

@@ -33,7 +33,7 @@ CLOCK_SKEW_MS: Final = 5_000
 """Clocks that differ by no more than this count as equal."""
 DAY_MS: Final = 86_400_000
 PAUSE_MS_MAX: Final = 3_653 * DAY_MS
-"""This is ten years. A longer pause means that the clock was not set before it, as after a boot in 1970."""
+"""A pause of more than ten years means that the clock was not set before it, as after a boot in 1970."""
 SUSPECTS_MAX: Final = 64
 """The most ranges of suspect revisions. The oldest ones are joined, with the revisions between them."""
 LATE_MAX: Final = 256
@@ -69,7 +69,7 @@ class Suspect(NamedTuple):
     after_ms: int
     before_ms: int
     claims: tuple[tuple[int, int], ...]
-    """The spans of the times that they have, both ends included."""
+    """The spans of time that the revisions' own timestamps cover, both ends included."""
 
     @property
     def reason(self) -> str:
@@ -138,7 +138,11 @@ def _late(stretches: Iterable[Stretch]) -> tuple[Late, ...]:
 
 
 def _trusted(stretches: list[Stretch]) -> list[Stretch]:
-    """A step with one explanation goes first: it may take away a pause that also fits another step."""
+    """Remove the stretches that a wrong clock has dated, until no step back is left.
+
+    A step with a long enough pause on only one side is resolved first, because it is clear which stretches
+    are wrong. Removing them also removes that pause, which may leave only one choice for a step that had a
+    pause on each side."""
     while True:
         pauses = [after.first_ms - before.last_ms for before, after in pairwise(stretches)]
         steps = [place for place in reversed(range(len(pauses))) if pauses[place] < 0]
@@ -176,8 +180,10 @@ def _behind_until(stretches: Sequence[Stretch], pauses: Sequence[int], step: int
 
 
 def _unexplained(stretches: Sequence[Stretch], pauses: Sequence[int], step: int) -> slice:
-    """The wrong stretches at a step that is longer than any pause: a clock that was ahead was followed by one
-    that was behind, or else the history began under a wrong clock."""
+    """Return the wrong stretches around a step that no single pause explains.
+
+    If the longest pause before it and the longest after it explain it together, a clock that was ahead was
+    followed by one that was behind. Otherwise the history began under a wrong clock."""
     before = max(range(step), key=pauses.__getitem__, default=step)
     after = max(range(step + 1, len(pauses)), key=pauses.__getitem__, default=step)
     is_consistent = stretches[before].last_ms <= stretches[after + 1].first_ms
@@ -202,7 +208,7 @@ def _suspects(stretches: Sequence[Stretch], trusted: set[Stretch]) -> Iterator[S
 
 
 def _claims(stretches: Iterable[Stretch]) -> tuple[tuple[int, int], ...]:
-    """Times that are less than a day apart are in one span."""
+    """Return the spans of time that the stretches cover. Spans less than a day apart are joined."""
     spans: list[tuple[int, int]] = []
     for first_ms, last_ms in sorted((one.first_ms, one.last_ms) for one in stretches):
         if spans and (first_ms - spans[-1][1] < DAY_MS or len(spans) == CLAIMS_MAX):

@@ -42,7 +42,8 @@ COPIES_MAX: Final = 64
 """The most cached copies in one process. A further one replaces the least recently read."""
 IDLE_SECONDS: Final = 300.0
 IDLE_SECONDS_WITHOUT_STORE: Final = 10.0
-"""A copy ends after so long without a read, but not before its largest `max_staleness`."""
+"""A copy ends after IDLE_SECONDS without a read, or after the shorter time while it cannot follow the store.
+It is always kept for at least the largest `max_staleness` of its views."""
 CONFIRMATIONS_PER_STALENESS: Final = 3
 REPEAT_SECONDS_FIRST: Final = 0.02
 REPEAT_SECONDS_MAX: Final = 1.0
@@ -220,7 +221,7 @@ class _Copy:
             return self._staleness_kept <= max_staleness < time.monotonic() - self._confirmed_at
 
     def meet(self, options: CacheOptions) -> None:
-        """Serve a further view."""
+        """Register another view that reads from this copy."""
         with self._lock:
             self.read_at = time.monotonic()
             self._max_bytes = max(self._max_bytes, options.max_bytes)

@@ -45,7 +45,8 @@ _PAGE: Final = """WITH page AS MATERIALIZED (
     UNION ALL BY NAME (
         SELECT 'gap' AS op, first_revision AS mod_revision, last_revision + 1 AS version FROM gaps
         WHERE last_revision + 1 >= {first} ORDER BY first_revision LIMIT 1)"""
-"""The state just after a gap is known, but not all changes that led to it: hence the + 1."""
+"""The state just after a gap is known, but not all changes that led to it. That is why the query adds 1 to
+the gap's end."""
 
 
 @loads_older_pickles()

@@ -171,7 +171,8 @@ def plan_gateways(
 def replanned(
     before: ClusterSpec, spec: ClusterSpec, here: NodePin | None, machines: Sequence[NodePin]
 ) -> ClusterSpec:
-    """`spec` has the gateways of `before`: adapt them to its own settings. Raises OptionsError."""
+    """Adapt the gateways of `spec`, which were planned for `before`, to the settings of `spec`. Raises
+    OptionsError."""
     gateways, plan, api = spec.gateways, spec.gateway_plan, spec.client_api
     if _PLANNED_BY(before) != _PLANNED_BY(spec):
         host, port = parse_listen(api.listen or None, api.gateways or 1)

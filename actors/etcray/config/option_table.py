@@ -160,8 +160,6 @@ class ClientAuthOptions:
 )
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaunchOptions:
-    """The options of one launch."""
-
     # --- the cluster ---
     name: str = option(types.Type("NAME", str.strip), "Name of the cluster.", unset="default", etcd=True)
     data_dir: str = option(

@@ -198,7 +198,8 @@ def unless_empty(stored: str, given: str) -> str:
 
 
 def choice(words: Iterable[str], off: str = "", **aliases: str) -> Type:
-    """One of these words, in any case. One that can be `off` can also be empty."""
+    """The type of an option whose value is one of these words, in upper or lower case. If `off` is given, the
+    empty string is accepted too."""
     known = {word.lower(): word for word in words}
 
     def parse(text: str) -> str:
@@ -264,8 +265,6 @@ AUTH_TOKEN: Final = Type("simple|jwt,...", str, merge=_auth_token, off=OFF, sepa
 
 @dataclass(frozen=True, kw_only=True)
 class Option:
-    """One option of `etcray up`."""
-
     type: Type
     help: str
     default: str = ""
@@ -287,7 +286,7 @@ class Option:
     """The lowest and the highest value."""
     hidden: bool = False
     listed_after: str = ""
-    """The option that it follows in the help, if not that of the field before it."""
+    """The option after which the help lists this one. By default, options are listed in field order."""
 
     @property
     def keyword(self) -> str:

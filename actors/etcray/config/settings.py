@@ -92,8 +92,9 @@ def for_launch(stored: ClusterSpec | None, spec: ClusterSpec, options: LaunchOpt
 
 
 def with_launch(logged: ClusterSpec, launched: ClusterSpec, *, is_complete: bool) -> ClusterSpec:
-    """Apply the options of a start to the log's settings. Unless the log's record `is_complete`, the changes
-    stay those that the start measured against `cluster.json`. Raises OptionsError."""
+    """Apply the options of a start to the log's settings. If the log's record `is_complete`, the announced
+    changes are computed against it. Otherwise they stay as the start computed them against `cluster.json`.
+    Raises OptionsError."""
     options = options_from(decode_changes(launched.launch_options))
     spec = transports.private(_merged(logged, options), options.transport)
     if logged.history is None and spec.history is not None:

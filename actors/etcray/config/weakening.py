@@ -8,7 +8,7 @@ from etcray.protocol.spec import ClientTls, ClusterSpec, stored_history
 
 
 def weakened(before: ClusterSpec, now: ClusterSpec) -> dict[str, str]:
-    """What protection is lost, by the name of the option that ends it."""
+    """Describe each protection that is lost, keyed by the name of the option that removes it."""
     return {name: loss for name, is_lost, loss in _protections(before, now) if is_lost}
 
 

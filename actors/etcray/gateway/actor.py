@@ -112,7 +112,6 @@ class GatewayActor:
         self._spec: GatewaySpec = next(g for g in self._cluster.gateways if g.index == index)
         self._server: GatewayServer | None = None
         self._links = Links(transport_of(self._cluster).async_link)
-        """The links to the members."""
         self._history = HistoryCopies(self._link_to_history)
         self._log = EventLog(beside(cluster_directory(self._cluster), self._spec.name), self._spec.name)
         note_logged_errors(self._log.note)
@@ -194,7 +193,8 @@ class GatewayActor:
         if self._server is not None:
             self._server.context.endpoints = list(urls)
             self._server.context.place = urls.index(self._spec.url)
-            # Gateways may share an advertised URL. Their number at this one's start is the best guess then.
+            # Gateways may share an advertised URL, so the URLs can undercount them. The number of gateways
+            # when this one started is then the best estimate.
             count = max(len(urls), len(self._cluster.gateways) if self._spec.advertised else 0)
             self._server.dispatcher.set_gateways(count, self._spec.index)
 

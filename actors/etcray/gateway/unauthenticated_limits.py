@@ -17,7 +17,7 @@ UNAUTHENTICATED_CONNECTIONS_MAX: Final = 8_192
 """The most connections without a valid token or certificate, while authentication is enabled. Above it the
 oldest is closed, so that they cannot crowd out authenticated ones."""
 LOGIN_BYTES_MAX: Final = 4 * KIB
-"""Name and password together."""
+"""The limit on the size of a login, with its name and password."""
 LOGINS_WAITING_MAX: Final = 256
 """Passwords that wait for bcrypt, or are being checked."""
 LOGINS_OF_ADDRESS_MAX: Final = 64

@@ -119,7 +119,8 @@ def of_space(statuses: Sequence[MemberStatus], copies: Mapping[str, HistoryStatu
 
 
 def _of_member_disks(statuses: Sequence[MemberStatus]) -> Iterator[Condition]:
-    """Other files alone are no reason to warn while a large disk has much space left."""
+    """Warn of nearly full disks. The free space is compared with the cluster's own usage, so that other
+    programs' files cause no warning on a large disk with much space left."""
     for status in sorted(statuses, key=lambda status: status.name):
         own = sum(size for what, size in status.disk_use.items() if what != OTHER)
         if status.disk_use and is_nearly_full(status.free_bytes, own):

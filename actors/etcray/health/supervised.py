@@ -85,7 +85,8 @@ def assess(status: ClusterStatus, seen: Observations) -> list[Condition]:
 
 
 def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus:
-    """The status with these conditions, and with the older fields that say the same."""
+    """Return the status with these conditions. The warning fields that earlier releases read are derived from
+    them."""
     conditions = kinds.worst_first(found)
 
     def first(*among: Kind) -> Condition | None:

@@ -24,7 +24,8 @@ UNKNOWN: Final = "why a member does not answer, the other gateways, and the othe
 def view_of(
     name: str, cluster_id: int, answered: Sequence[MemberStatus], history: HistoryStatus | str | None = None
 ) -> GatewayView:
-    """`history` is its answer, or the reason why there is none, or None for a cluster without a history."""
+    """`history` is the history's status, or the reason why it did not answer, or None if the cluster has no
+    history."""
     view = GatewayView(name=name, cluster_id=f"{cluster_id:x}", history=_history_view(history))
     found = [
         *_of_observer(),
@@ -99,7 +100,8 @@ def with_reads(
 
 
 def _conclude(view: GatewayView, found: Iterable[Condition]) -> GatewayView:
-    """The view with these conditions, and with the older fields that say the same."""
+    """Return the view with these conditions. The warning fields that earlier releases read are derived from
+    them."""
     conditions = kinds.worst_first(found)
 
     def of(*among: kinds.Kind) -> list[Condition]:

@@ -94,7 +94,6 @@ class HistoryActor:
         self._listener = HistoryListener(cluster, self._service, own_address())
         self._peers: dict[str, _Peer] = {}
         self._links = Links(transport_of(cluster).link)
-        """The links to the members."""
         self._large_replies = LargeReplies()
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
         self._description = f"etcray {cluster.name}: {Path(cluster.history.directory).name}"

@@ -50,7 +50,7 @@ interval."""
 FORGET_SECONDS: Final = 10.0
 """The interval between retention checks."""
 STORAGE_SECONDS: Final = 5.0
-"""Between two attempts to write to a full disk."""
+"""The pause between two attempts to write to a full disk."""
 
 
 class Fetcher:

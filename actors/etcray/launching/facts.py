@@ -56,7 +56,8 @@ class Disks(NamedTuple):
     """A line about each cluster that a message may list, by its ID."""
     neighbours: tuple[Neighbour, ...] = ()
     recency: Recency = Recency()
-    """How far the members have come. They are read only until one has all that the backups have."""
+    """How recent the members' data is. Their directories are read only until one is as recent as the
+    backups."""
     has_majority: bool = False
     """A majority of the voters was read, so `recency` covers every committed entry."""
     heartbeat_ms: int = 0
@@ -85,7 +86,7 @@ class Facts(NamedTuple):
     is_name_from_etcd: bool = False
     """The name comes from `ETCD_NAME`, which names a member, often after its host."""
     is_recovery: bool = False
-    """`etcray recover` asks, and `disks.recency` is that of the surviving member."""
+    """Whether the decision is for `etcray recover`. `disks.recency` is then that of the surviving member."""
 
 
 class Action(Enum):

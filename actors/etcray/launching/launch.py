@@ -81,8 +81,6 @@ Reporter = Callable[[str], None]
 
 
 class Outcome(NamedTuple):
-    """What a launch has done."""
-
     action: Action
     summary: str
     has_turned_history_on: bool = False

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 R = TypeVar("R")
 Class: TypeAlias = Callable[[], Callable[[Item], R]]
-"""Has overloads of its own, and first: a `partial`, or a class with defaults, also fits as a function."""
+"""A class has its own overloads. They come first, because a `partial`, or a class with defaults, would also
+match those of a function."""
 BatchClass: TypeAlias = Class[list[Item], Iterable[R]]
 BatchFunction: TypeAlias = Callable[[list[Item]], Iterable[R]]
 

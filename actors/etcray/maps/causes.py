@@ -29,7 +29,8 @@ def _rebuild(kind: type[BaseException], args: tuple[Any, ...], attributes: dict[
 
 
 def pack(error: BaseException) -> bytes:
-    """Leaves out the exception's attributes if it must. Empty if no copy with the same message fits."""
+    """Pickle the exception, without its attributes if necessary. The result is empty if no pickle is small
+    enough and keeps the message."""
     for form in (error, _WithoutInit(error, vars(error)), _WithoutInit(error, {})):
         with suppress(Exception):
             classes: dict[str, bytes] = {}

@@ -39,7 +39,7 @@ WINDOW_BYTES: Final = 128 * MIB
 LISTINGS_MAX: Final = 100
 
 _END: Final = struct.Struct("<I4s")
-"""Parquet's: the footer's length, and a mark."""
+"""The end of a Parquet file: the footer's length, and the magic bytes."""
 _TRAILER: Final = struct.Struct("<III")
 """The lengths of the head and of the rows' part, and their checksum."""
 
@@ -114,7 +114,7 @@ def described(folder: str, name: str, source: Any) -> File:
 
 class Listing(NamedTuple):
     files: list[File]
-    """The last name comes first."""
+    """The files, in descending order of their names."""
     lost: list[LostFileError]
     unfinished: list[str]
     """What interrupted writes have left."""
@@ -163,7 +163,8 @@ class Catalog:
 
     @cached_property
     def _index(self) -> tuple[Sequence[Any], Sequence[int], Callable[[bytes], Any]]:
-        """The ids and their places in a form that Python searches quickly, and what converts an id to it."""
+        """Return the IDs and their positions as sequences that Python searches quickly, and a function that
+        converts an ID to the type of those in the first sequence."""
         if not len(self.ids):
             return [], [], bytes
         if pa.types.is_integer(self.ids.type):

@@ -174,7 +174,8 @@ class OpenJob:
         self.admit(first)
 
     def _gather(self, writer: Writer, stored: Definition, done: int) -> None:
-        """Bring the job's results into its folder. By the store, where it is `stored`, it has `done`."""
+        """Move the job's earlier results into its folder. `stored` is the job's definition in the store, and
+        `done` is the number of results that the store reports."""
         name, here, unknown = self.job.name, urls.shown(writer.folder), 0
         if stored.format < FILES_FORMAT:  # first stop the tasks of earlier runs
             older = replace(self.definition, format=max(stored.format, 2), folder=stored.folder)

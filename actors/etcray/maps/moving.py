@@ -89,8 +89,9 @@ def _in_store(client: Client, job: Job, decoder: Decoder) -> Iterator[tuple[byte
 
 
 def from_older_format(client: Client, job: Job, stored: Definition, writer: Writer) -> int:
-    """Results of several types share a column of the codec, because an older format has accepted them.
-    Returns how many stay behind, because a restored store lacks the hashes that say whose they are."""
+    """Copy the results of an older format into files. That format accepted results of mixed types, so the
+    codec stores those in one column. Returns the number of results that were skipped because a restored store
+    lacks the hashes of their items."""
     codec: Any = stored.codec
     context, decoder = client._objects, Decoder(client, job.name, codec)
     results = _in_store(client, job, decoder)

@@ -26,7 +26,8 @@ ALARM_POLL_SECONDS: Final = 0.2
 STOP_SHARE: Final = 0.7
 """A job with results in the store stops when so much of the quota is used. The store warns at 80 %."""
 SMALL_JOB_SHARE: Final = 0.01
-"""A job with less of the quota does not stop: the space is others'."""
+"""A job that uses less than this share of the quota is not stopped, because other data has filled the
+store."""
 RUNNING_SHARE: Final = 0.05
 """The share that running tasks may commit together, before the driver checks the space again."""
 STATUS_SECONDS: Final = 5.0
@@ -90,7 +91,8 @@ def delete(client: Client, name: str, compact: bool | None) -> None:
 
 
 def remove_folders(client: Client, name: str, spared: Sequence[bytes]) -> None:
-    """Except those whose keys, below the job's, begin with one of `spared`."""
+    """Remove the job's folders, except those whose keys, relative to the job's, begin with one of
+    `spared`."""
     prefix = records.prefix_of(name)
     (found,) = run(client, steps.read(client._objects, Range(prefix + b"folders/", prefix=True)))
     for pair in found:

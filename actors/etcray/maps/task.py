@@ -24,13 +24,13 @@ from etcray.maps.schemas import Type
 from etcray_storage.errors import Code
 
 COMMIT_SECONDS: Final = 1.0
-"""About so often, results are committed."""
+"""The approximate interval between commits of results."""
 TASK_SECONDS_MAX: Final = 2.0
 """A task that turns out slower starts no further call, and the driver spreads the rest."""
 TIMEOUT_GRACE_SECONDS: Final = 5.0
 """A call that does not react to its timeout for so long ends its worker."""
 RESULT_OVERHEAD_BYTES: Final = 80
-"""About what a result takes in the store, besides its value, its id and the name of its job."""
+"""The approximate size of a result in the store, without its value, its id and the name of its job."""
 
 Items = Sequence[tuple[bytes, bytes | None, arguments.Argument]]
 """The items of a task, each after its id and its hash. Items with keys have no hash."""
@@ -184,8 +184,9 @@ class Handler:
         return goes_on
 
     def _check_shape(self, work: Items, outcome: Outcome) -> bool:
-        """Call the function with one item, where columns cannot pass for rows. Then compute the batch again:
-        that call may have changed what the first one returned."""
+        """Check that the function returns rows and not columns, by calling it with a single item, for which
+        the two shapes differ. Then compute the batch again, because that call may have changed the objects
+        that the first one returned."""
         try:
             returned = self._call(work[:1])
         except Exception as error:

@@ -37,12 +37,12 @@ class Encoded(bytes):
 
 
 class Converter:
-    """If `encode` is given, nothing is converted: it gets each field that would not read back exactly, or
-    else the whole result."""
+    """Converts results to column values. If `encode` is given, no lossy conversion is made: a field that
+    would not read back exactly is passed to `encode`, or else the whole result is."""
 
     def __init__(self, encode: Callable[[Any], Cell] | None) -> None:
         self.size = 0
-        """About the bytes of the last result."""
+        """The approximate size of the last result, in bytes."""
         self._encode = encode
 
     def result(self, value: Any) -> Cell:

@@ -34,7 +34,8 @@ from etcray_storage import urls
 from etcray_storage.limits import MIB
 
 FILE_BYTES: Final = 32 * MIB
-"""A file with less data is small. Small files are merged when they have so much together."""
+"""A file with less data than this counts as small. Small files are merged once their total reaches this
+size."""
 SMALL_FILES_MAX: Final = 60
 """Small files are also merged once there are this many."""
 CACHE_BYTES_MAX: Final = 2 * FILE_BYTES
@@ -139,7 +140,8 @@ class Writer:
             self._small.pop(file.name, None)
 
     def _withdraw(self, late: File) -> None:
-        """The later run may have ended, so a replaced one removes the repetitions that it has caused."""
+        """Remove the duplicate results in a file that this run wrote after another run replaced it. The other
+        run may already have ended, so it cannot be relied on to do that."""
         catalog = files.catalog_in(self.folder, known=self.files.values())
         if not folders.listing(self.folder, folders.RUNS):  # the job was deleted
             self._remove([late])
@@ -149,7 +151,7 @@ class Writer:
             self._remove_repetitions(catalog, late.name, self._write)
 
     def _remove_repetitions(self, catalog: Catalog, last: str, write: Callable[..., object]) -> None:
-        """In the files up to the name `last`. Raises LostFileError."""
+        """Remove duplicate results from the files whose names sort up to `last`. Raises LostFileError."""
         sharing = [
             (number, file)
             for number, file in enumerate(catalog.files)

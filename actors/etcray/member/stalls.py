@@ -20,7 +20,7 @@ from etcray.member.work import Activity, Work
 from etcray.raft.config import BACKOFF_ELECTION_TIMEOUTS, BACKOFF_FACTOR
 
 STALL_SECONDS_MIN: Final = 0.5
-"""A shorter election timeout says nothing about the disk."""
+"""The lowest timeout for a stall. A short election timeout does not mean that the disk is fast."""
 SAMPLES_PER_TIMEOUT: Final = 4
 
 BACKGROUND_TIMEOUTS: Final = {Activity.FLUSH: 50.0, Activity.MAINTENANCE: 100.0, Activity.LONG_JOB: inf}
@@ -32,7 +32,7 @@ BUSY_BYTES: Final = 32 * 1024
 
 
 class _Wait:
-    """One work, since its last step."""
+    """How long one `Work` has gone without a step."""
 
     __slots__ = ("seconds", "steps", "used")
 

@@ -63,7 +63,8 @@ class Watchdog:
         self._receiving = Work(Activity.RECEIVE, self._is_call_missing)
         self._called_at = -inf
         self._polled_at = self._sought_at = -inf
-        """When a gateway has last searched for the leader here, and when a peer has last reported that."""
+        """`_polled_at` is when a gateway last polled this member in search of the leader. `_sought_at` is
+        when a peer last reported such a poll."""
         self._stalled_peers: set[MemberId] = set()
         self._delays = deque([0.0] * DELAYS_KEPT, maxlen=DELAYS_KEPT)
         self._closed = threading.Event()
@@ -83,7 +84,8 @@ class Watchdog:
 
     @property
     def is_withdrawn(self) -> bool:
-        """Whether callers do better elsewhere. Without its timer, a member cannot tell if it still leads."""
+        """Whether callers should use another member. One whose timer is stuck cannot tell if it still
+        leads."""
         stall = self.stall
         return stall is not None and (
             stall is Activity.RAFT or self._driver.soft_state.role is not Role.LEADER
@@ -106,7 +108,7 @@ class Watchdog:
         return time.monotonic() < self._polled_at + SOUGHT_SECONDS
 
     def record(self, envelope: Envelope) -> None:
-        # An earlier report may be of a search that has ended here.
+        # Ignore a report soon after a gateway's call: the search that it is about may have found this member.
         if envelope.is_leader_sought and time.monotonic() > self._called_at + SOUGHT_SECONDS:
             self._sought_at = time.monotonic()
         if envelope.is_stalled:

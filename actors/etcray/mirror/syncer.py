@@ -24,11 +24,12 @@ from etcray_storage.limits import MIB
 from etcray_storage.proto.kv_pb2 import Event
 
 POLL_SECONDS: Final = 0.25
-"""Between two reads of the source's revision. It is the resolution of the lag."""
+"""The interval between two reads of the source's revision, and so the resolution of the lag."""
 GATHER_SECONDS: Final = 0.05
-"""Between two commands, unless there is a backlog: a log entry costs much more than a change in it."""
+"""The interval between two commands, unless there is a backlog. A log entry costs much more than a change in
+it."""
 COMPACTION_SECONDS: Final = 5.0
-"""Between two checks whether the source has compacted."""
+"""The interval between two checks of whether the source has compacted."""
 RETRY_SECONDS: Final = 1.0
 STALL_SECONDS_MAX: Final = 30.0
 """A watch that is behind and delivers nothing for this long is replaced."""
@@ -37,7 +38,7 @@ OVERLAP: Final = 32
 the keys that they changed."""
 SAMPLES_MAX: Final = 1_024
 SNAPSHOT_PAUSE_SECONDS: Final = 60.0
-"""Between the use of one snapshot and the request for the next."""
+"""The shortest time between the use of one snapshot and the request for the next."""
 SNAPSHOT_ATTEMPTS_MAX: Final = 3
 """After this many failures in a row, `CatchUp.AUTO` skips the backlog."""
 SECRETS_SAMPLE: Final = 8

@@ -256,7 +256,9 @@ class Recovery:
 
 
 def _with_newer(spec: ClusterSpec, other: Control | Backup) -> ClusterSpec:
-    """At the same version, the file may also have the options of a start that found no quorum."""
+    """Return the spec with the settings of `other`, unless those are older. At the same version, the spec
+    keeps only the settings that can be changed without a quorum: its other differences may come from a start
+    whose options were never committed."""
     if not other.settings or other.settings_version < spec.settings_version:
         return spec
     logged = logged_settings.with_logged(spec, other.settings_version, other.settings)

@@ -48,7 +48,8 @@ class Verdict(IntEnum):
     """There was no claim."""
     GRANTED = 1
     RENEWED = 2
-    """A new leader has taken the copy's word that it holds the lease. This counts only if it still does."""
+    """A new leader has renewed the lease because the copy claimed to hold it. The copy may use the renewal
+    only if its lease is still valid."""
     TAKEN = 3
     """Another copy holds the lease, or is to get it."""
     UNDECIDED = 4

@@ -38,8 +38,6 @@ class PeerCounts(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class MemberCounts(msgspec.Struct, frozen=True, kw_only=True):
-    """All counters of one member."""
-
     log_writes: Durations
     """Includes the fsync, unless the durability is `written`."""
     log_bytes: int

@@ -43,14 +43,10 @@ class Replace(msgspec.Struct, frozen=True, tag=True):
 
 
 class Promote(msgspec.Struct, frozen=True, tag=True):
-    """Promote a learner to a voter."""
-
     member: MemberId
 
 
 class Update(msgspec.Struct, frozen=True, tag=True):
-    """Change a member's peer URLs."""
-
     member: MemberId
     peer_urls: tuple[str, ...]
 

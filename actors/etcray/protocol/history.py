@@ -68,8 +68,6 @@ class QueryReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a backup request."""
-
     problem: str = ""
     """Why the backup failed; empty if it succeeded."""
     host: str = ""
@@ -88,8 +86,6 @@ class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BackupStatus(msgspec.Struct, frozen=True):
-    """The status of the scheduled backups."""
-
     revision: int = 0
     """The revision of the newest backup; 0 if there is none."""
     time_ms: int = 0
@@ -179,8 +175,6 @@ class SourceStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The status that the history actor reports."""
-
     process_id: int
     revision: int
     """Complete through this revision."""

@@ -79,7 +79,7 @@ def fixed_in(spec: ClusterSpec) -> LoggedSettings:
 
 
 def overridden(logged: Upkeep, by: Upkeep) -> Upkeep:
-    """The log's settings, except for those that can be changed without a quorum."""
+    """Return the log's settings, but take those that can be changed without a quorum from `by`."""
     return replace(
         logged, **fields_of(by, "quota_bytes", "prefix_quotas", "cluster_version", "is_version_held")
     )

@@ -64,8 +64,6 @@ class MinimumState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MemberSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One Raft member."""
-
     id: MemberId
     name: str
     data_directory: str
@@ -103,8 +101,6 @@ class Intent(msgspec.Struct, frozen=True):
 
 
 class GatewaySpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One gateway actor."""
-
     index: int
     host: str
     """The host that the gateway binds."""

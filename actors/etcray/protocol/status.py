@@ -91,8 +91,6 @@ class MemberReport(ActorReport, frozen=True, kw_only=True):
 
 
 class GatewayReport(ActorReport, frozen=True, kw_only=True):
-    """One gateway."""
-
     index: int
     endpoint: str
     """The advertised HOST:PORT."""
@@ -157,8 +155,6 @@ class HistoryReport(ActorReport, frozen=True, kw_only=True):
 
 
 class SupervisorReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The supervisor itself."""
-
     process_id: int
     ray_node: str
     node: str = ""

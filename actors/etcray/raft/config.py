@@ -34,7 +34,8 @@ timeouts, so a leader that fails while it is idle is replaced no later than a bu
 
 
 def beyond_heartbeats(seconds: float, election_s: float) -> float:
-    """Raise a limit on the silence between two members, so that no gap between heartbeats reaches it."""
+    """Raise a timeout for the silence between two members to at least two election timeouts, so that a normal
+    gap between heartbeats never reaches it."""
     return max(seconds, 2 * election_s)
 
 

@@ -261,7 +261,7 @@ def _confirm_reads(state: State, leading: Leadership) -> None:
 
 
 def _idle_delay(state: State, leading: Leadership, since: float) -> float:
-    """By how much the heartbeat after this time is delayed, because the leader was idle then."""
+    """Return the extra delay of the next heartbeat after `since`. It is 0 unless the leader was idle then."""
     config = state.config
     if since < leading.active_at + IDLE_ELECTION_TIMEOUTS * config.election_s:
         return 0.0
@@ -275,8 +275,11 @@ def _heartbeat_at(state: State, leading: Leadership, progress: Progress) -> floa
 
 
 def _step_down_at(state: State, leading: Leadership) -> float:
-    """A quorum has as long to answer an idle leader's heartbeat as any other. It has another election timeout
-    while the leader has more to replicate than a window holds, because heartbeats wait behind the entries."""
+    """Return when the leader steps down unless a quorum responds.
+
+    An idle leader sends its heartbeat later, so the deadline moves by the same delay. A leader with more to
+    replicate than a window holds allows another election timeout, because its heartbeats wait behind the
+    entries."""
     heard_at = state.quorum_heard_at()
     is_backlogged = leading.uncommitted_bytes > state.config.appends_in_flight_bytes_max
     delay = state.config.election_s if is_backlogged else _idle_delay(state, leading, heard_at)

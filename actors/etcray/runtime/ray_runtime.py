@@ -149,8 +149,8 @@ def problem_of(error: BaseException) -> str:
 
 
 def cause_in(report: str) -> str:
-    """Shorten Ray's report of a death to one line. One about memory goes on with the command lines of other
-    programs, which may hold secrets."""
+    """Shorten Ray's report of a death to one line. The rest of an out-of-memory report lists the command
+    lines of other programs, which may hold secrets."""
     if "running low on memory" in report:
         sizes = re.search(r"([\d.]+)GB(?: used)? / ([\d.]+)GB", report)
         usage = f"used {sizes[1]} of {sizes[2]} GiB" if sizes else "was low on memory"

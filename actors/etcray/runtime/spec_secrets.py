@@ -44,10 +44,11 @@ class _File(msgspec.Struct):
 
 
 def find(fingerprint: bytes, name: str, directory: str, of_token: bytes = b"") -> Secrets:
-    """Raises DataDirectoryError if no live node has them.
+    """Find the secrets with this fingerprint. Raises DataDirectoryError if no live node has them.
 
-    `of_token` is the fingerprint of the token alone. A start from an outdated `cluster.json` may generate a
-    CA, which the log's then replaces in every file. Ray still restarts the supervisor with the first spec."""
+    `of_token`, the fingerprint of the token alone, is the fallback for this case: a start from an outdated
+    `cluster.json` generates a CA, the CA in the log replaces it in every file, and Ray then restarts the
+    supervisor with its original spec."""
     try:
         found = _find_here(fingerprint, directory) or _fetch(fingerprint, name, directory)
     except DataDirectoryError:

@@ -99,7 +99,8 @@ class SettingsController:
         self._note = note
         self._read_version = 0
         self._read_index = inf
-        """The lowest last index of a leader. Everything that was committed before is at or below it."""
+        """The lowest last index that any leader has reported to this supervisor. Every entry that was
+        committed before the supervisor started is at or below it."""
         self._has_read = self._has_log = False
         self._logged: LoggedSettings | None = None
         """The log's settings, if this supervisor wrote them."""

@@ -81,7 +81,7 @@ class SpecStore:
         return set() if is_own and are_all_up else unopened
 
     def _take(self, found: ClusterSpec) -> None:
-        """Adopt a newer spec of this cluster. That of another start contributes only its hints."""
+        """Adopt a newer spec of this cluster. If it comes from another start, only its hints are adopted."""
         own = self.spec
         if found.age <= own.age or found.cluster_id != own.cluster_id:
             return

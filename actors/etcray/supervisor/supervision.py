@@ -31,8 +31,6 @@ STEADY_SECONDS: Final = 10.0
 
 
 class Phase(StrEnum):
-    """The states of an actor's life cycle."""
-
     WAITING = "waiting"
     """The actor does not exist, and is created when it is due."""
     OPENING = "opening"

@@ -45,6 +45,7 @@ async def listen(accept: Callable[[], asyncio.BaseProtocol], host: str, port: in
 
 
 def peer_address(transport: asyncio.BaseTransport) -> str:
-    """The client's address, or an empty string. One of IPv4 has its usual form on an IPv6 socket, too."""
+    """Return the client's address, or an empty string. An IPv4 address is in dotted form, also on an IPv6
+    socket."""
     address: str = (transport.get_extra_info("peername") or ("",))[0]
     return address.removeprefix("::ffff:") if "." in address else address

@@ -29,8 +29,6 @@ _FIELD: Final = re.compile(rf" (\w+)={_TEXT}")
 
 
 class Event(NamedTuple):
-    """One parsed log line."""
-
     time: str
     """The timestamp as written. It is in UTC, so the strings sort by time."""
     actor: str

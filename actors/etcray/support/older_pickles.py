@@ -14,9 +14,16 @@ T = TypeVar("T")
 
 
 def loads_older_pickles(*inserted: str, reordered: Sequence[str] = ()) -> Callable[[type[T]], type[T]]:
-    """For a frozen dataclass with slots, whose pickle lists its values in order: fields that an older pickle
-    lacks get their defaults. A new field must come last. `inserted` names those that one release put
-    elsewhere, and `reordered` all fields of a release that had fewer than any other, in its order."""
+    """Let a frozen dataclass with slots load the pickles of earlier releases.
+
+    Such a pickle lists the values in field order, without names. So a new field must come last, and an older
+    pickle then leaves it at its default. The parameters cover two releases that broke this rule.
+
+    `inserted` names the fields that one release added in the middle. They are skipped when a pickle is too
+    short to include them.
+
+    `reordered` lists all fields of a release that had another order. A pickle with exactly that many values
+    is read in that order, so no other release may have the same number of fields."""
 
     def set_state(self: Any, values: list[Any]) -> None:
         names = [field.name for field in fields(self)]
@@ -39,8 +46,8 @@ def loads_older_pickles(*inserted: str, reordered: Sequence[str] = ()) -> Callab
 
 
 def was_named_tuple(kind: type[T]) -> type[T]:
-    """For a dataclass that was a NamedTuple, and whose fields all have defaults. The pickle of a NamedTuple
-    passes its values to `__new__`, and never calls `__init__`."""
+    """Let a dataclass load the pickles from when it was a NamedTuple. All its fields must have defaults. Such
+    a pickle passes its values to `__new__`, and never calls `__init__`."""
 
     def new(cls: type[T], *values: Any, **_: Any) -> T:
         made = object.__new__(cls)
@@ -54,8 +61,9 @@ def was_named_tuple(kind: type[T]) -> type[T]:
 
 
 class UpdatesKeywords(msgspec.StructMeta):
-    """For a keyword-only Struct, whose pickle calls the class with its fields. The class's `_update` first
-    changes the keywords of an earlier release in place. Decoding a message does not pass here."""
+    """A metaclass that lets a keyword-only Struct load the pickles of earlier releases. Such a pickle calls
+    the class with its fields as keywords, which the class's `_update` first corrects in place. Decoding a
+    message does not call the class, and is not affected."""
 
     def __call__(cls: Any, *values: Any, **keywords: Any) -> Any:
         cls._update(keywords)

@@ -17,8 +17,6 @@ _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
 class ProcessUsage(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A snapshot of a process's resource usage."""
-
     resident_bytes: int
     virtual_bytes: int
     cpu_seconds: float

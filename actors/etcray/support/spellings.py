@@ -17,7 +17,7 @@ from etcray.errors import OptionsError
 OFF_WORDS: Final = ("off", "false", "no")
 """Tools that read and write YAML 1.1, such as Helm and Ansible, turn `off` into `false`."""
 SWITCH_WORDS: Final = (*OFF_WORDS, "on", "true", "yes", "none", "null", "nil", "never", "enabled", "disabled")
-"""Whoever writes one of these does not mean a file, a host or a prefix of that name."""
+"""These words are taken as switches, and never as the name of a file, a host or a prefix."""
 
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d"
 _ESCAPE: Final = re.compile(rb"\\x([0-9a-fA-F]{2})")
@@ -93,8 +93,8 @@ def show_prefix(prefix: str) -> str:
 
 
 def parse_prefix(text: str, *, is_new: bool = True) -> str:
-    r"""A key prefix, in which \xNN is a byte. One that is not new is taken literally, so that a mistake that
-    was stored can be removed as it was typed."""
+    """Parse a key prefix, in which \\xNN is a byte. Only a prefix that `is_new` is checked for likely
+    mistakes, so that a stored mistake can be removed by typing it again."""
     try:
         prefix = _ESCAPE.sub(lambda found: bytes([int(found[1], 16)]), text.encode()).decode()
     except UnicodeError:

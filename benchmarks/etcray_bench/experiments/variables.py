@@ -47,8 +47,6 @@ INTERNAL: Final = ("can_be_slowed", "is_intercepted", "purpose")
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One row of the table."""
-
     kind: str
     parse: Callable[[str], Value]
     """Raises ValueError or OptionsError."""

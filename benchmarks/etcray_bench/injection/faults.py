@@ -128,7 +128,8 @@ def partition(directory: Path, links: Collection[tuple[int, int]]) -> Iterator[H
 
 
 def _sockets(process: int) -> Iterator[tuple[socket.socket, int, int]]:
-    """Each TCP socket with its port and its peer's, which is 0 for a listener. It is open until the next."""
+    """Yield each TCP socket of the process with its port and its peer's port, which is 0 for a listener. The
+    socket is a duplicate, which is closed before the next one is yielded."""
     try:
         found = psutil.Process(process).net_connections("tcp")
     except psutil.NoSuchProcess:

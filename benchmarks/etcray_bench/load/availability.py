@@ -20,7 +20,7 @@ TICK_SECONDS: Final = 0.1
 REQUEST_SECONDS_MAX: Final = 5.0
 LEASE_SECONDS: Final = 5
 RENEW_TICKS: Final = 5
-"""Like etcd's Go client, it checks twice a second for leases of which a third has passed."""
+"""Like etcd's Go client, the prober checks twice a second for leases that have used a third of their TTL."""
 KINDS: Final = ("put", "get", "watch")
 
 

@@ -17,8 +17,6 @@ from etcray_bench.load.tally import Counts
 
 
 class Latency(msgspec.Struct, frozen=True, kw_only=True):
-    """The distribution of a number of latencies."""
-
     count: int
     mean_ms: float
     p50_ms: float

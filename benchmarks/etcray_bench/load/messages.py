@@ -57,7 +57,6 @@ def delete(key: bytes, end: bytes = b"") -> bytes:
 
 
 def watch(key: bytes, end: bytes = b"", start_revision: int = 0) -> bytes:
-    """Encode a watch create request."""
     return bytes_field(1, delete(key, end) + varint_field(3, start_revision))
 
 

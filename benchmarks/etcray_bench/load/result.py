@@ -21,8 +21,6 @@ PROGRESS_SECONDS: Final = 0.25
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """A progress report."""
-
     phase: str
     """The phase is preload, warm-up, run, drain or check."""
     seconds: float = 0.0
@@ -34,12 +32,9 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     p99_ms: float = 0.0
     """The p99 latency since the last report."""
     failures: int = 0
-    """The number of failures so far."""
 
 
 class OperationResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The result for one kind of operation."""
-
     count: int
     latency: Latency
     service_time: Latency

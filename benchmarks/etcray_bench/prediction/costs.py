@@ -30,8 +30,8 @@ class Cost(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
     request: float = 0.0
     byte: float = 0.0
     read_batch: float = 0.0
-    """A gateway's is for the two calls that a batch of reads takes with three members. A follower's is for
-    the call that checks its term."""
+    """For a gateway, the cost of the two calls that a batch of reads takes with three members. For a
+    follower, the cost of the call that checks its term."""
     read: float = 0.0
     read_byte: float = 0.0
 

@@ -52,7 +52,8 @@ def run(cluster: Cluster, directory: Path, kind: str, items: int, kills: int) ->
         with cluster.client(timeout=1) as kv:
             done = 0
             for number, target in enumerate(islice(cycle(TARGETS), kills), 1):
-                # Full speed up to the next kill and half as far again; each needs progress since the last.
+                # Let the job run at full speed until halfway between this kill and the next. Each kill waits
+                # until the job has made progress since the last one.
                 os.truncate(gate, items * (2 * number + 1) // (2 * kills + 4))
                 wanted, deadline = (
                     max(done + 1, items * number // (kills + 2)),

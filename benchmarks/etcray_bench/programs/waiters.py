@@ -16,7 +16,8 @@ from etcray_bench.programs import require, victims
 CLIENTS: Final = 10
 WAITER_TTL_SECONDS: Final = 30
 ARRIVALS_AT_ONCE: Final = 100
-"""On a busy machine, all at once can delay the renewals of the first holder beyond its short TTL."""
+"""Waiters arrive in groups of this size. On a busy machine, all of them at once could delay the first
+holder's renewals beyond its short TTL."""
 HOLD_SECONDS: Final = 0.002
 RUN_SECONDS_MAX: Final = 900.0
 PREFIX: Final = f"/etcray/semaphores/{victims.JOB}/"

@@ -54,7 +54,6 @@ class RunReport:
     warnings: Sequence[Caution]
     failures: Sequence[str]
     conditions: str
-    """A description of how the run was measured."""
     caption: str
     """Further information for a reader of the plots; may be empty."""
     headlines: Sequence[str]

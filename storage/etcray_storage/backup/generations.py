@@ -41,8 +41,8 @@ _NAME: Final = re.compile(rf"{GENERATION}(\d{{8}})-([0-9a-f]+)")
 
 
 class SupersededError(DataDirectoryError):
-    """The location continues another cluster, or another copy of this one. A restore from it would lose this
-    cluster's writes."""
+    """Another cluster, or another copy of this one, has taken over the backup location. A restore from there
+    would lose this cluster's writes."""
 
 
 class Generation:
@@ -170,8 +170,11 @@ class Generations:
 
 
 def _in_order(root: Generation, later: list[Generation]) -> list[Generation]:
-    """By number. An earlier release saw no generations in Google Cloud Storage: it gave all of them number 1,
-    and a new cluster wrote its empty first backup there, and all others to generation 0."""
+    """Sort the generations, oldest first. That is the order of their numbers, with one exception.
+
+    An earlier release could not list generations in Google Cloud Storage, and gave each the number 1. A new
+    cluster wrote its empty first backup there, and all later ones to generation 0. So those are sorted by
+    time, and generation 0 follows the one that it continues."""
     firsts = [one for one in later if one.number == 1]
     if len(firsts) > 1:
         firsts.sort(key=_begun_ms)

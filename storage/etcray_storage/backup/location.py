@@ -94,8 +94,10 @@ class Location:
         return f"{self.root}{f' on {self._host}' if self._host else ''} {how}"
 
     def _recognizes(self, generations: Generations, receipt: Receipt) -> bool:
-        """A manifest may have been written just as the location was lost. So the one that was just added does
-        not count, and a later one than the receipt's only with its parts."""
+        """Whether the location still has a backup of the receipt's generation or a later one.
+
+        A manifest may have been written just after the location lost its files. So the backup that was just
+        added is no proof, and one that is newer than the receipt counts only if its parts exist."""
         return any(
             (one.number, backup.number) <= receipt.position
             or not SizeChecker(one.directory).why_damaged(backup)
@@ -201,8 +203,8 @@ class Location:
         return written._replace(warnings=[*self.warnings, *written.warnings, *self.retention_warnings])
 
     def take_over(self, content: Content, keep: int | None = None) -> Written:
-        """Make this cluster the one that the location continues, whatever it holds of this cluster and of its
-        ancestors and descendants. Those backups stay."""
+        """Make this cluster the owner of the location, even if that has backups of this cluster, its
+        ancestors or its descendants which would prevent that. Those backups are kept."""
         self.root.create()
         generations, receipt = Generations(self.root), self._receipt
         lineage, own = content.snapshot.lineage, receipt.generation if receipt else None

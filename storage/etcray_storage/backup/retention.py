@@ -77,7 +77,8 @@ def _trim_earlier(earlier: list[Generation], keep: int, history: Snapshot, compa
 
     def may_be_ahead(generation: Generation, backup: Backup) -> bool:
         verdict = comparer.is_ahead(generation.directory, backup, history)
-        # Lineage vouches for an ancestor, but cannot tell two copies of one cluster's disks apart.
+        # If the rows cannot be compared, an ancestor's backup is trusted because of its lineage. One with
+        # this cluster's ID is not: it may come from another copy of this cluster's disks.
         return backup.cluster_id == history.lineage.cluster_id if verdict is None else verdict
 
     for generation in reversed(earlier):

@@ -46,8 +46,6 @@ class Origin(NamedTuple):
 
 
 class Written(NamedTuple):
-    """A backup that was made."""
-
     backup: Backup
     bytes: int
     """The bytes that were newly written. The rest of the backup is shared with earlier ones."""
@@ -176,7 +174,8 @@ class _Tail:
         return int(self._tables[index][column][row - self._starts[index]].as_py())
 
     def _has_latest_time(self, part: Part, end: int) -> bool:
-        """Whether the part's rows before `end` have its latest time: last, unless a clock was set back."""
+        """Whether the tail's rows before `end` have the same latest time as the part. The last row is checked
+        first, because it has that time unless a clock was set back."""
         if self._value("time_ms", end - 1) == part.time_ms_max:
             return True
         rows = pa.concat_tables(self.from_row(end - part.rows)).slice(0, part.rows)

@@ -29,7 +29,6 @@ META: Final = 0x04
 FREELIST: Final = 0x10
 BRANCH: Final = 0x01
 LEAF: Final = 0x02
-"""These are the kinds of pages."""
 
 BUCKET: Final = 1
 """The flag of a leaf's element whose value is a bucket."""
@@ -55,8 +54,6 @@ _UINT64: Final = (1 << 64) - 1
 
 
 class Meta(NamedTuple):
-    """What a meta page says."""
-
     page_bytes: int
     root: int
     """The root page of the tree of buckets."""
@@ -146,7 +143,6 @@ def branch_page(number: int, children: Sequence[tuple[bytes, int]], page_bytes: 
 
 
 def freelist_page(number: int, page_bytes: int) -> bytes:
-    """Encode an empty freelist page."""
     return _page(number, FREELIST, 0, b"", page_bytes)
 
 

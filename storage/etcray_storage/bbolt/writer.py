@@ -104,7 +104,6 @@ class _Branches:
         self._above: _Branches | None = None
 
     def add(self, key: bytes, page: int) -> None:
-        """Add the next child page."""
         child_bytes = ELEMENT_BYTES + len(key)
         if self._size + child_bytes > self._page_bytes and len(self._children) >= _CHILDREN_MIN:
             self._write_full()

@@ -91,8 +91,8 @@ def at_position(erasures: Iterable[Erasure], position: int) -> tuple[Erasure, ..
 
 
 def with_logged(own: Sequence[Erasure], logged: Sequence[ErasureRecord]) -> list[Erasure]:
-    """This copy's erasures, with those of the log in the log's form. One that the copy began as a redaction
-    of its own, before the log had it, keeps its progress."""
+    """Merge the log's erasures into this copy's. The log supplies the request, and the copy its progress.
+    That also holds for a redaction that the copy began before the log had it."""
     merged = {one.identity: one for one in own}
     identities = {one.identity for one in logged}
     begun = {one.key: one for one in own if one.is_in_force and one.identity not in identities}
@@ -111,7 +111,8 @@ def with_logged(own: Sequence[Erasure], logged: Sequence[ErasureRecord]) -> list
 
 
 def unlogged(own: Sequence[Erasure], logged: Sequence[ErasureRecord]) -> list[ErasureRecord]:
-    """What this copy has to add to the log. Redactions that are in force come from the settings."""
+    """Return the erasures that this copy has to add to the log. Redactions in force are left out, because the
+    log derives them from the settings."""
     values = {one.identity: one.values for one in logged}
     records = (_as_record(one) for one in own if not one.is_in_force)
     counted = (one if one.kind == "erase" else msgspec.structs.replace(one, values=0) for one in records)

@@ -55,8 +55,8 @@ def missed_prunings(own: Sequence[Pruning], others: Sequence[Pruning]) -> list[P
 
 
 def due_prunings(directory: Path, logged: Sequence[Pruning]) -> list[Pruning]:
-    """The log's prunings that this copy has to repeat. If its list is damaged, they count as made: repeating
-    an old one would drop newer revisions."""
+    """Return the log's prunings that this copy has to repeat. If the copy's own list is damaged, all count as
+    done, because repeating an old one would drop newer revisions."""
     if (own := _read(directory)) is not None:
         return missed_prunings(own, logged)
     with suppress(StorageFullError):

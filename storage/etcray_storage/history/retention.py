@@ -30,10 +30,10 @@ class Retention(msgspec.Struct, frozen=True):
 
 
 def expired_through(stretches: Sequence[Stretch], age_ms: int, now_ms: int, steady_ms: int) -> int:
-    """The revision up to which all are older than `age_ms`. The clock has not jumped for `steady_ms`.
+    """Return the revision up to which all are older than `age_ms`. The clock has not jumped for `steady_ms`.
 
-    A clock that jumped ahead looks like a pause in the writes. So the longest pause does not count towards
-    the age until it is itself that old."""
+    A clock that jumps ahead looks like a pause in the writes, and would make all earlier revisions expire too
+    soon. So the retention is extended by the longest pause that ended within the last `age_ms`."""
     dated = list(map(timeline_of(stretches, now_ms).dated, stretches))
     limit_ms = now_ms - age_ms
     pauses = [

@@ -24,11 +24,11 @@ from etcray_storage.kubernetes.table import table
 
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 BOOKKEEPING: Final = ("resourceVersion", "generation", "managedFields")
-"""These members of the metadata, and that annotation, only follow other changes."""
+"""These metadata fields, and the annotation LAST_APPLIED, change only as a result of other changes."""
 CACHED_MAX: Final = 4_096
 TYPE_BYTES_MAX: Final = 1_024
 TIME_BYTES_MAX: Final = 32
-"""So many parsed types and times are remembered, of at most these sizes."""
+"""The caches of parsed types and times hold CACHED_MAX entries, whose keys have at most these sizes."""
 
 _NAMESPACE, _RESOURCE_VERSION, _GENERATION, _ANNOTATIONS, _MANAGED_FIELDS = 3, 6, 7, 12, 17
 _MANAGER, _OPERATION, _TIME, _FIELDS, _SUBRESOURCE = 1, 2, 4, 7, 8

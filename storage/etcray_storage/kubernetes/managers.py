@@ -36,14 +36,15 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def recorded_manager(before: Sequence[Entry], after: Sequence[Entry]) -> str | None:
-    """The first two rules. A new object has no entries `before`."""
+    """Find the manager by rules 1 and 2 of the module's docstring. For a new object, `before` is empty."""
     return _only(
         new.manager for new in after if new not in before and not any(_has_lost(old, new) for old in before)
     )
 
 
 def possible_repeaters(before: Sequence[Entry], after: Sequence[Entry]) -> list[int]:
-    """The places of the entries that the third rule may find. Only the objects can decide among them."""
+    """Return the indexes of the entries that rule 3 may select. Choosing among them needs the objects'
+    content."""
     if before != after:
         return []
     newest = max((one.time for one in after), default="")
@@ -51,7 +52,7 @@ def possible_repeaters(before: Sequence[Entry], after: Sequence[Entry]) -> list[
 
 
 def repeating_manager(old_json: bytes, new_json: bytes, places: Iterable[int]) -> str | None:
-    """The third rule, for the entries at these places."""
+    """Find the manager by rule 3, among the entries with these indexes."""
     try:
         old, new = msgspec.json.decode(old_json), msgspec.json.decode(new_json)
         if any(old["metadata"].get(name) != new["metadata"].get(name) for name in DELETION_FIELDS):

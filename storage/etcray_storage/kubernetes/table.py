@@ -51,7 +51,7 @@ VARINT: Final = 0
 FIXED_64: Final = 1
 DELIMITED: Final = 2
 FIXED_32: Final = 5
-"""These are protobuf's wire types."""
+"""Protobuf's wire types."""
 
 
 @final

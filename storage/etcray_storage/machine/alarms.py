@@ -28,8 +28,9 @@ because a client may raise alarms for member ids that do not exist."""
 
 
 SUPERSEDED: Final = 100
-"""etcray's own kind: the backups continue another cluster, or hold revisions that this one lacks. The
-history raises and clears it, and the leader then refuses writes before they enter the log."""
+"""An alarm that etcd does not have: another cluster has taken over the backup location, or the backups are
+ahead of this cluster. The history raises and clears it. While it is raised, the leader refuses writes before
+they enter the log."""
 
 PART = "alarm"
 

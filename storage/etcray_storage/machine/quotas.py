@@ -29,8 +29,6 @@ _Put = tuple[bytes, int]
 
 
 class PrefixUse(NamedTuple):
-    """One prefix and its quota."""
-
     prefix: bytes
     used_bytes: int
     quota_bytes: int

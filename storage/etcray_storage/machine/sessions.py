@@ -42,8 +42,6 @@ PART = "session"
 
 
 class Session(msgspec.Struct, array_like=True):
-    """One gateway's session."""
-
     used_index: int
     """The index of the entry that last used the session. With `used_place`, the batch's position in that
     entry, it gives the order of use."""

@@ -40,7 +40,7 @@ class Source:
         self._identity: _Identity | None = None
         self._taken: _Identity | None = None
         self.effects: list[bytes] = []
-        """These are added to the state hash."""
+        """The current entry's changes, for the state hash."""
 
     def apply(self, command: SourceChanges, index: Index, time_ms: int) -> bytes:
         """Returns an encoded `SourceState`. Raises MALFORMED_REQUEST before anything has changed."""

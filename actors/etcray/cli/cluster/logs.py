@@ -35,8 +35,6 @@ class Place(NamedTuple):
 
 
 class LogOptions(NamedTuple):
-    """The options that select and format events."""
-
     actor: str | None
     tail: int | None
     follow: bool

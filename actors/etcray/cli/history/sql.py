@@ -21,8 +21,6 @@ Parameters = list[Any] | dict[str, Any]
 
 
 class QueryOptions(NamedTuple):
-    """The options of a query."""
-
     stale: bool
     rows_max: int
     timeout_seconds: float

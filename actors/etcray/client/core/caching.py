@@ -199,8 +199,9 @@ class Mirror:
         return _read(TxnParts().then(Range(self._start, self._end, count_only=True), newer))
 
     def compared(self, answer: Answer) -> None:
-        """Advance to the answer's revision if the prefix is the same there. Without a newer key, all of the
-        store's keys are in the mirror unchanged; with the same count, none was deleted."""
+        """Advance to the answer's revision if the prefix has not changed in the store. If the store has no
+        key that is newer than the mirror, nothing was written. If it also has the same number of keys,
+        nothing was deleted."""
         self.check_history(answer)
         counted, newer = answer.ranges
         if not newer.kvs and counted.count == len(self._pairs):

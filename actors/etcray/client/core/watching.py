@@ -228,8 +228,8 @@ class WatchState:
         """Queue what the server sent. False, and nothing changed, if there is no room for it."""
         revision = message.header.revision
         if message.events:
-            # By the events that were seen, not by `next_revision`: etcd 3.5 may send a progress
-            # notification ahead of an event that it covers.
+            # Compare with the events that were seen, and not with `next_revision`: etcd 3.5 may send a
+            # progress notification ahead of an event that it covers.
             fresh = [e for e in message.events if e.kv.mod_revision > self._newest_event_revision]
             if not fresh:
                 return True
@@ -268,7 +268,7 @@ class WatchState:
 
     def _queue(self, batch: WatchBatch) -> None:
         if not batch.events and self._batches and not self._batches[-1].events:
-            # Of two notifications in a row only the newer one says anything.
+            # A progress notification replaces one that directly precedes it.
             self._bytes_pending -= self._batches.pop().size_bytes
         self._batches.append(batch)
         self._events_pending += len(batch.events)

@@ -25,8 +25,6 @@ PREFIXES_MAX: Final = 10_000
 
 
 class Watchers(msgspec.Struct):
-    """The response body."""
-
     gateway: int
     """The gateway's index, because several endpoints may lead to one gateway."""
     prefixes: list[tuple[str | None, int]]

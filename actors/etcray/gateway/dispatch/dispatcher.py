@@ -46,7 +46,8 @@ OWN_PARTS: Final[By] = (OWN, 0, 0, 0)
 PROBE_SECONDS_MAX: Final = 0.3
 """The timeout of a status poll."""
 SLOW_PROBE_SECONDS: Final = 1.5
-"""The same for a relay, which serves many gateways, and when no member has answered in the shorter time."""
+"""The timeout of a status poll to a relay, which serves many gateways. It also applies when no member has
+answered within the shorter timeout."""
 LEADER_CONFIRMED_SECONDS = 1.0
 """For how long an answer of the leader proves that there is one. Not final, because tests shorten it."""
 IDLE_AFTER_SECONDS: Final = 5.0

@@ -90,7 +90,6 @@ class Result(Reply):
     ) -> None:
         super().__init__(revision, body, member, term)
         self.ticket = ticket
-        """The submitter's ticket."""
         self.error = error
         self.held: DeferredBody | None = None
 

@@ -26,19 +26,22 @@ from etcray.protocol.member import LeaderLoad
 from etcray_storage.types import NOBODY, MemberId
 
 GATEWAYS_PER_RELAY: Final = 64
-"""A further follower becomes a relay for each so many gateways, until all followers are. A cluster with
-more always uses relays, because one call from each gateway at once would stall an idle leader."""
+"""One follower becomes a relay for every GATEWAYS_PER_RELAY gateways, until all followers are relays. A
+cluster with more gateways than this always uses relays, because one call from each gateway at once would
+stall an idle leader."""
 BUSY_CALLS: Final = 4.0
-"""The leader is busy from this many calls in progress, which is more than a single gateway usually has,
-until there are fewer than half as many."""
+"""The leader counts as busy once it has this many calls in progress, and until it has fewer than half as
+many. A single gateway usually stays below this number."""
 BUSY_SECONDS: Final = 1.0
 """How long the leader counts as busy after a report."""
 REPORT_SECONDS: Final = 10.0
-"""How long the reported relays are the only ones. An idle gateway gets no newer report."""
+"""For this long after the leader's report, only the relays that it names are used. The report has to expire,
+because an idle gateway gets no newer one."""
 AVOID_SECONDS: Final = 2.0
 """A failed relay is avoided for at least this long, and its status is then polled at this interval."""
 AVOID_SECONDS_MAX: Final = 32.0
-"""That time doubles, up to this, for a relay that fails again within this time of its return."""
+"""A relay that fails again within this time of its return is avoided for twice as long as before, up to this
+limit."""
 CALLS_PER_SECOND_MAX: Final = 1_000
 """The rate at which all gateways together may repeat a status poll, or a failed watch poll."""
 
@@ -87,7 +90,7 @@ class Relays:
     def observe(self, now: float, load: LeaderLoad, round_seconds: float) -> None:
         """Record the leader's report in the answer to a call that took this long."""
         self._up_to_date, self._reported_at = load.relays, now
-        # The shorter of two, so that one slow call changes nothing.
+        # Use the shorter of the last two rounds, so that one slow call changes nothing.
         seconds, self._last_round_seconds = min(round_seconds, self._last_round_seconds), round_seconds
         threshold = BUSY_CALLS / 2 if now < self._busy_until else BUSY_CALLS
         self._busy_until = now + BUSY_SECONDS if load.calls_per_second * seconds >= threshold else -inf

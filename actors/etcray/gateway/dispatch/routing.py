@@ -68,7 +68,8 @@ PROBE_PAUSE_FACTOR: Final = 5.0
 """See `pause_after_poll`."""
 RESEND_SECONDS: Final = 2.0
 REROUTE_SECONDS: Final = 1.4
-"""The same if relays offer another way to the leader, and no poll has shown that the call arrived."""
+"""A silent call is resent after RESEND_SECONDS. This shorter time applies if relays offer another way to the
+leader, and no poll has shown that the call arrived."""
 SENT_BYTES_PER_SECOND_MIN: Final = 2 * 1024 * 1024
 """A large call counts as silent only after its transfer time at this rate."""
 BEHIND_SECONDS: Final = 0.25
@@ -132,7 +133,7 @@ class _Check:
     def __init__(self, term: Term, followers: tuple[MemberId, ...]) -> None:
         self.term = term
         self.followers = set(followers)
-        """Those that have not confirmed the term yet."""
+        """The followers that have not confirmed the term yet."""
         self.reply: tuple[Send, api.ReadReply] | None = None
         self.replied_at = 0.0
 
@@ -405,7 +406,8 @@ class BatchRouter:
         self._again(now, send, PAUSE_SECONDS if self._target(send.type) == send.member else 0.0)
 
     def busy(self, now: float, send: Send) -> None:
-        """Sending a large batch takes the leader's time even if it is refused, so it waits longer."""
+        """Handle BUSY: resend after a pause. A large batch waits longer, because even refusing it takes the
+        leader's time."""
         self._again(now, send, PAUSE_SECONDS + _transfer_seconds(send.data))
 
     def behind(self, now: float, send: Send, revision: int) -> bool:

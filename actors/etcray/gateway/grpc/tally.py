@@ -28,8 +28,6 @@ TIMED_EVERY: Final = 16
 
 @final
 class Tally:
-    """The counters of one method."""
-
     __slots__ = ("failed", "kind", "received", "sent", "started", "succeeded", "took")
 
     def __init__(self, kind: str = UNARY) -> None:

@@ -43,8 +43,6 @@ class HeaderError(Exception):
 
 @final
 class HeaderDecoder:
-    """Decodes the header fields of requests."""
-
     __slots__ = ("_bytes", "_bytes_max", "_table", "is_steady", "list_bytes")
 
     def __init__(self) -> None:
@@ -53,7 +51,7 @@ class HeaderDecoder:
         self._bytes: i64 = 0
         self._bytes_max: i64 = TABLE_BYTES_MAX
         self.is_steady = False
-        """The last block was nothing but references."""
+        """Whether the last block had only indexed fields."""
         self.list_bytes: i64 = 0
         """The size of the last block's fields, as HPACK counts it."""
 

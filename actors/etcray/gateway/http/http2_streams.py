@@ -170,7 +170,7 @@ class Http2Writer:
         self.last_stream = 0
         """The number of the newest stream that the client has opened."""
         self.opens_whole = False
-        """The stream that is being opened has no body."""
+        """Whether the stream that is being opened has no body."""
         self.closing = False
         """Whether new streams are refused. The connection then ends with its last stream."""
         self._faults = RateLimit(FAULTS_MAX)

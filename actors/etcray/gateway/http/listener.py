@@ -210,7 +210,7 @@ class Connection(asyncio.Protocol):
 
     @property
     def descriptor(self) -> int:
-        """That of the socket, or -1 once it is closed."""
+        """The socket's file descriptor, or -1 once it is closed."""
         sock = None if self._transport is None else self._transport.get_extra_info("socket")
         return -1 if sock is None else int(sock.fileno())
 

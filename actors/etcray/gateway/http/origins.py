@@ -32,8 +32,6 @@ _EXTENSIONS: Final = ("chrome-extension", "moz-extension", "safari-web-extension
 
 
 class Origins:
-    """The allowed origins."""
-
     def __init__(self, allowed: str = PRIVATE) -> None:
         """`allowed`: a comma-separated list of origins as browsers write them, PRIVATE or ANY."""
         self._allowed = frozenset(allowed.lower().split(","))

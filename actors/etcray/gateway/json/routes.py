@@ -32,4 +32,3 @@ ROUTES: Final = {
     for grpc_path, method in METHODS.items()
     for path in method.rpc.json.split()
 }
-"""The routes, by HTTP path."""

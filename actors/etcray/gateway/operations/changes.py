@@ -35,8 +35,6 @@ POLL_SECONDS: Final = 0.3
 
 
 class ChangeRequest(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
-    """The body of a request."""
-
     change: Literal["add", "replace", "remove", "promote", "lead", "resize"]
     member: str = ""
     """The member's name or ID; not for `add` and `resize`."""

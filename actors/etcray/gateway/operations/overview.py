@@ -52,8 +52,6 @@ def following(before: Sample | None, now: Sample) -> Sample:
 
 
 class _Latency(NamedTuple):
-    """The latency summary of one operation."""
-
     times: int
     median_ms: float
     p99_ms: float

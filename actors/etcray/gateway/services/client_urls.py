@@ -25,5 +25,5 @@ def deal(members: Iterable[tuple[str, MemberId]], gateways: int) -> list[list[Me
 
 
 def front_of(sharing: Sequence[MemberId], leader: MemberId) -> MemberId:
-    """Return the member that has the URL of the gateway which these members share."""
+    """Choose which of the members that share a gateway is listed with its URL. The leader is preferred."""
     return leader if leader in sharing else sharing[0]

@@ -111,8 +111,6 @@ class _Renewal(Ticket):
 
 @final
 class _Renewals(StreamSession):
-    """The renewals of one stream."""
-
     def __init__(
         self, context: ServiceContext, responses: Responses, guard: LeaderGuard | None, call: Call
     ) -> None:

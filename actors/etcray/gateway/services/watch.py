@@ -140,8 +140,6 @@ class _Request:
 
 @final
 class _Watching(StreamSession):
-    """One client's stream."""
-
     def __init__(
         self,
         feed: WatchFeed,

@@ -28,7 +28,7 @@ BOUNDS_BYTES_MAX: Final = 32 * KIB
 """If the bounds are larger, the gateway polls for all keys."""
 UPDATE_SECONDS: Final = 1.0
 UPDATE_SECONDS_PER_RANGE: Final = 0.0001
-"""Together, the shortest interval between two computations of the set."""
+"""The set of ranges is recomputed at most once in UPDATE_SECONDS plus this much for each range."""
 
 Waiting = WatchStream | Watcher
 """A stream that has asked for its progress, or a watcher whose start revision may have been compacted."""
@@ -49,7 +49,8 @@ class Subscription:
         self._update_at = -inf
         self._unasked: dict[Waiting, int] = {}
         self._asked: dict[Waiting, int] = {}
-        """The revision that each waits for. Those in `_asked` came before the last poll."""
+        """Both map a waiter to the revision that it waits for. A waiter moves from `_unasked` to `_asked`
+        when the next poll is sent."""
 
     def add(self, key: bytes, range_end: bytes) -> bool:
         """Include a new watcher's range. Returns False if the polls so far lacked its events."""
@@ -93,7 +94,8 @@ class Subscription:
         return min(self._asked.values(), default=0)
 
     def reached(self, position: int) -> list[Waiting]:
-        """Remove and return those whose wait has ended with a reply up to this position."""
+        """Remove and return the waiters that were included in a poll, and whose revision is at most
+        `position`."""
         done = [waiting for waiting, revision in self._asked.items() if revision <= position]
         for waiting in done:
             del self._asked[waiting]

@@ -25,7 +25,8 @@ from etcray_storage.errors import DataDirectoryError
 RETRY_SECONDS: Final = 30.0
 """The pause after a scheduled backup that failed."""
 CONTINUOUS_SECONDS: Final = 3.0
-"""Between the starts of two continuous backups. A write is safe after this and the time of one upload."""
+"""The interval between the starts of two continuous backups. A write is backed up after this time plus one
+upload."""
 IDLE_LISTING_SECONDS: Final = 10.0
 """How often an idle cluster with continuous backups lists its location."""
 LISTING_SECONDS: Final = 60.0
@@ -109,7 +110,8 @@ class Schedule:
                 self._show(generations, content)
 
     def fail(self, error: Exception, problem: str) -> None:
-        """A store that cannot be reached may still have the backup that was last found."""
+        """Record a failed step. The last backup stays in the status if the store is only unreachable, because
+        it may still exist."""
         self._is_idle = False
         if isinstance(error, SupersededError):
             self._source.set_superseded(True)
@@ -224,7 +226,7 @@ def _incomplete(generations: Generations) -> str:
 
 
 def advised(error: SupersededError | LostError) -> str:
-    """The error with the way out."""
+    """Return the error's message, followed by what the operator should do."""
     if isinstance(error, LostError):
         return (
             f"{error}, so nothing is written to it. If it is a share, mount it. If the backups are gone for "

@@ -127,7 +127,6 @@ class Backups:
 
     @property
     def status(self) -> BackupStatus:
-        """The state of the scheduled backups."""
         schedule = self._schedule
         return schedule.status if schedule and schedule.plan == self._plan else BackupStatus()
 
@@ -231,8 +230,8 @@ class Backups:
     # --- requested backups ------------------------------------------------------------------------
 
     def make(self, name: str, keep: int | None = None, *, takes_over: bool = False) -> BackupReply:
-        """Make a backup now. With `takes_over`, the location continues this cluster from now on, although it
-        was superseded there, or its backups there are lost. Errors are returned in the reply."""
+        """Make a backup now. With `takes_over`, this cluster becomes the owner of the location, even if it
+        was superseded there or its backups there are lost. Errors are returned in the reply."""
         plan, staging = self._plan, self._new_staging()
         is_planned = plan is not None and key_of(plan.directory) == key_of(name)
         try:

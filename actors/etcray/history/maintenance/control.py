@@ -73,8 +73,8 @@ class ControlCache:
         )
 
     def configure(self, spec: ClusterSpec) -> None:
-        """Read the settings from the log, if the supervisor knows newer ones. Its own count only as long as
-        the log has none. Raises StorageFullError, or NoAnswerError."""
+        """Read the settings from the log if `spec` shows that there are newer ones. The settings in `spec`
+        itself are used only while the log has none. Raises StorageFullError or NoAnswerError."""
         if spec.settings_version:
             is_behind = self.is_known and spec.settings_version > self.records.settings_version
             if is_behind and (problem := self.confirm()):

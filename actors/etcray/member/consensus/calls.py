@@ -412,7 +412,7 @@ class Calls:
         """Confirm the leadership for a relay, and return the index at which it may answer its reads."""
         request = decode_read_index_request(encoded_request)
         self.meter.calls += request.calls
-        # A process that another has succeeded does not know that member's votes.
+        # An outdated incarnation of a member does not know how its successor has voted.
         checked = (request.member,) if self._fence.is_current(request.member, request.incarnation) else ()
         try:
             waiter = self._driver.checked_read_index(request.term, checked, request.member)

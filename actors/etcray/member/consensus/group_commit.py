@@ -35,15 +35,17 @@ GROUPED_BYTES_MAX: Final = 32 * KIB
 """A larger batch is worth a call of its own."""
 
 HOLD_FACTOR: Final = 3.0
-"""Gateways that call in turn get into one round only if the hold time covers a whole turn of one."""
+"""Lengthens the hold time. Gateways that call alternately join one group only if the first call is held until
+the other gateway has received its answer and called again."""
 LOST_SHARE_MAX: Final = 0.1
 LOST_SECONDS_MAX: Final = 0.03
-"""Calls are not grouped while the lost time exceeds this share of the time that has passed by this much."""
+"""Waits that time out have a budget, like a token bucket: it grows by LOST_SHARE_MAX seconds each second, up
+to LOST_SECONDS_MAX. Calls are not grouped while it is overdrawn."""
 
 OVERLAP_SECONDS: Final = 0.03
 """A group waits at most this long for the previous one, which bounds the cost of a slow network or disk."""
 RECHECK_SECONDS: Final = 0.005
-"""How often a call checks whether the previous group has ended, which does not wake it."""
+"""How often a waiting call checks whether the previous group has ended. Nothing wakes it at that end."""
 
 
 class GroupCommit:
@@ -61,7 +63,7 @@ class GroupCommit:
         """The last gateway under load that has called, and when."""
         self._shared_until = -inf
         self._made_up_at = -inf
-        """When the time that was lost so far will be within its share."""
+        """The time at which the budget for lost time will be full again."""
 
     def admits(self, gateway: int, requests: int, size: int) -> bool:
         """Record a gateway's call, and return whether it should `join`."""

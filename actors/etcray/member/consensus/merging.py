@@ -112,7 +112,8 @@ class MergeQueue:
         return True
 
     def ended(self, now: float, call: GatewayCall) -> None:
-        """Record that one call has its answer, or needs none any more. The first of a merged call ends it."""
+        """Record that one call has its answer, or needs none any more. A merged call counts as answered as
+        soon as the first of its calls ends."""
         if not call.attempts:
             self._waiting.remove(call)
             self._waiting_bytes -= call.size

@@ -58,7 +58,10 @@ class LeaseGrants:
         return Verdict.RENEWED if is_early else Verdict.GRANTED
 
     def _rank_needed(self, now: float) -> Rank:
-        """A copy that runs and makes no claims knows of no other copy. It acts on the supervisor's last word
-        alone, so only the supervisor can choose another beside it."""
+        """Return the lowest rank that may get the lease now.
+
+        A copy that runs without claiming the lease believes that it is the only one, and follows the
+        supervisor's last choice. While there is such a copy, only a copy that the supervisor chose gets the
+        lease."""
         lowest = Rank.LAST_CHOSEN if self._heard_at.keys() - self._claims.keys() else Rank.TROUBLED
         return max([lowest, *(rank for rank, at in self._claims.values() if at >= now - CLAIM_SECONDS)])

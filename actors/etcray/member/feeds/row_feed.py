@@ -106,7 +106,7 @@ class RowFeed:
         self._calls = threading.BoundedSemaphore(HISTORY_FEEDS_MAX)
         self._clock = clock
         self._grants: LeaseGrants | None = None
-        """Of the last term in which this member led."""
+        """The grants of the last term in which this member led."""
         self._granting = threading.Lock()
 
     def rows(self, encoded_request: bytes) -> HistoryRowsReply:

@@ -54,8 +54,11 @@ class LeaderDuties:
             self._commands.propose("compaction", CommandKind.COMPACT, request)
 
     def set_upkeep(self, upkeep: Upkeep, settings_version: int = 0) -> None:
-        """Take the supervisor's settings, from any thread. Once this member has applied their version, only
-        those count that can be changed without a quorum, and only until the next version."""
+        """Take the supervisor's settings, from any thread.
+
+        They apply in full while this member's log has an older version. At the same version, the log's
+        settings apply, except for those that can be changed without a quorum. A newer version in the log
+        replaces them all."""
         self._of_spec = settings_version, upkeep
         self._follow_settings()
 

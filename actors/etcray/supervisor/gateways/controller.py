@@ -109,8 +109,8 @@ class GatewayController:
         return self._policy.update(machines, usage.time)
 
     def _awaits_poll(self, gateway: GatewayRecord) -> bool:
-        """Whether the gateway's next poll is awaited. A silent gateway's is not, or it would never be
-        stopped."""
+        """Whether to wait for the gateway's next poll before stopping it. A silent gateway is not waited for,
+        or it would never be stopped."""
         if not gateway.is_serving or gateway.status_calls > 1:
             return False
         return self._lifecycle.clock() - gateway.state.last_answer > FRESH_SECONDS

@@ -59,7 +59,8 @@ from etcray_storage.errors import BAD_LEADER_TRANSFEREE
 from etcray_storage.types import NOBODY, MemberId
 
 INTENTS_MAX: Final = 16
-"""Earlier intents that are kept. One change runs at a time, so nearly all of them are of no use."""
+"""The most earlier intents that are kept. Only one change runs at a time, so nearly all of them are
+obsolete."""
 _INTENT_IN_URL: Final = re.compile(r"(ray://[^?]*)\?(?:voter|(replaces|moves|vacancy)=([0-9a-f]{1,16}))")
 """Releases before cluster version 9 kept intents in peer URLs."""
 

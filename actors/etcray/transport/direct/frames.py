@@ -18,8 +18,6 @@ NUMBER_MAX: Final = 2**32 - 1
 
 
 class Frame(NamedTuple):
-    """One message."""
-
     kind: int
     """A `Kind`, if the other end is of this version."""
     number: int

@@ -25,7 +25,7 @@ from etcray_storage.limits import STREAM_REQUEST_BYTES_MAX
 from etcray_storage.types import MemberId
 
 RETRY_PAUSE_SECONDS: Final = 0.05
-"""Between two attempts to reach a peer."""
+"""The pause between two attempts to reach a peer."""
 
 READ_BYTES: Final = 4 * 1024
 """The peer sends only rejections and status replies on this stream."""

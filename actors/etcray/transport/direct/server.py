@@ -298,8 +298,6 @@ class StreamServer:
 
 
 class _Connection:
-    """One connection that was accepted."""
-
     def __init__(self, server: StreamServer, connection: socket.socket) -> None:
         self._server = server
         self._raw = connection

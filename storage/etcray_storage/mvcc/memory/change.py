@@ -85,7 +85,6 @@ class Changes:
         return map(self.at, range(len(self)))
 
     def at(self, place: i64) -> Change:
-        """The change at this position."""
         records, at = self._records, place * _RECORD_BYTES
         pair_begin, key_begin = read_i64_le(records, at + 16), read_i64_le(records, at + 24)
         key_end = key_begin + i64(read_i32_le(records, at + 36))

@@ -170,7 +170,6 @@ class KeyIndex:
         return sorted(self._attached.get(lease, ()))
 
     def attached_count(self, lease: int) -> int:
-        """How many keys a lease has."""
         return len(self._attached.get(lease, ()))
 
     def leases(self) -> list[int]:

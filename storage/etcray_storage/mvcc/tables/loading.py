@@ -63,7 +63,6 @@ class NewestValues:
         self._go_on()
 
     def take(self) -> bytes:
-        """The next value."""
         place = self._position * 4
         value = self._values[read_i32_le(self._ends, place) : read_i32_le(self._ends, place + 4)]
         self._go_on()

@@ -62,8 +62,8 @@ class Space:
         self._owed_revision = 0
         """A defragmentation left rows up to this revision for the history; 0 if it left none."""
         self.live_bytes = sys.maxsize
-        """The count is exact for the newest flush whose compaction has been counted, and unbounded before any
-        `count`."""
+        """The count is exact as of the newest flush whose compaction has been counted. Until the first
+        `count`, it is `sys.maxsize`."""
 
     def _count_items(self, engine: Engine, applied_index: Index) -> None:
         self._items_bytes = _bytes_of(engine, "items")

@@ -18,7 +18,7 @@ from etcray_storage.query.changes.pieces import mapped
 from etcray_storage.query.changes.sources import Sources
 
 NAMES_MAX: Final = 10_000
-"""So many names of each sort are collected, besides those that the filters ask for."""
+"""The most names of each sort that are collected, besides those that the filters ask for."""
 NAMES_SECONDS_MAX: Final = 8.0
 """The search for a name gives up after this time, and says how far it came."""
 NEAREST_MAX: Final = 5
@@ -33,7 +33,8 @@ def user_of(author: str | None) -> str | None:
 
 
 class Filter:
-    """It accepts what it names, or all if it names nothing, except what it names after a `!`."""
+    """A filter accepts the names that it lists, or all names if it lists none. A name after `!` is
+    excluded."""
 
     def __init__(self, text: str | None) -> None:
         names = [name for one in (text or "").split(",") if (name := one.strip())]
@@ -63,7 +64,8 @@ class Filters:
         return kind.is_called(text.partition("/")[0], self._short_names.get((kind.group, kind.resource), ()))
 
     def verdicts(self, rows: pa.Table, shown: set[str]) -> pa.ChunkedArray:
-        """What the namespace and the kind decide for each row. `shown` has the categories not to hide."""
+        """Return each row's verdict by the filters on namespace and kind. Categories in `shown` are not
+        hidden."""
         found = mapped(rows["identity"], partial(self._verdict, shown, ""), pa.string())
         for name in {text.partition("/")[2] for text in self._objects}:
             own = mapped(rows["identity"], partial(self._verdict, shown, name), pa.string())
@@ -94,7 +96,8 @@ class Filters:
         return REJECTED
 
     def forget_plain_names(self) -> None:
-        """Have `learn` look only for what may be a short name, because the others were checked before."""
+        """Limit `learn` to kinds that are not built in, which may be short names. All other names were
+        checked before."""
         self._missing = {
             (sort, name)
             for sort, name in self._missing

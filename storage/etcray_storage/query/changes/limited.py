@@ -84,7 +84,8 @@ def _identifiers(rows: pa.Table) -> Iterator[tuple[bytes, int]]:
 
 
 def _parts_of(sources: Sources, pairs: pa.Table) -> list[str]:
-    """The view takes the kind of an unreadable value from the key's newest one, which may be in any part."""
+    """Return the parts that these changes need. All are needed if a value is unreadable, because the view
+    then takes its kind from the key's newest value, which may be in any part."""
     if compute.any(pairs["is_unsure"]).as_py():
         return sources.run.parts
     needed = {*pairs["source"].to_pylist(), *pairs["before_source"].to_pylist()}

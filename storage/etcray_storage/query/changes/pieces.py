@@ -91,9 +91,11 @@ def rows_in(
 
 
 def paired(sources: Sources, rows: pa.Table, is_needed: pa.ChunkedArray) -> pa.Table:
-    """The result of `rows_in`, which must not be empty, newest first and with columns `before_*`. These are
-    null if the key had no value, and may be for rows that are not needed. A deletion gets the identity of
-    what it deleted."""
+    """Add each row's previous version in the columns `before_*`, and sort the rows newest first.
+
+    `rows` comes from `rows_in`, and must not be empty. The new columns are null if the key had no value, and
+    may also be null for rows that are not needed. A deletion gets the identity of the object that it
+    deleted."""
     first = compute.min(rows["main"]).as_py()
     keys = rows["key"].unique()
     rows = rows.append_column("key_number", compute.index_in(rows["key"], keys.sort()))

@@ -130,7 +130,7 @@ class Search:
         self._stops_at = 0.0
 
     def rows(self) -> list[Row]:
-        """In no particular order."""
+        """Return the rows of the result, in no particular order."""
         request, filters = self._request, self._filters
         if request.names:
             filters.learn(self._sources, everything=True)
@@ -155,7 +155,7 @@ class Search:
                 yield "unknown", no_revision(revision, position)
 
     def _search(self) -> bool:
-        """Whether it has reached the beginning of the range."""
+        """Run the search, and return whether it has reached the beginning of the range."""
         request, (revision, key) = self._request, self._before
         last = min(request.through, revision if key else revision - 1)
         for number, piece in enumerate(pieces(self._sources, request.after + 1, last, self._may_be_in_time)):
@@ -222,7 +222,7 @@ class Search:
         return found
 
     def _marks(self) -> Iterator[Row]:
-        """Gaps are always marked, and doubtful times if such a change is shown."""
+        """Yield a row for each gap, and one for each range of doubtful times that includes a shown change."""
         marks = {}
         for one in self._doubts:
             if one.entry == "gap":
@@ -261,7 +261,7 @@ class Search:
                 }
 
     def _search_piece(self, piece: Piece) -> bool:
-        """Whether it has passed the whole piece."""
+        """Search one piece, and return whether the search reached its end."""
         request, (revision, key) = self._request, self._before
         rows = rows_in(self._sources, piece, request.prefix or b"", request.key, self._in_time)
         rows = rows.filter(compute.or_(compute.less(rows["main"], revision), compute.less(rows["key"], key)))
@@ -312,8 +312,8 @@ class Search:
         return compute.replace_with_mask(verdicts, is_object, by_manager)
 
     def _show_changes(self, changes: pa.Table) -> int | None:
-        """Show them while there is room, and count the others. Returns how many rows of the piece were
-        passed, if it stopped early."""
+        """Show changes up to the limit, and count the others. If this stops early, it returns how many rows
+        of the piece it has handled."""
         while len(changes):
             room = self._room()
             if not room:
@@ -362,8 +362,8 @@ class Search:
                 self._count += 1
 
     def _details(self, change: Row, old: bytes | None, new: bytes | None) -> Row | None:
-        """The fields and the note. None if it is hidden as a change of status after all: the digests differ
-        if the same content is encoded in another way."""
+        """Return the changed fields and the note, or None if only the status turns out to have changed. The
+        digests cannot always tell: they also differ if the same content is encoded in another way."""
         is_object, whole = change["identity"] is not None, bool(self._request.whole)
         is_update = not change["tombstone"] and change["version"] != 1
         notes, fields = [], []
@@ -399,7 +399,7 @@ def _authors(changes: pa.Table) -> pa.ChunkedArray:
 
 
 def _readable(change: Row, side: str, values: dict[tuple[int, int], bytes | None]) -> bytes | None:
-    """One of a change's two values. That of an object is JSON."""
+    """Return the old or the new value of a change. A Kubernetes object is converted to JSON."""
     value = values.get((change[f"{side}source"], change[f"{side}place"]))
     if value is None or (change["tombstone"] and not side):
         return None

@@ -22,9 +22,9 @@ from etcray_storage.lineage import DROPPED_VALUE, IMPORT_MARKER, NO_TIME_MS
 from etcray_storage.query.messages import Run
 
 GROUPS_READ_MAX: Final = 32
-"""So many row groups are read at once, without their values."""
+"""The most row groups that are read at once, without their values."""
 FOOTERS_MAX: Final = 256
-"""The footers of so many parts are kept during a query."""
+"""The most parts whose footers are cached during a query."""
 
 Mask = Callable[[pa.Table], pa.ChunkedArray]
 Location = tuple[int, int]
@@ -43,7 +43,7 @@ SCHEMA: Final = pa.schema(
 
 class Footer(NamedTuple):
     metadata: parquet.FileMetaData | None
-    """The tail has none."""
+    """The part's Parquet metadata, or None for the tail."""
     starts: list[int]
     """The place of each row group's first row, and then the number of rows."""
     has_digests: bool
@@ -62,8 +62,8 @@ class TailDigests:
 
 
 class Sources:
-    """They are numbered in the order of their revisions, so the tail is the last. `check` is called before
-    each read, and raises to end the query."""
+    """The parts and the tail that a query reads. They are numbered in revision order, so the tail is the
+    last. `check` is called before each read, and raises to end the query."""
 
     def __init__(self, run: Run, tail: pa.Table, known: TailDigests, check: Callable[[], None]) -> None:
         self.run: Final = run
@@ -89,7 +89,8 @@ class Sources:
         return min(one[0] for one in found if one), max(one[1] for one in found if one)
 
     def groups_with(self, source: int, keys: Sequence[bytes], *, are_prefixes: bool = False) -> list[int]:
-        """The row groups that may have one of these sorted keys, or a key that begins with the only one."""
+        """Return the row groups that may have one of these sorted keys. With `are_prefixes`, `keys` is a
+        single prefix."""
         length = len(keys[0]) if are_prefixes else None
         return [
             group
@@ -107,7 +108,8 @@ class Sources:
         return [(one.min_raw, one.max_raw) if one is not None and one.has_min_max else None for one in found]
 
     def column(self, source: int, name: str, groups: Sequence[int] | None = None) -> pa.ChunkedArray:
-        """A column with the rows of all users. It must only decide what to read."""
+        """Read a column without checking permissions. Use it only to decide what to read, and never in a
+        result."""
         return self._read(source, self._all(source) if groups is None else groups, [name])[name]
 
     def rows(

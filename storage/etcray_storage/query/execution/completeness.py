@@ -119,10 +119,10 @@ class Completeness:
         return [f"the history lacks revisions {listed}{more}: see the table gaps"]
 
     def _affecting(self, asked: TableUse, gaps: list[Gap]) -> list[Gap]:
-        """Leave out the gaps in which the selected keys lost nothing.
+        """Leave out the gaps in which the selected keys lost no change.
 
-        The history begins after a gap at its start. That concerns a query for certain keys only if it lacks
-        their creation. A later gap cannot concern one key that has all its versions from before to after."""
+        A gap at the start of the history does not matter if the history has the creation of every selected
+        key. A later gap does not matter to a query for one key whose versions are consecutive across it."""
         reference = asked.reference
         source = self._source(reference, lambda columns: columns <= _KEY_COLUMNS, needs_condition=True)
         if source is None or not gaps:

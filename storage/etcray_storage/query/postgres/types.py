@@ -11,7 +11,7 @@ class PostgresType(NamedTuple):
     oid: int
     array_oid: int
     name: str
-    """The name is the one in pg_type."""
+    """The type's name in pg_type."""
     sql_name: str
     size: int
     """The size is in bytes, or -1 if it varies."""

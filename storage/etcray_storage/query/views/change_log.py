@@ -18,7 +18,7 @@ from etcray_storage.lineage import ALL_REVISIONS, NO_TIME_MS
 SEARCH_FUNCTION: Final = "search_changes"
 
 SHOWN_BY_DEFAULT: Final = 5_000
-"""Without `newest`, so many of the changes that pass the filters are shown."""
+"""The most changes that are shown if `newest` is not given."""
 
 CATEGORIES: Final = {
     "events": "of Events",

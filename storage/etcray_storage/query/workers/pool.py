@@ -171,7 +171,6 @@ class QueryPool:
         return True
 
     def process_ids(self) -> list[int]:
-        """The process IDs of the current workers."""
         with self._mutex:
             return [process.process_id for process in self._processes.values()]
 

@@ -21,7 +21,8 @@ class Signature(NamedTuple):
 
 
 def checked(condition: str, template: str, problem: str) -> str:
-    """A failing cast raises the error, because DuckDB refuses `error()` in the order of a window."""
+    """Return a template that fails unless the condition holds. It fails through an invalid cast, because
+    DuckDB refuses `error()` in the ORDER BY of a window."""
     refusal = f"CASE WHEN NOT ({condition}) THEN '{problem} is not supported' ELSE 'true' END"
     return f"CASE WHEN ({refusal})::BOOLEAN THEN {template} END"
 
@@ -232,7 +233,7 @@ REFUSED: Final = {
         "",
     ),
 }  # fmt: skip
-"""Functions that both have, without a signature that agrees, and what to use in their place."""
+"""Functions that PostgreSQL and DuckDB both have but with different meanings, and what to use instead."""
 
 IMPLICIT: Final = {
     "int4": ("int8", "numeric", "inexact", "float"),

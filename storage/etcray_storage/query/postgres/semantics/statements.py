@@ -30,7 +30,7 @@ Describe = Callable[[str, int | None], Sequence[tuple[str, str]]]
 
 
 def _strict(function: Callable[..., str | None]) -> PythonFunction:
-    """The function of texts as SQL has it: NULL if any argument is."""
+    """Wrap a function of texts so that, as in SQL, it returns NULL if any argument is NULL."""
 
     @wraps(function)
     def call(*given: str | None) -> str | None:

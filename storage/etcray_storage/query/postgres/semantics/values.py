@@ -92,7 +92,8 @@ def common_kind(kinds: Sequence[str]) -> str:
 
 
 def mixed(kind: str) -> str:
-    """The type of a choice between several values: DuckDB gives them all the same decimal places."""
+    """Return the type of a choice between several values. A numeric becomes inexact, because DuckDB gives all
+    of them the same decimal places."""
     return kind.replace("numeric", "inexact")
 
 
@@ -230,7 +231,8 @@ class Builder:
         return default if value.text is None else value.text
 
     def unless_null(self, result: Value, *constants: Value) -> Value:
-        """The result of `text_of`'s default is NULL."""
+        """Make the result NULL if one of the constants is NULL, where `text_of` has substituted its
+        default."""
         for one in constants:
             if one.text is None:
                 result = self.build("CASE WHEN b::VARCHAR IS NOT NULL THEN a END", result.kind, result, one)
