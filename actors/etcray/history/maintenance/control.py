@@ -14,7 +14,7 @@ import math
 import threading
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from etcray.history.cluster_reads import ClusterReads
 from etcray.history.links import NoAnswerError
@@ -22,7 +22,7 @@ from etcray.protocol.erasing import CONFIRMED_SECONDS
 from etcray.protocol.logged_settings import with_logged
 from etcray.protocol.spec import ClusterSpec, stored_history
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import control, versions
+from etcray_storage import control
 from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.control import AddRemovals, Control, ErasureRecord
 from etcray_storage.errors import NOT_CAPABLE, EtcdError, StorageFullError
@@ -36,7 +36,14 @@ CONFIRM_SECONDS: Final = 3.0
 """How long a confirmation may take, unless its caller has a deadline."""
 PROPOSED_ERASURES_MAX: Final = 500
 """The erasures in one command."""
-NEEDS_VERSION: Final = f"it needs cluster version {versions.CONTROL_RECORDS}"
+
+
+class NotLogged(NamedTuple):
+    """Why a copy's erasures and prunings could not be added to the log."""
+
+    reason: str
+    needs_version: bool = False
+    """The log cannot hold them until the cluster version is raised."""
 
 
 class ControlCache:
@@ -114,18 +121,18 @@ class ControlCache:
         """Confirm the records like `confirm`, unless those of this version are already known."""
         return "" if self.is_known and version <= self.records.version else self.confirm()
 
-    def propose_own(self) -> str:
-        """Add this copy's erasures and prunings to the log. Returns why that failed, or an empty string."""
+    def propose_own(self) -> NotLogged | None:
+        """Add this copy's erasures and prunings to the log. Returns None once the log has them all."""
         while (change := self._unlogged()) is not None:
             try:
                 self._reads.propose(CommandKind.CONTROL, control.encode(change), self._is_closing)
             except NoAnswerError:
-                return "there is no quorum"
+                return NotLogged("there is no quorum")
             except EtcdError as error:
-                return NEEDS_VERSION if error.number == NOT_CAPABLE.number else str(error)
+                return NotLogged(str(error), needs_version=error.number == NOT_CAPABLE.number)
             if problem := self.confirm():
-                return problem
-        return ""
+                return NotLogged(problem)
+        return None
 
     def _unlogged(self) -> AddRemovals | None:
         """Return the command that logs this copy's removals, or None if it would not change the records. Each

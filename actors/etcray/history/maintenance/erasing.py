@@ -15,7 +15,7 @@ import pyarrow.compute as compute
 from etcray.history.cluster_reads import ClusterReads
 from etcray.history.fetcher import Fetcher
 from etcray.history.links import NoAnswerError
-from etcray.history.maintenance.control import NEEDS_VERSION, ControlCache
+from etcray.history.maintenance.control import ControlCache
 from etcray.history.replication.copying import Copying
 from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import SyncReply
@@ -73,11 +73,12 @@ def erase_running(
         control.propose_own()  # the other copies begin at once
         if problem := _wait_until_removed(store, fetcher, is_closed):
             return problem
-        problem = control.propose_own()  # with the number of values
-        if problem == NEEDS_VERSION:
-            places.append(_UNLOGGED)
-        elif problem:
-            return f"the values are erased in this copy, but the Raft log lacks the erasure: {problem}"
+        failure = control.propose_own()  # again, now that the number of erased values is known
+        if failure is None:
+            return ""
+        if not failure.needs_version:
+            return f"the values are erased in this copy, but the Raft log lacks the erasure: {failure.reason}"
+        places.append(_UNLOGGED)
         return ""
 
     return msgspec.structs.replace(_erase(request, store, work), other_places=places)

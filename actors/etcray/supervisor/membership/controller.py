@@ -117,6 +117,8 @@ class MembershipController:
         """See `Plan.doing`."""
         self.problem = ""
         """Why the last change was refused, while it is tried again."""
+        self._unplaced: MemberId | None = None
+        """The member for which no node was found, if that was the last `problem`."""
         self.next_name = ""
         """An unused name for a new member."""
         self.facts: Facts | None = None
@@ -348,14 +350,13 @@ class MembershipController:
         if isinstance(step, StopActor):
             self._stop(step.name)
             return
-        has_no_place = f"cannot place {step.name}: "
         try:
             node = self._new_node(step.member)
         except LookupError as error:
-            self.problem = f"{has_no_place}{error}"
+            self.problem, self._unplaced = f"cannot place {step.name}: {error}", step.member
             return
-        if self.problem.startswith(has_no_place):
-            self.problem = ""
+        if self._unplaced == step.member:
+            self.problem, self._unplaced = "", None
         # Only a member that has served is published. The spec lacks it if an earlier supervisor added it.
         listed = self.facts.member(step.member) if self.facts is not None else None
         has_voted = node is not None and listed is not None and not listed.is_learner and listed.client_urls
@@ -449,7 +450,7 @@ class MembershipController:
         if number == 0:
             self.problem, self._refused = "", None
             return
-        self.problem = error_by_number(number).message
+        self.problem, self._unplaced = error_by_number(number).message, None
         pending = self._first_pending()
         if number in _TRANSIENT or pending is None:
             return
