@@ -62,7 +62,7 @@ _RAISE_QUOTA: Final = (
 SUPERSEDED: Final = Kind(
     "Superseded",
     CRITICAL,
-    "the backups continue another cluster, or hold revisions that this one lacks, so it refuses writes",
+    "the cluster refuses writes, because its backups are ahead of it or another cluster has taken them over",
     "Stop this cluster, or run `etcray backup --take-over` if it is the one to keep",
     (HEALING, BACKUPS),
     state="is superseded, and refuses writes",

@@ -89,11 +89,11 @@ def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus
     them."""
     conditions = kinds.worst_first(found)
 
-    def first(*among: Kind) -> Condition | None:
-        return next((one for kind in among for one in kind.among(conditions)), None)
+    def first(*wanted: Kind) -> Condition | None:
+        return next((condition for kind in wanted for condition in kind.among(conditions)), None)
 
-    def message(*among: Kind) -> str:
-        return "" if (one := first(*among)) is None else one.message
+    def message(*wanted: Kind) -> str:
+        return "" if (condition := first(*wanted)) is None else condition.message
 
     soon = first(
         kinds.QUOTA_NEARLY_FULL,

@@ -104,8 +104,8 @@ def _conclude(view: GatewayView, found: Iterable[Condition]) -> GatewayView:
     them."""
     conditions = kinds.worst_first(found)
 
-    def of(*among: kinds.Kind) -> list[Condition]:
-        return [one for kind in among for one in kind.among(conditions)]
+    def of(*wanted: kinds.Kind) -> list[Condition]:
+        return [condition for kind in wanted for condition in kind.among(conditions)]
 
     quorum = of(kinds.NO_QUORUM, kinds.NO_LEADER, kinds.QUORUM_AT_RISK)
     space = of(kinds.QUOTA_NEARLY_FULL, kinds.DISK_NEARLY_FULL, kinds.PREFIX_NEARLY_FULL)

@@ -1,5 +1,7 @@
-"""A launch searches only live nodes for a stored cluster. Once a majority of the members' nodes is up, it
-cannot miss one, even if the launching machine has no data and one disk was replaced."""
+"""Waits for Ray nodes before a launch.
+
+A launch searches only live nodes for a stored cluster. Once a majority of the members' nodes is up, it cannot
+miss one, even if the launching machine has no data and one disk was replaced."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Divides what a function returns for a batch into the results of its items.
 
-A wrong shape is a fault of the function, and of no item, so it raises MapError.
-"""
+A result of the wrong shape is a mistake in the function, and cannot be blamed on an item. So it raises
+MapError."""
 
 from __future__ import annotations
 

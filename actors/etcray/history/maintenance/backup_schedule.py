@@ -1,8 +1,8 @@
 """Scheduled and continuous backups in one location: when to write one, and what to report.
 
-The status is never what was written, but what `Location.confirm` found in the last listing. A continuous
-backup in an object store is confirmed by the listing that the next step needs anyway.
-"""
+The status reports a backup only after `Location.confirm` has found it in a listing, and not as soon as it is
+written. A continuous backup in an object store is confirmed by the listing that the next step needs
+anyway."""
 
 from __future__ import annotations
 
