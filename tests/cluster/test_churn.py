@@ -83,7 +83,7 @@ def add_a_host(churn: Churn) -> None:
     churn.settle()
     answers = json.loads(hosts.run(5, *PROGRAMS, "everywhere").splitlines()[-1])
     assert answers == {address: [f"{address}:2379", "a task"] for address in hosts.addresses.values()}
-    program = example("ray-cluster.md", "@ray.remote")
+    program = example("ray-cluster.md", "def work")
     assert len(json.loads(hosts.run(5, "python", "-c", program).splitlines()[-1])) == 3
     assert hosts.run(5, "etcray", "get", "--print-value-only", "/from/10.99.0.1").strip() == "a task"
 

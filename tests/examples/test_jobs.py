@@ -99,9 +99,9 @@ def test_the_examples_on_nodes_without_etcray(tmp_path):
     with Machine(tmp_path) as machine:
         start_bare_ray(machine)
         machine.run("export ETCRAY_NODES=1")
-        assert "shipping it" in machine.run(example("jobs.md", "--runtime-env"))
-        assert re.search(r"revision \d+", machine.python(example("jobs.md", "cluster.runtime_env")))
-        assert re.search(r"^jobs +ready +1/1 ", machine.run(example("jobs.md", "etcray list")), re.M)
+        assert "shipping it" in machine.run(example("ray-cluster.md", "--runtime-env"))
+        assert re.search(r"revision \d+", machine.python(example("ray-cluster.md", "cluster.runtime_env")))
+        assert re.search(r"^jobs +ready +1/1 ", machine.run(example("ray-cluster.md", "etcray list")), re.M)
         process = member_of(machine)["process_id"]
         machine.run(f"grep -qzx TZ=UTC /proc/{process}/environ")
         assert int(machine.run(f"cat /proc/{process}/oom_score_adj")) < 1000
@@ -164,7 +164,7 @@ def test_through_ray_client(tmp_path):
         machine.run("export GRPC_ENABLE_FORK_SUPPORT=0")
         start_bare_ray(machine, "--ray-client-server-port=10001")
         machine.run("mkdir laptop; cd laptop; export ETCRAY_RUN_DIR=/var/laptop-run")
-        assert f"2 ('{ADDRESS}:2390',)" in machine.python(example("jobs.md", "ray://"))
+        assert f"2 ('{ADDRESS}:2390',)" in machine.python(example("ray-cluster.md", "ray://"))
         assert (machine.home / "remote-data/remote/member1").is_dir()
 
         where = f"--address ray://{ADDRESS}:10001"
@@ -181,8 +181,8 @@ def test_a_submitted_job_finds_the_data_of_the_one_before(tmp_path):
     with Machine(tmp_path) as machine:
         machine.run(f"{SETTINGS}; ray {HEAD}; mkdir job")
         for run in (1, 2):
-            (machine.home / "job/count.py").write_text(example("jobs.md", '"counts"') + f"# {run}\n")
-            assert f"run {run}\n" in machine.run(example("jobs.md", "ray job submit"))
+            (machine.home / "job/count.py").write_text(example("ray-cluster.md", '"counts"') + f"# {run}\n")
+            assert f"run {run}\n" in machine.run(example("ray-cluster.md", "ray job submit"))
         assert (machine.home / "jobs-data/counts/member1").is_dir()
 
 

@@ -138,7 +138,7 @@ def test_on_a_ray_cluster_that_is_lost_started_again_and_changed_to_direct(tmp_p
     with Machine(tmp_path) as machine:
         machine.run(f"export ETCRAY_NODES=1\n{start_ray}")
         assert "is ready" in machine.run(example("ray-cluster.md", "etcray status --name jobs"))
-        assert re.search(r"\[\d+, \d+, \d+\]", machine.python(example("ray-cluster.md", "@ray.remote")))
+        assert re.search(r"\[\d+, \d+, \d+\]", machine.python(example("ray-cluster.md", "def work")))
     with Machine(tmp_path) as machine:
         machine.run(f"{start_ray.strip()} --include-dashboard=false")
         machine.run(example("failures.md", "--data-dir"))

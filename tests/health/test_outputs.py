@@ -157,7 +157,8 @@ def check_command(failure, status):
 
 
 def test_the_table_has_every_failure_of_the_manual():
-    headings = re.findall(r"(?m)^##+ (.*)", (DOCS / "failures.md").read_text())
+    about_failures, _ = (DOCS / "failures.md").read_text().split("\n## History replicas\n")
+    headings = re.findall(r"(?m)^##+ (.*)", about_failures)
     assert {one.heading for one in FAILURES if one.heading} | {WITHOUT_SUPERVISOR} == set(headings)
 
 

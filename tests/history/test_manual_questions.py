@@ -79,8 +79,8 @@ def parsed(text, like):
 
 @pytest.mark.slow
 def test_each_question_has_the_manuals_answer_in_all_three_ways(tmp_path):
-    questions = examples("sql-questions.md", "sql")
-    shown = re.findall(r"```text\n(.*?)```", (DOCS / "sql-questions.md").read_text(), re.DOTALL)
+    *questions, _of_the_audit_log = examples("sql.md", "sql")
+    shown = re.findall(r"```text\n(.*?)```", (DOCS / "sql.md").read_text(), re.DOTALL)
     assert len(questions) == len(shown) == 10
     store = told(tmp_path / "store")
     with serving(store) as port, Client(port.gateway.address) as client:
