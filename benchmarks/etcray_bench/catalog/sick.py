@@ -49,7 +49,7 @@ class Matrix(Experiment):
     workload = None
     repetitions = 1
     seconds = 7.0
-    quick_seconds = 3.0
+    seconds_min = LEASE_SECONDS + 1.0
     lower_is_better = ("lost_leases", "elections")
     plots = (Plot("bars", x="fault", lines=("system",), y="put_pause_ms", y_label="write pause, ms"),)
     is_built_in = True

@@ -56,6 +56,8 @@ def plan(system: System, who: str, fault: str) -> Sickness:
     if who == EVERY_MEMBER:
         each = [faults.disk(rules, [one.process], DISKS[fault]) for one in members]
         return Sickness(members, _together(each), system.endpoints)
+    if fault.startswith("cut-") and system.spec.transport == "direct":
+        raise LaboratoryError("a partition needs TCP, and on one machine `direct` uses Unix sockets")
     victim = unwell = _find(system, actors, who)
     process = victim.process
     if fault in DISKS:

@@ -95,7 +95,7 @@ def run(experiment: Experiment, clusters: Clusters) -> list[Point]:
 def settings_of(experiment: Experiment, clusters: Clusters) -> Settings:
     """What happens in thirds of the time needs more of it, also on a busy machine."""
     seconds = 3.0 if experiment.name.startswith("slow-") else clusters.settings.seconds
-    return replace(clusters.settings, seconds=seconds)
+    return replace(clusters.settings, seconds=max(seconds, experiment.seconds_min))
 
 
 def test_there_is_a_point_for_every_experiment() -> None:
@@ -141,3 +141,14 @@ def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
         if name.startswith("slow-"):
             assert events == [name.replace("-", " "), "healed"]
             assert sample.figures["before_per_second"] > 0
+
+
+@ON_ITS_OWN_CLUSTER
+def test_a_leader_whose_disk_hangs_is_replaced_and_named(clusters: Clusters) -> None:
+    for point in run(experiments()["failover"].variant(["fault"]), clusters):
+        assert point.error == "", f"{point.name}: {point.error}"
+        (sample,) = point.samples
+        assert sample.figures["elections"] >= 1
+        if sample.system == "etcray":
+            assert sample.figures["lost_leases"] == 0
+            assert "MemberStalled" in [event.detail for event in sample.events]
