@@ -15,7 +15,7 @@ Histories from real clusters:
     recorder           the clients, and a watch on all keys (mix: their requests; clients: a cheap gRPC
                        client; messages: etcd's messages)
     running            a cluster in its own process (cluster_process, faulty_member, faulty_streams)
-    faults             the injected faults (fault_files, faulty_disk.c)
+    faults             the injected faults (fault_files, and `etcray_bench.injection`)
     dumps              compares the state of all members, byte for byte
     campaign           one history under faults: python -m tests.consistency
     test_mistakes      campaigns with a planted bug, which the checkers must find

@@ -20,7 +20,7 @@ import uvloop
 from etcray_bench import failures
 from etcray_storage.limits import CACHE_BYTES
 from tests.consistency.dumps import Dumps
-from tests.consistency.faults import Faults
+from tests.consistency.faults import NO_EFFECT, Faults
 from tests.consistency.history import Event, Operation, is_serializable
 from tests.consistency.mix import EVERYTHING
 from tests.consistency.recorder import Clients, Truth
@@ -38,6 +38,11 @@ FAULTS: Final = (
     "clock",
     "slow-disk",
     "broken-disk",
+    "hung-writes",
+    "hung-reads",
+    "stuck-thread",
+    "starved",
+    "black-hole",
     "gateway",
     "supervisor",
     "gcs",
@@ -172,7 +177,8 @@ class Campaign:
                         await self.faults.healed()
                     else:
                         await self.dumps.compare(told)
-                    done[kind] += 1
+                    if not told.endswith(NO_EFFECT):
+                        done[kind] += 1
         finally:
             self.result.faults = dict(done)
         self.clients.stop()

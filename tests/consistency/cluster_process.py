@@ -8,6 +8,7 @@ It launches the cluster and then answers one JSON line on stdin with one on stdo
     {"do": "dump", "member": name, "from": revision, "to": revision}
                                            a digest of everything that member has at `to`
     {"do": "compiled"}                     whether all members run compiled modules
+    {"do": "threads"}                      the threads of all actors
     {"do": "add"}                          add a member
     {"do": "remove", "member": name}       remove it
     {"do": "lead", "member": name}         have it lead
@@ -32,6 +33,7 @@ from etcray.launching.launch import history_class
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import RAY_NAMESPACE, member_actor_name
+from etcray_bench.systems.actors import threads_of
 from etcray_bench.systems.hosted import answer_lines, own_stdout, send_response
 from etcray_storage.commands import ReadKind
 from etcray_storage.compiled import is_compiled
@@ -80,6 +82,8 @@ def answer(cluster: Cluster, command: dict[str, Any]) -> dict[str, Any]:
         return {"digest": dump(command["member"], command["from"], command["to"])}
     if command["do"] == "compiled":
         return {"compiled": all(runs_compiled(member.name) for member in cluster.status().members)}
+    if command["do"] == "threads":
+        return {"threads": threads_of(NAME)}
     if command["do"] == "add":
         return {"added": cluster.add_member(timeout=CHANGE_SECONDS_MAX).name}
     if command["do"] == "remove":

@@ -3,8 +3,6 @@
     cut-<sender>-<recipient>    while it is there, what one sends to the other is lost: the ids of members in
                                 hex, gateways as `gateway0`. A member hears of it at once, and so does a
                                 gateway if the file is empty; if it says `silent`, when the cut is over
-    slow-<process>              while it is there, each sync of that process takes as many more milliseconds
-    broken-<process>            while it is there, that process's syncs and its writes at an offset fail
     clock-<member>              while it is there, that member's clock runs at the rate that it says
     snapshots                   what members write: a byte for each piece of a snapshot that they sent
 
@@ -43,14 +41,6 @@ def gateway_place(index: int) -> str:
 
 def cut_file(directory: Path, sender: str, recipient: str) -> Path:
     return directory / f"cut-{sender}-{recipient}"
-
-
-def slow_file(directory: Path, process_id: int) -> Path:
-    return directory / f"slow-{process_id}"
-
-
-def broken_file(directory: Path, process_id: int) -> Path:
-    return directory / f"broken-{process_id}"
 
 
 def clock_file(directory: Path, member: int) -> Path:

@@ -9,24 +9,25 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-import signal
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any, Final
 
 from etcray_bench import failures
+from etcray_bench.injection import faults as injected
+from etcray_bench.injection.interceptor import Rule
+from etcray_bench.systems import throttling
 from etcray_bench.systems.system import SystemFailedError
+from tests.consistency.clients import connect
 from tests.consistency.fault_files import (
     ENTRIES_KEPT,
     SILENT,
-    broken_file,
     clock_file,
     count_snapshots,
     cut_file,
     gateway_place,
     member_place,
-    slow_file,
 )
 from tests.consistency.mix import EVERYTHING
 from tests.consistency.recorder import Clients, Truth
@@ -37,6 +38,11 @@ HEAL_SECONDS_MAX: Final = 240.0
 SNAPSHOT_LAG_ENTRIES: Final = 3 * ENTRIES_KEPT
 SNAPSHOT_SECONDS_MAX: Final = 25.0
 RESIZES_MAX: Final = 3
+SICK_SECONDS: Final = (0.5, 1.5, 3.0)
+"""Both shorter and longer than a sick leader takes to step down."""
+THREADS: Final = ("applier", "raft-timer", "log-writer", "leases", "flusher")
+EFFECT_SECONDS_MAX: Final = 10.0
+NO_EFFECT: Final = ", without effect"
 
 Link = tuple[str, str]
 """From one place to another, as `fault_files` calls them."""
@@ -68,6 +74,11 @@ class Faults:
             "clock": self.clock,
             "slow-disk": self.slow_disk,
             "broken-disk": self.broken_disk,
+            "hung-writes": self.hung_writes,
+            "hung-reads": self.hung_reads,
+            "stuck-thread": self.stuck_thread,
+            "starved": self.starved,
+            "black-hole": self.black_hole,
             "gateway": self.gateway,
             "supervisor": self.supervisor,
             "gcs": self.gcs,
@@ -100,7 +111,7 @@ class Faults:
         """Long enough, mostly, for the others to elect another leader: then a zombie wakes up."""
         member = await self._choose_member()
         seconds = self._random.choice((0.3, 1.0, 2.0, 4.0))
-        await self._stand_still([member["process_id"]], seconds)
+        await self._stand_still(member["process_id"], seconds)
         return f"paused {member['name']} ({member['role']}) for {seconds} s"
 
     async def gateway(self) -> str:
@@ -109,7 +120,7 @@ class Faults:
             _end(gateway["process_id"])
             return f"killed {gateway['name']}"
         seconds = self._random.choice((0.5, 2.0, 4.0))
-        await self._stand_still([gateway["process_id"]], seconds)
+        await self._stand_still(gateway["process_id"], seconds)
         return f"paused {gateway['name']} for {seconds} s"
 
     async def supervisor(self) -> str:
@@ -141,17 +152,56 @@ class Faults:
             _end(member["process_id"])
             self.restarts.setdefault(member["id"], []).append((before, time.perf_counter()))
 
-    async def _stand_still(self, processes: list[int], seconds: float) -> None:
-        assert all(processes), "a process that nobody knows"
-        for process in processes:
-            with suppress(ProcessLookupError):
-                os.kill(process, signal.SIGSTOP)
-        try:
+    async def _stand_still(self, process: int, seconds: float) -> None:
+        with injected.stopped(process):
             await asyncio.sleep(seconds)
-        finally:
-            for process in processes:
-                with suppress(ProcessLookupError):
-                    os.kill(process, signal.SIGCONT)
+
+    # --- members that are half alive ------------------------------------------------------------
+
+    async def hung_writes(self) -> str:
+        member = await self._choose_member()
+        fault = injected.disk(self._cluster.rules, [member["process_id"]], injected.HUNG_WRITES)
+        return await self._suffer(member, "hung the writes of", fault)
+
+    async def hung_reads(self) -> str:
+        """A campaign's data fits into DuckDB's cache, but a defragmentation has to read its new file."""
+        member = await self._choose_member()
+        fault = injected.disk(self._cluster.rules, [member["process_id"]], injected.HUNG_READS)
+        with closing(await connect(self._cluster.endpoints[0])) as connection:
+            connection.call("/etcdserverpb.Maintenance/Defragment", b"", lambda *_: None)
+            return await self._suffer(member, "hung the reads of", fault)
+
+    async def stuck_thread(self) -> str:
+        member, name = await self._choose_member(), self._random.choice(THREADS)
+        thread = (await self._cluster.threads(member["process_id"]))[name]
+        return await self._suffer(member, f"stopped the thread {name} of", injected.stuck(thread))
+
+    async def starved(self) -> str:
+        if os.geteuid():
+            return f"a CPU quota needs root{NO_EFFECT}"
+        member = await self._choose_member()
+        fault = throttling.starved(member["process_id"], 0.1)
+        return await self._suffer(member, "left a tenth of a core to", fault)
+
+    async def black_hole(self) -> str:
+        """Unlike a `cut`, nobody is told, and the messages arrive late. It does not affect the Unix sockets
+        of the transport `direct`, where only the supervisor loses the member."""
+        status, member = await self._status(), await self._choose_member()
+        actors, one = [*status["members"], *status["gateways"], status["supervisor"]], member["process_id"]
+        links = [(actor["process_id"], one) for actor in actors if actor["process_id"] != one]
+        fault = injected.partition(self._cluster.rules, links)
+        return await self._suffer(member, "dropped the packets of calls to", fault)
+
+    async def _suffer(self, member: dict[str, Any], what: str, fault: injected.Injection) -> str:
+        """The fault's time counts from its first effect."""
+        seconds, deadline = self._random.choice(SICK_SECONDS), time.monotonic() + EFFECT_SECONDS_MAX
+        with fault as has_effect:
+            while not has_effect():
+                if time.monotonic() > deadline:
+                    return f"{what} {member['name']}{NO_EFFECT}"
+                await asyncio.sleep(0.05)
+            await asyncio.sleep(seconds)
+        return f"{what} {member['name']} ({member['role']}) for {seconds} s"
 
     # --- links and disks ------------------------------------------------------------------------
 
@@ -270,37 +320,24 @@ class Faults:
                 file.unlink(missing_ok=True)
 
     async def slow_disk(self) -> str:
-        if not self._cluster.has_faulty_disks:
-            return "nothing: there is no C compiler here"
         status = await self._status()
         members = self._random.sample(status["members"], self._random.choice((1, 1, 2)))
         milliseconds = self._random.choice((20, 100, 400))
-        files = [slow_file(self._cluster.faults, member["process_id"]) for member in members]
+        processes = [member["process_id"] for member in members]
         seconds = self._random.choice((2.0, 4.0))
-        try:
-            for file in files:
-                file.write_text(str(milliseconds))
+        with injected.disk(self._cluster.rules, processes, Rule(sync_seconds=milliseconds / 1e3)):
             await asyncio.sleep(seconds)
-        finally:
-            for file in files:
-                file.unlink()
         names = " and ".join(member["name"] for member in members)
         return f"syncs of {names} took {milliseconds} ms more for {seconds} s"
 
     async def broken_disk(self) -> str:
         """Nothing that a disk has failed to write may be promised: the process has to end by itself. It is
         started again where the disk works."""
-        if not self._cluster.has_faulty_disks:
-            return "nothing: there is no C compiler here"
         member = await self._choose_member()
         began = time.perf_counter()
-        file = broken_file(self._cluster.faults, member["process_id"])
         failures.expect(process=member["process_id"])
-        file.touch()
-        try:
+        with injected.disk(self._cluster.rules, [member["process_id"]], injected.BROKEN):
             await self._gone(member["process_id"])
-        finally:
-            file.unlink()
         self.restarts.setdefault(member["id"], []).append((began, time.perf_counter()))
         return f"{member['name']} ({member['role']}) could not write any more, and ended"
 
@@ -333,7 +370,7 @@ class Faults:
                 self._kill_members([member])
                 disturbed = f"; meanwhile killed {member['name']}"
             else:
-                await self._stand_still([member["process_id"]], 2.0)
+                await self._stand_still(member["process_id"], 2.0)
                 disturbed = f"; meanwhile paused {member['name']}"
         told = await change
         for attempt in range(RESIZES_MAX):

@@ -6,7 +6,6 @@ import asyncio
 import os
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -16,6 +15,7 @@ from typing import Any, Final
 
 from etcray_bench import failures
 from etcray_bench.etcd import free_ports
+from etcray_bench.injection.interceptor import command_prefix
 from etcray_bench.systems.hosted import HostedProcess
 from etcray_bench.systems.system import SystemFailedError
 from etcray_storage.limits import CACHE_BYTES
@@ -51,17 +51,14 @@ class RunningCluster:
         # Ray's socket paths must be short, so this is not in the data directory.
         self._ray_directory = tempfile.mkdtemp(prefix="etcray-c-", dir="/tmp")
         self._host: HostedProcess | None = None
-        self._shim = compile_shim(directory)
+        self.rules = directory / "rules"
+        """The directory of its interceptor."""
         self.processes: set[int] = set()
         """Every process of the cluster that was ever seen."""
 
     @property
     def endpoints(self) -> list[str]:
         return [f"127.0.0.1:{self._port + number}" for number in range(self._gateways)]
-
-    @property
-    def has_faulty_disks(self) -> bool:
-        return self._shim is not None
 
     def start(self) -> None:
         """Returns when it serves. Raises SystemFailedError. Ray gives up starting after a fixed time,
@@ -82,13 +79,16 @@ class RunningCluster:
             "ETCRAY_RAY_DIR": self._ray_directory,
             "ETCRAY_RUN_DIR": str(self.directory / "run"),
         }
-        if self._shim is not None:
-            environment["LD_PRELOAD"] = str(self._shim)
         numbers = [str(self.nodes), str(self._gateways), str(self._port)]
         arguments = [str(self.directory / "data"), *numbers, self._transport, str(self._cache_bytes)]
         log_path = self.directory / "cluster.log"
         self._host = HostedProcess(
-            "tests.consistency.cluster_process", arguments, environment, log_path, ROOT
+            "tests.consistency.cluster_process",
+            arguments,
+            environment,
+            log_path,
+            ROOT,
+            command_prefix(self.rules),
         )
         self._host.read_response()
 
@@ -109,6 +109,11 @@ class RunningCluster:
     async def is_compiled(self) -> bool:
         heard = await asyncio.to_thread(self._ask, do="compiled")
         return bool(heard["compiled"])
+
+    async def threads(self, process_id: int) -> dict[str, int]:
+        """The ids of an actor's threads, by name."""
+        heard = await asyncio.to_thread(self._ask, do="threads")
+        return {name: thread for process, thread, name in heard["threads"] if process == process_id}
 
     async def dump(self, member: str, first: int, last: int) -> str:
         """See `cluster_process.dump`."""
@@ -200,14 +205,3 @@ def consecutive_ports(count: int) -> int:
         ports = free_ports(count)
         if ports[-1] - ports[0] == count - 1:
             return ports[0]
-
-
-def compile_shim(directory: Path) -> Path | None:
-    """The library that makes disks slow or broken; None where there is no C compiler."""
-    compiler = shutil.which("gcc") or shutil.which("cc")
-    if compiler is None:
-        return None
-    library = directory / "faulty_disk.so"
-    source = Path(__file__).with_name("faulty_disk.c")
-    subprocess.run([compiler, "-O1", "-shared", "-fPIC", "-o", str(library), str(source), "-ldl"], check=True)
-    return library

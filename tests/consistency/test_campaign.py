@@ -14,17 +14,18 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.parametrize(
-    ("transport", "gateways"),
+    ("transport", "gateways", "own_faults"),
     [
-        pytest.param("ray", 2, id="ray"),
-        pytest.param("direct", 2, id="direct"),
-        pytest.param("ray", RELAY_ABOVE_GATEWAYS + 1, id="relays"),
+        pytest.param("ray", 2, ("stuck-thread", "broken-disk"), id="ray"),
+        pytest.param("direct", 2, ("pause", "broken-disk"), id="direct"),
+        pytest.param("ray", RELAY_ABOVE_GATEWAYS + 1, ("pause", "hung-writes"), id="relays"),
     ],
 )
 def test_a_history_under_faults_is_strictly_serializable(
-    tmp_path: Path, is_long: bool, transport: str, gateways: int
+    tmp_path: Path, is_long: bool, transport: str, gateways: int, own_faults: tuple[str, str]
 ) -> None:
-    faults = ("kill", "pause", "cut", "gateway", "gateway-cut", "deposed", "broken-disk", "compaction")
+    of_process, of_disk = own_faults
+    faults = ("kill", of_process, "cut", "gateway", "gateway-cut", "deposed", of_disk, "compaction")
     plan = campaign.Plan(
         seed=1,
         operations=20_000 if is_long else 8_000,
