@@ -80,6 +80,9 @@ class Matrix(Experiment):
 
     def measure(self, system: System, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         who, fault, started_at = str(point["who"]), str(point["fault"]), now()
+        if who == "replica":  # it joins after the cluster has begun to serve
+            _await(lambda: any(one.role == who for one in system.actors()), "there is no replica")
+            system.await_whole()
         sick_faults.prepare(system, who, fault)
         _await(lambda: system.is_whole() and is_healthy(system.conditions()), "the cluster is not healthy")
         load = Load(endpoints=system.endpoints)
@@ -99,13 +102,14 @@ class Matrix(Experiment):
                 system.await_whole()
                 _await(lambda: all(one.has_served_since(healed) for one in well), "clients are not served")
                 ended = perf_counter()
-                alive = set(client.leases())
+                with system.client(endpoints=sickness.well) as asked:  # a sick member of etcd may be behind
+                    alive, elections = set(asked.leases()), asked.status().raft_term - term
             figures = {
                 f"{kind}_pause_ms": 1e3 * max(longest_pause(one.served[kind], begun, ended) for one in well)
                 for kind in KINDS
             }
             figures["lost_leases"] = sum(lease not in alive for one in sickness.well for lease in leases[one])
-            figures["elections"] = client.status().raft_term - term
+            figures["elections"] = elections
         # For a minute, etcray is more patient after an election or a stall, and avoids a relay that failed.
         has_stalled = any(event.detail == kinds.MEMBER_STALLED.name for event in events)
         system.is_spent = system.name == ETCRAY and bool(
