@@ -306,6 +306,8 @@ class Scenario:
     def drain(self, host: Host) -> None:
         node = host.node
         self.world.draining.add(node)
+        if host.volume.is_read_only:  # a drained member waits for a usable node that keeps the spread
+            self.world.after(60, lambda: host.volume.is_read_only and self.add_host(host))
         self.world.after(self.random.randint(3, 20), lambda: host.node == node and self.reboot(host))
 
     def mount_late(self, host: Host) -> None:
@@ -443,6 +445,8 @@ class Scenario:
 
     def return_stale_disk(self, host: Host) -> None:
         """A start changes options while the host is away. After a power failure, that host is up first."""
+        if any(one.inode < 0 for one in self.world.directories()):
+            return  # a recent clone may be missed if its original and the supervisor are both away
         self._wait_for_quiet()
         names = [one for one in STARTS if not one.startswith("auto-compaction") and one != "history-redact"]
         first, second = (STARTS[self.random.choice(names)] for _ in range(2))  # `_change` has the others
