@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not shutil.which("nft"), r
 
 ENDPOINT = f"{Hosts.address(1)}:2379"
 PROGRAMS = ("python", "-m", "tests.cluster.crowded_programs")
+CHAIN = "add table inet lost; add chain inet lost input { type filter hook input priority 0; }"
 FETCH = """
 import sys, urllib.error, urllib.request
 try:
@@ -64,8 +65,7 @@ def drop(host: Hosts, dropped: set[int]) -> None:
     assert dropped
     listed = ", ".join(map(str, dropped))
     rules = (
-        "add table inet lost",
-        "add chain inet lost input { type filter hook input priority 0; }",
+        CHAIN,
         *(f"add rule inet lost input tcp {side} {{ {listed} }} drop" for side in ("sport", "dport")),
     )
     host.run(1, "nft", "; ".join(rules))
@@ -96,21 +96,35 @@ def test_silently_dropped_connections_between_all_actors_are_replaced(host: Host
     host.run(1, "nft", "delete table inet lost")
 
 
-def test_a_gateway_that_cannot_reach_the_leader_says_so_until_a_request_moves_the_leader(host: Hosts) -> None:
-    """The other members and the supervisor keep their connections to it."""
-    now = status(host)
-    (leader,) = (member for member in now["members"] if member["id"] == now["leader"])
-    listening = ports(host, "-Hltnp", "ray::Member")
-    (port,) = (own for own, (process, _) in listening.items() if process == leader["process_id"])
-    drop(host, {own for own, (_, other) in ports(host, "-Htnp", "ray::Gateway").items() if other == port})
-    host.run(1, "nft", f"add rule inet lost input tcp dport {port} tcp flags == syn drop")
-    wait_for(lambda: status(host)["gateways"][0]["is_cut_off"], "a report of it")
-    command = host.start(1, "etcray", "status")
-    shown, _ = command.communicate()
-    assert command.returncode == 3
-    assert re.search(r"does not serve at gateway\S*, which cannot reach the leader", shown), shown
-    assert f"has not reached the leader {leader['name']} for" in shown
+def cut_gateway_from(host: Hosts, members: list[dict]) -> None:
+    """The other members and the supervisor keep their connections."""
+    processes = {member["process_id"] for member in members}
+    cut = {own for own, (process, _) in ports(host, "-Hltnp", "ray::Member").items() if process in processes}
+    for port in cut:
+        host.run(1, "nft", f"{CHAIN}; add rule inet lost input tcp dport {port} tcp flags == syn drop")
+    drop(host, {own for own, (_, other) in ports(host, "-Htnp", "ray::Gateway").items() if other in cut})
+
+
+def test_a_leader_that_no_gateway_reaches_hands_over_and_a_gateway_that_is_cut_off_says_so(
+    host: Hosts,
+) -> None:
+    before = status(host)
+    cut_gateway_from(host, [member for member in before["members"] if member["id"] == before["leader"]])
     host.run(1, *PROGRAMS, "put", ENDPOINT)
-    wait_for(lambda: status(host)["leader"] not in (leader["id"], "0"), "another leader")
+    wait_for(lambda: status(host)["leader"] != before["leader"], "another leader")
+
+    def is_reported() -> bool:
+        command = host.start(1, "etcray", "status")
+        shown, _ = command.communicate()
+        headline = re.search(r"does not serve at gateway\S*, which cannot reach the leader", shown)
+        return command.returncode == 3 and bool(headline) and "has not reached the leader member" in shown
+
+    cut_gateway_from(host, before["members"])
+    health = fetch(host, "/health")
+    assert (health["health"], health["advice"]) == (
+        "false",
+        "this gateway reaches no member: see `etcray status`",
+    )
+    wait_for(is_reported, "a report of it")
     host.run(1, "nft", "delete table inet lost")
-    wait_for(lambda: status(host)["ready"], "a new connection")
+    wait_for(lambda: fetch(host, "/health")["health"] == "true", "a new connection")
