@@ -48,7 +48,9 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
     if every_seconds is not None and every_seconds < EVERY_SECONDS_MIN:
         raise OptionsError(f"--backup-every must be at least {EVERY_SECONDS_MIN}s, not {every_seconds}s")
     if options.auto_restore and options.backups.directory in (None, "", OFF):
-        raise OptionsError("--auto-restore needs --backup-dir in the same command")
+        raise OptionsError(
+            "--auto-restore needs --backup-dir in the same command; or add --auto-restore=false"
+        )
     if options.auto_restore and options.has_past:
         raise OptionsError("--auto-restore cannot be combined with --from-backup or --from-snapshot")
     if options.backups.directory not in (None, OFF) and not has_history:

@@ -62,7 +62,10 @@ def check_options(options: LaunchOptions) -> None:
     if not 1 <= gateways <= GATEWAYS_MAX:
         raise OptionsError(f"--gateways must be from 1 to {GATEWAYS_MAX}, not {options.gateways}")
     if options.has_past and (options.must_exist or options.cluster_id is not None):
-        raise OptionsError("a restore creates a cluster, which --must-exist and --cluster-id forbid")
+        raise OptionsError(
+            "a restore creates a cluster, which --must-exist and --cluster-id forbid. "
+            "--must-exist=false overrides a configuration file"
+        )
     if options.follow is not None and not options.follow:
         raise OptionsError(
             "--follow needs endpoints. A copy cannot be made writable; restore its backup instead"

@@ -44,7 +44,10 @@ RESTART_RAY: Final = (
     "Ray on those machines (`ray stop`, then `ray start --address`), and run `etcray up` again. The members "
     "keep their data"
 )
-_DRILL: Final = "To try a restore beside it, add `--drill :PORT` to `etcray up`"
+_DRILL: Final = (
+    "To try a restore beside it, add `--drill :PORT` to `etcray up`. For a copy that keeps its data, "
+    'see "Restore drills" in the manual'
+)
 
 
 def decide(facts: Facts) -> Decision:
@@ -86,7 +89,8 @@ def _beside_running(facts: Facts) -> Start | Wait | None:
     options, running, record = facts.options, facts.running, facts.running.record
     runs = f"a cluster named {options.name!r} is already running"
     advice = f"Use another --name, or `etcray down --name {options.name}` first"
-    advice += f". {_DRILL}" * options.auto_restore
+    if options.auto_restore:  # probably production's file, so the harmless advice comes first
+        advice = f"{_DRILL}. Otherwise use another --name, or stop it first"
     if record is not None and running.launcher_lives:
         where = f"launched by process {record.process_id}, with its data in {record.data_directory}"
         raise ClusterRunningError(f"{runs}, {where}. {advice}")
@@ -223,7 +227,11 @@ def _without_data(facts: Facts) -> Start:
     if facts.source is not None and facts.source.problem:
         raise DataDirectoryError(f"--from-backup: {facts.source.problem}")
     if options.has_past:
-        return _restoring(facts, facts.source, "the options name what to restore")
+        reason = "the options name what to restore"
+        if facts.source is not None and (newest := facts.source.newest) is not None:
+            reached = f"revision {newest.revision:,} ({show_time(newest.time_ms)})"
+            reason = f"the backups in {facts.source.name} reach {reached}; the copy goes to {facts.directory}"
+        return _restoring(facts, facts.source, reason)
     if options.auto_restore and backups is not None:
         if backups.problem:
             raise DataDirectoryError(

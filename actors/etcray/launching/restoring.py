@@ -243,7 +243,7 @@ def _notes_of_backup(
             for name, value in original.items()
             if (name, value) not in usual and name not in skipped
         ]:
-            yield f"other settings are not restored. The original cluster had {' '.join(words)}"
+            yield f"other settings come only from the options. The original cluster had {' '.join(words)}"
     if found.revision + bump < found.newest.revision:
         yield (
             f"warning: the original cluster reached revision {found.newest.revision:,}. If its clients will "
