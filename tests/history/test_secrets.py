@@ -182,7 +182,7 @@ def test_redacted_values_are_in_no_table_and_no_history_file_but_the_newest_back
     with restored(tmp_path / "all", tmp_path / "between", revision=between + 1) as (keys, _, told):
         assert keys == {**many, b"/s/a": secret("between backups"), b"/t": b"public"}
         assert "the history redacts /s/, /s/many/" in told
-        assert "settings are not restored. The original cluster had --quota-backend-bytes=off" in told
+        assert "only from the options. The original cluster had --quota-backend-bytes=off" in told
     with pytest.raises(DataDirectoryError, match="erased or redacted"):
         restore(BackupMoment(str(tmp_path / "all"), revision=lost), tmp_path / "refused", RestoreOptions())
     (backups / "parts" / read_backups(backups)[0][-1].current_values.name).unlink()
