@@ -48,14 +48,14 @@ def table(run: Run) -> Table:
 
 
 def _status(point: Point | None) -> tuple[str, str]:
-    """The conditions of all rounds, and the seconds until the first one in the slowest round."""
+    """The conditions of all rounds, and the seconds until the last of them appeared."""
     if point is None or point.error:
         return "", ""
     rounds = [[event for event in sample.events if event.name == STATUS] for sample in point.samples]
     names = {event.detail for events in rounds for event in events}
     if not all(rounds):
         return ", ".join([*sorted(names), "nothing"]), ""
-    seconds = max(min(event.at_seconds for event in events) for events in rounds)
+    seconds = max(event.at_seconds for events in rounds for event in events)
     return ", ".join(sorted(names)), f"{seconds:.0f}"
 
 
