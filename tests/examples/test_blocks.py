@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from etcray.config import option_table, option_types
 from tests.examples.blocks import OUTPUT_LANGUAGES, all_blocks, callers, example
-from tests.manual.markdown import DOCS, ROOT
+from tests.manual.markdown import ROOT
 
 
 def test_every_block_of_every_page_is_run_by_a_test():
@@ -24,10 +24,6 @@ def test_ci_runs_the_test_command_of_the_readme():
     )
     found = subprocess.run(["bash", "-c", extraction], cwd=ROOT, capture_output=True, text=True, check=True)
     assert found.stdout == example("/README.md", "pytest")
-
-
-def test_the_resumable_job_is_the_program_in_the_examples_folder():
-    assert (DOCS / "examples/resumable_job.py").read_text().endswith(example("/README.md", "cluster.map"))
 
 
 def test_the_example_of_a_new_flag_declares_an_option():

@@ -2,6 +2,7 @@
 
 import json
 import re
+import sys
 
 import pytest
 
@@ -49,6 +50,12 @@ def test_chosen_rows_of_the_table(machine):
     assert "- command: etcray experiment run performance --set" in printed
 
 
+def test_the_experiment_of_the_readme(machine):
+    (machine.home / ".venv").symlink_to(sys.prefix)
+    assert "6 of 6 points done" in machine.run(example("/README.md", "experiment sweep"), seconds=HOURS)
+    assert "<svg" in (machine.home / "etcray-results.html").read_text()
+
+
 @pytest.mark.long(part="experiments")
 def test_a_sweep(machine):
     printed = machine.run(example("experiments.md", "sweep members="), seconds=HOURS)
@@ -66,3 +73,9 @@ def test_commands_behind_the_published_figures(machine):
 @pytest.mark.long(part="figures")
 def test_commands_behind_the_predicted_limits(machine):
     assert machine.run(example("prediction.md", "cores=16"), seconds=HOURS).count("requests/s") == 4
+
+
+@pytest.mark.long(part="experiments")
+def test_load_generator(serving):
+    printed = serving.run(example("experiments.md", "etcray bench"))
+    assert len(re.findall(r"p99", printed)) >= 2

@@ -10,6 +10,7 @@ from tests.etcd_tools import require_etcd, require_etcdctl
 from tests.examples.blocks import example
 from tests.examples.machine import ADDRESS, Machine
 from tests.gateway.tls.authority import Authority, joined
+from tests.manual.markdown import DOCS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
@@ -38,12 +39,8 @@ def test_transport_membership_and_loss_of_quorum(machine):
     assert machine.run("etcray get greeting") == "greeting\nhello\n"
 
 
-def test_a_cluster_is_launched_from_python(machine):
-    assert machine.python(example("/README.md", "nodes=3")).endswith("running\n")
-
-
 def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
-    job = example("/README.md", "cluster.map")
+    job = (DOCS / "examples/resumable_job.py").read_text()
     with Machine(tmp_path) as machine:
         (machine.home / "job.py").write_text(job)
         machine.start("python job.py", until="")

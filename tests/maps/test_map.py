@@ -25,7 +25,6 @@ from etcray import Cluster
 from etcray.maps import MapChangedError, MapError
 from etcray.support.processes import wait_until_gone
 from etcray_bench.programs import kills, maps, queues, waiters
-from tests.examples.blocks import examples
 from tests.maps import values
 
 pytestmark = pytest.mark.cluster
@@ -304,23 +303,6 @@ def test_a_queue_is_drained_although_a_worker_dies(own):
         assert lengths == {"a": 1, "kills once": 10, "later": 5}
         assert [letter.value for letter in queue.dead_letters()] == [7]
         queue.delete()
-
-
-def test_the_manuals_pages_run_as_printed(own, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    names = {"__name__": "__main__"}
-    for block in (*examples("map.md", "python"), *examples("ray-programs.md", "python")):
-        exec(block.replace('connect("jobs")', f"connect({own.name!r})"), names)
-    with names["cluster"], names["kv"] as kv, kv.queue("mail", max_attempts=1) as queue:
-        queue.put_many(range(9))
-        queue.put(9, delay=60)
-        held = queue.get_many(3)
-        held[0].nack("bounced")
-        (timings,), (query,) = examples("map.md", "sql"), examples("ray-programs.md", "sql")
-        jobs = {job: (done, errors) for job, done, errors, *_ in kv.sql(timings).fetchall()}
-        assert (jobs["inverses"], jobs["vectors"]) == ((2, 1), (3, 0))
-        rows = [(state, items, error) for _, state, items, _, error in kv.sql(query).fetchall()]
-    assert rows == [("active", 2, None), ("dead", 1, "bounced"), ("ready", 6, None), ("scheduled", 1, None)]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,175 @@
+"""A reader follows the README and then the manual, in the order of its index and in one directory.
+
+Each test continues where the one above it ended. Pages that ask for an empty directory, other hosts or
+sample data are tested in other files."""
+
+import json
+import os
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from etcray_bench import failures
+from etcray_storage import versions
+from tests.etcd_tools import require_etcdctl
+from tests.examples.blocks import example, examples
+from tests.examples.machine import Machine
+from tests.gateway.postgres.serving import program
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
+
+
+@pytest.fixture(scope="module")
+def machine(tmp_path_factory):
+    """After the quick start's `etcray up`. The tests' own environment stands for the installation."""
+    require_etcdctl()
+    with Machine(tmp_path_factory.mktemp("reader")) as machine:
+        (machine.home / ".venv").symlink_to(sys.prefix)
+        machine.run("ETCRAY_AUDIT=1G")
+        machine.start(example("quick-start.md", "etcray up"), until="endpoint 127.0.0.1:2379")
+        yield machine
+
+
+def status(machine, options=""):
+    return json.loads(machine.run(f"etcray status --json {options} 2>/dev/null"))
+
+
+def rows(machine, query):
+    (machine.home / "query.sql").write_text(query)
+    return machine.run('etcray sql "$(cat query.sql)" --format csv')
+
+
+def test_readme(machine):
+    (leader,) = (member for member in status(machine)["members"] if member["role"] == "leader")
+    failures.expect("died", process=leader["process_id"])
+    printed = machine.python(example("/README.md", "os.kill"))
+    assert f"killed the leader, {leader['name']}\n" in printed
+    assert "\n50 tasks finished\n" in printed
+    assert re.search(r"(?s)mod_revision.*running.*done", machine.run(example("/README.md", "etcray sql")))
+    machine.retry("etcray status | grep 'restarted once' && etcray status --require healing")
+
+
+def test_quick_start(machine):
+    printed = machine.run(example("quick-start.md", "etcray put"))
+    assert printed.startswith("OK\ngreeting\nhello\nonly one of these runs at a time\n")
+    assert "count_star()" in printed
+    assert machine.run(example("quick-start.md", "etcdctl")) == "greeting\nhello\n"
+    printed = machine.run(example("quick-start.md", "etcray status"))
+    assert re.search(r"(?s)is ready.* leads term=.*http://127.0.0.1:2379/", printed)
+
+
+def test_python_client(machine):
+    stored = len(
+        [path for path in Path("/etc").rglob("*.conf") if path.is_file() and os.access(path, os.R_OK)]
+    )
+    assert machine.python(example("python-client.md", 'Path("/etc")')) == f"{stored} files\n"
+    printed = machine.python(example("python-client.md", "kv.lock"))
+    assert re.fullmatch(r"token \d+\n/reports/today running\n", printed)
+    assert machine.python(example("python-client.md", "kv.cached")) == "on\n['/flags/search']\n100\n"
+    assert "/jobs/18/owner" in machine.python(example("python-client.md", "kv.election"))
+    assert machine.run("etcdctl get /jobs/18/owner; etcdctl get /workers/3") == "/jobs/18/owner\nworker-3\n"
+
+
+def test_resumable_jobs(machine):
+    machine.python("".join(examples("map.md", "python")))
+    jobs = rows(machine, example("map.md", "AS job"))
+    assert "\ninverses,2,1," in jobs
+    assert "\nvectors,3,0," in jobs
+
+
+ITEMS_IN_EVERY_STATE = """
+with kv.queue("thumbnails", max_attempts=1) as queue:
+    queue.put_many(range(9))
+    queue.put(9, delay=60)
+    held = queue.get_many(3)
+    held[0].nack("not an image")
+    rows = [(state, items, error) for _, state, items, _, error in kv.sql({query!r}).fetchall()]
+assert rows == [("active", 2, None), ("dead", 1, "not an image"), ("ready", 6, None), ("scheduled", 1, None)]
+"""
+
+
+def test_ray_programs(machine):
+    check = ITEMS_IN_EVERY_STATE.format(query=example("ray-programs.md", "AS queue"))
+    machine.python("".join(examples("ray-programs.md", "python")) + check)
+    assert re.search(r"(?s)thumbnails.*not an image", machine.run(example("ray-programs.md", "queue retry")))
+    assert "not an image" not in machine.run("etcray queue stats thumbnails")
+
+
+def test_http_api(machine):
+    assert '"value":"aGVsbG8="' in machine.run(example("http-api.md", "/v3/kv/put"))
+    assert "hello" in machine.run(example("http-api.md", "/sql"))
+    assert '"L2pvYnMvMTgv"' in machine.run(example("http-api.md", "/tree"))  # /jobs/18/
+    watch = machine.start("etcdctl watch /jobs/ --prefix --rev 2", until="worker-3")
+    assert '["/jobs/",1]' in machine.run(example("http-api.md", "/watchers"))
+    watch.kill()
+    assert len(json.loads(machine.run(example("http-api.md", "/cluster\n")))["members"]) == 3
+    assert "member2 is removed" in machine.run(example("http-api.md", "/cluster/changes"))
+
+
+def test_sql(machine):
+    printed = machine.run(example("sql.md", "etcray history restore"))
+    assert re.search(r"(?s)count_star\(\).*lost.*running", printed)
+    assert list((machine.home / "export").rglob("*.parquet"))
+    assert machine.run("etcdctl get /jobs/17/state --print-value-only") == "running\n"
+    assert "greeting\n(1 row" in machine.python(example("sql.md", "kv_as_of(?)"))
+    assert re.search(r"(?s)avg\(commands\).*\d", machine.run(example("sql.md", "raft_log('member2')")))
+
+
+def test_psql_psycopg_and_duckdb(machine):
+    program("psql")
+    assert re.search(r"\d \| greeting \| hello", machine.run(example("sql-tools.md", "--listen-sql")))
+    assert machine.python(example("sql-tools.md", "import psycopg")) == "[('greeting', b'hello')]\n"
+
+    assert re.search(r"/tasks/\d+ +│ running", machine.run(example("sql-tools.md", "etcray history export")))
+    assert re.search(r"│ +\d{3,} │", machine.run(example("sql-tools.md", "export_directory")))
+    assert machine.python(example("sql-tools.md", "kv.duckdb()")) == "[('web', 3)]\n"
+    assert machine.python(example("sql-tools.md", "import duckdb")) == "[('greeting',)]\n"
+
+    machine.run("etcray put token canary-1; etcray put token new; etcray history export ./copied")
+    values = "SELECT value_text FROM history WHERE key_text = 'token'"
+    readers = (f'psql -h 127.0.0.1 -c "{values}"', f'duckdb ./copied/_history.duckdb -c "{values}"')
+    assert all("canary-1" in machine.run(reader) for reader in readers)
+    machine.run("etcray history erase token; etcray history export ./copied")
+    for printed in map(machine.run, readers):
+        assert "new" in printed
+        assert "canary-1" not in printed
+
+
+def test_event_log(machine):
+    logs = machine.start(example("monitoring.md", "etcray logs -f"), until=r"(?ms)^\{.*^\d\S+ member\d leads")
+    lines = logs.interrupt().splitlines()
+    assert lines[0].split()[1] == "member2"
+    assert all(json.loads(line) for line in lines if line.startswith("{"))
+
+
+def test_settings_and_quotas(machine):
+    machine.run("etcray config set quota-backend-bytes=16M")
+    machine.run("for n in {1..30}; do openssl rand 1000000 | etcdctl put /big/$n || break; done")
+    machine.retry("etcdctl alarm list | grep NOSPACE")
+    assert "/big/" in machine.run(example("maintenance.md", "etcdctl compact"))
+    machine.retry("etcdctl put greeting hello")
+
+    machine.run(example("maintenance.md", "quota-backend-bytes=8G"))
+    machine.run(example("maintenance.md", "quota-prefix="))
+    machine.run(example("configuration.md", "etcray config set"))
+    shown = machine.run("etcray config show")
+    for setting in ("quota-backend-bytes 8G", "quota-prefix /jobs/=500M", "auto-compaction-retention 1h"):
+        assert re.search(setting.replace(" ", r"\W+"), shown)
+    machine.retry("ls backups/backup-*.json")
+    upgrade = example("upgrades.md", "cluster-version=")
+    assert f"cluster version {versions.NEWEST}" in machine.run(f"{upgrade}etcray status")
+
+
+def test_authentication_users_and_roles(machine):
+    try:
+        printed = machine.run(example("security.md", "auth enable"), answers=["root's"] * 3)
+        assert "Authentication Enabled" in printed
+        answers = ["root's", "root's", "ann's", "ann's", "root's", "root's", "ann's"]
+        assert "/jobs/17/state\n" in machine.run(example("security.md", "role add"), answers=answers)
+        assert "permission denied" in machine.run('! etcdctl get greeting --user "ann:ann\'s"')
+        (machine.home / "refused.sql").write_text(example("sql.md", "FROM requests WHERE is_refused"))
+        machine.retry('etcray sql "$(cat refused.sql)" --user "root:root\'s" | grep "ann.*greeting"')
+    finally:
+        machine.run('etcdctl auth disable --user "root:root\'s"')
