@@ -7,6 +7,7 @@ import json
 import os
 import re
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ from etcray_bench import failures
 from etcray_storage import versions
 from tests.etcd_tools import require_etcdctl
 from tests.examples.blocks import example, examples
-from tests.examples.machine import Machine
+from tests.examples.machine import ADDRESS, Machine
 from tests.gateway.postgres.serving import program
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
@@ -34,6 +35,10 @@ def machine(tmp_path_factory):
 
 def status(machine, options=""):
     return json.loads(machine.run(f"etcray status --json {options} 2>/dev/null"))
+
+
+def names(machine):
+    return sorted(member["name"] for member in status(machine)["members"])
 
 
 def rows(machine, query):
@@ -137,29 +142,36 @@ def test_psql_psycopg_and_duckdb(machine):
         assert "canary-1" not in printed
 
 
-def test_event_log(machine):
-    logs = machine.start(example("monitoring.md", "etcray logs -f"), until=r"(?ms)^\{.*^\d\S+ member\d leads")
-    lines = logs.interrupt().splitlines()
-    assert lines[0].split()[1] == "member2"
-    assert all(json.loads(line) for line in lines if line.startswith("{"))
+def test_on_a_ray_cluster(machine):
+    machine.run("ETCRAY_NODES=1\n" + example("ray-cluster.md", "ray start --head"))
+    assert "is ready" in machine.run(example("ray-cluster.md", "etcray status --name jobs"))
+    assert re.search(r"\[\d+, \d+, \d+\]", machine.python(example("ray-cluster.md", "def work")))
+    machine.run(example("ray-cluster.md", "--transport-ports 2380"))
+    assert status(machine, "--name jobs")["transport"] == "direct"
+    assert "2380-2389" in machine.run("etcray config show --name jobs")
 
 
-def test_settings_and_quotas(machine):
-    machine.run("etcray config set quota-backend-bytes=16M")
-    machine.run("for n in {1..30}; do openssl rand 1000000 | etcdctl put /big/$n || break; done")
-    machine.retry("etcdctl alarm list | grep NOSPACE")
-    assert "/big/" in machine.run(example("maintenance.md", "etcdctl compact"))
-    machine.retry("etcdctl put greeting hello")
+@pytest.mark.skipif(find_spec("aiohttp_cors") is None, reason="needs pip install 'ray[default]'")
+def test_a_submitted_job_finds_the_data_of_the_one_before(machine):
+    (machine.home / "job").mkdir()
+    for run in (1, 2):
+        (machine.home / "job/count.py").write_text(example("ray-cluster.md", '"counts"') + f"# {run}\n")
+        assert f"run {run}\n" in machine.run(example("ray-cluster.md", "ray job submit"))
+    assert (machine.home / "jobs-data/counts/member1").is_dir()
 
-    machine.run(example("maintenance.md", "quota-backend-bytes=8G"))
-    machine.run(example("maintenance.md", "quota-prefix="))
+
+def test_back_to_the_cluster_of_the_quick_start(machine):
+    """On `direct`, so that the examples cover both transports."""
+    machine.run("unset ETCRAY_NODES; ETCRAY_TRANSPORT=direct")
+    machine.run(example("ray-cluster.md", "# the quick start's cluster"))
+    assert status(machine)["transport"] == "direct"
+    assert machine.run("etcray get greeting") == "greeting\nhello\n"
+
+
+def test_configuration(machine):
     machine.run(example("configuration.md", "etcray config set"))
-    shown = machine.run("etcray config show")
-    for setting in ("quota-backend-bytes 8G", "quota-prefix /jobs/=500M", "auto-compaction-retention 1h"):
-        assert re.search(setting.replace(" ", r"\W+"), shown)
+    assert re.search(r"auto-compaction-retention\W+1h", machine.run("etcray config show"))
     machine.retry("ls backups/backup-*.json")
-    upgrade = example("upgrades.md", "cluster-version=")
-    assert f"cluster version {versions.NEWEST}" in machine.run(f"{upgrade}etcray status")
 
 
 def test_authentication_users_and_roles(machine):
@@ -173,3 +185,58 @@ def test_authentication_users_and_roles(machine):
         machine.retry('etcray sql "$(cat refused.sql)" --user "root:root\'s" | grep "ann.*greeting"')
     finally:
         machine.run('etcdctl auth disable --user "root:root\'s"')
+
+
+def test_dry_run(machine):
+    printed = machine.run(example("starting.md", "--dry-run"))
+    assert re.search(r"decision: create\n.*--quota-backend-bytes=8G", printed, re.S)
+    machine.run("test ! -e trial")
+
+
+def test_event_log(machine):
+    logs = machine.start(example("monitoring.md", "etcray logs -f"), until=r"(?ms)^\{.*^\d\S+ member\d leads")
+    lines = logs.interrupt().splitlines()
+    assert lines[0].split()[1] == "member2"
+    assert all(json.loads(line) for line in lines if line.startswith("{"))
+
+
+def test_maintenance(machine):
+    machine.run("etcray config set quota-backend-bytes=16M")
+    machine.run("for n in {1..30}; do openssl rand 1000000 | etcdctl put /big/$n || break; done")
+    machine.retry("etcdctl alarm list | grep NOSPACE")
+    assert "/big/" in machine.run(example("maintenance.md", "etcdctl compact"))
+    machine.retry("etcdctl put greeting hello")
+
+    machine.run(example("maintenance.md", "quota-backend-bytes=8G"))
+    machine.run(example("maintenance.md", "quota-prefix="))
+    shown = machine.run("etcray config show")
+    for setting in ("quota-backend-bytes 8G", "quota-prefix /jobs/=500M"):
+        assert re.search(setting.replace(" ", r"\W+"), shown)
+
+
+def test_membership(machine):
+    machine.run(example("membership.md", "etcray resize"))
+    assert names(machine) == ["member1", "member3", "member5", "member6", "member7"]
+    assert re.search(r"replace-after\W.*5m", machine.run(example("membership.md", "--replace-after")))
+
+
+def test_cluster_version(machine):
+    upgrade = example("upgrades.md", "cluster-version=")
+    assert f"cluster version {versions.NEWEST}" in machine.run(f"{upgrade}etcray status")
+
+
+def test_loss_of_quorum(machine):
+    failures.expect("died", matching=r"who=member[135]\b")  # a member exits when its directory is gone
+    machine.run("mkdir lost && mv etcray-data/default/member[135] lost")
+    machine.run(example("failures.md", "etcray recover"))
+    assert len(names(machine)) == 3
+    assert machine.run("etcray get greeting") == "greeting\nhello\n"
+
+
+def test_loss_of_the_ray_cluster(machine):
+    machine.close()
+    with Machine(machine.var.parent) as rebooted:
+        rebooted.run(example("ray-cluster.md", "ray start --head").strip() + " --include-dashboard=false")
+        rebooted.run(example("failures.md", "--data-dir"))
+        values = rebooted.run(f"etcdctl --endpoints {ADDRESS}:2379 get '' --prefix --print-value-only")
+        assert values.split() == ["done", "done", "done", "hello"]

@@ -8,7 +8,6 @@ import subprocess
 import sys
 import sysconfig
 from contextlib import suppress
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -99,7 +98,8 @@ def test_the_examples_on_nodes_without_etcray(tmp_path):
     with Machine(tmp_path) as machine:
         start_bare_ray(machine)
         machine.run("export ETCRAY_NODES=1")
-        assert "shipping it" in machine.run(example("ray-cluster.md", "--runtime-env"))
+        _down, up = example("ray-cluster.md", "--runtime-env").splitlines()
+        assert "shipping it" in machine.run(up)
         assert re.search(r"revision \d+", machine.python(example("ray-cluster.md", "cluster.runtime_env")))
         assert re.search(r"^jobs +ready +1/1 ", machine.run(example("ray-cluster.md", "etcray list")), re.M)
         process = member_of(machine)["process_id"]
@@ -174,16 +174,6 @@ def test_through_ray_client(tmp_path):
         assert (machine.var / "backups/remote").is_dir()
         assert "cluster remote is stopped" in machine.run("etcray down")
         assert not any((machine.home / "laptop").iterdir())
-
-
-@pytest.mark.skipif(find_spec("aiohttp_cors") is None, reason="needs pip install 'ray[default]'")
-def test_a_submitted_job_finds_the_data_of_the_one_before(tmp_path):
-    with Machine(tmp_path) as machine:
-        machine.run(f"{SETTINGS}; ray {HEAD}; mkdir job")
-        for run in (1, 2):
-            (machine.home / "job/count.py").write_text(example("ray-cluster.md", '"counts"') + f"# {run}\n")
-            assert f"run {run}\n" in machine.run(example("ray-cluster.md", "ray job submit"))
-        assert (machine.home / "jobs-data/counts/member1").is_dir()
 
 
 ON_EACH_HOST = """

@@ -1,42 +1,17 @@
-"""Pages whose examples start, stop or change a cluster. Each runs in the order of its page."""
+"""Pages whose examples need a cluster of their own, in an empty directory."""
 
 import json
 import re
 
 import pytest
 
-from etcray_bench import failures
 from tests.etcd_tools import require_etcd, require_etcdctl
 from tests.examples.blocks import example
-from tests.examples.machine import ADDRESS, Machine
+from tests.examples.machine import Machine
 from tests.gateway.tls.authority import Authority, joined
 from tests.manual.markdown import DOCS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
-
-
-def status(machine, options=""):
-    return json.loads(machine.run(f"etcray status --json {options} 2>/dev/null"))
-
-
-def names(machine):
-    return sorted(member["name"] for member in status(machine)["members"])
-
-
-def test_transport_membership_and_loss_of_quorum(machine):
-    machine.run(example("ray-cluster.md", "up --detach --transport"))
-    assert status(machine)["transport"] == "direct"
-    machine.run("etcray put greeting hello")
-
-    machine.run(example("membership.md", "etcray resize"))
-    assert names(machine) == ["member1", "member3", "member5", "member6", "member7"]
-    assert re.search(r"replace-after\W.*5m", machine.run(example("membership.md", "--replace-after")))
-
-    failures.expect("died", matching=r"who=member[135]\b")  # a member exits when its directory is gone
-    machine.run("mkdir lost && mv etcray-data/default/member[135] lost")
-    machine.run(example("failures.md", "etcray recover"))
-    assert len(names(machine)) == 3
-    assert machine.run("etcray get greeting") == "greeting\nhello\n"
 
 
 def test_the_resumable_job_goes_on_after_a_power_loss(tmp_path):
@@ -67,9 +42,6 @@ def test_every_kind_of_restore(machine, one_member):
 
 
 def test_one_start_command(machine, one_member):
-    printed = machine.run(example("starting.md", "--dry-run"))
-    assert re.search(r"decision: create\n.*--quota-backend-bytes=8G", printed, re.S)
-    machine.run("test ! -e trial")
     assert "greeting\nhello\n" in machine.run(example("backup.md", "--auto-restore"))
 
 
@@ -127,25 +99,6 @@ def test_following(machine, one_member):
     machine.run("etcray put a b --endpoints 127.0.0.1:2479")
     keys = machine.run("etcdctl --endpoints 127.0.0.1:2479 get --prefix '' --keys-only").split()
     assert {"a", "before", "later"} & set(keys) == {"a", "before"}
-
-
-def test_on_a_ray_cluster_that_is_lost_started_again_and_changed_to_direct(tmp_path):
-    require_etcdctl()
-    start_ray = example("ray-cluster.md", "ray start --head")
-    with Machine(tmp_path) as machine:
-        machine.run(f"export ETCRAY_NODES=1\n{start_ray}")
-        assert "is ready" in machine.run(example("ray-cluster.md", "etcray status --name jobs"))
-        assert re.search(r"\[\d+, \d+, \d+\]", machine.python(example("ray-cluster.md", "def work")))
-    with Machine(tmp_path) as machine:
-        machine.run(f"{start_ray.strip()} --include-dashboard=false")
-        machine.run(example("failures.md", "--data-dir"))
-        values = machine.run(f"etcdctl --endpoints {ADDRESS}:2379 get '' --prefix --print-value-only")
-        assert values.split() == ["done", "done", "done", "hello"]
-
-        machine.run("etcray down --name jobs")
-        machine.run(example("ray-cluster.md", "--transport-ports 2380"))
-        assert status(machine, "--name jobs")["transport"] == "direct"
-        assert "2380-2389" in machine.run("etcray config show --name jobs")
 
 
 def test_a_lost_root_password_is_reset(machine):
