@@ -57,7 +57,9 @@ class ControlLoop:
         self.settings.turn()
         self._histories.turn(is_current=self.settings.is_current)
         self._gateways.turn(usage)
-        self.lifecycle.turn(are_settings_known=self.settings.are_known)
+        self.lifecycle.turn(
+            are_settings_known=self.settings.are_known, head_silent_seconds=self.machines.head_silent_seconds
+        )
         self.membership.turn(is_current=self.settings.is_current)
         self._links.turn(members_of(self.lifecycle.records), self.lifecycle.clock())
         self.leftovers.turn()

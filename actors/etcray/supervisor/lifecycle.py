@@ -234,11 +234,11 @@ class Lifecycle:
 
     # --- the loop -----------------------------------------------------------------------------
 
-    def turn(self, *, are_settings_known: bool = True) -> None:
+    def turn(self, *, are_settings_known: bool = True, head_silent_seconds: float = 0.0) -> None:
         """Create, open and poll the actors that are due. Only members open before the settings are known."""
         now, self._live_nodes = self.clock(), None
         self._follow_spec()
-        self._restart_sick(now)
+        self._restart_sick(now, has_head=head_silent_seconds < SILENT_SECONDS)
         self._restart_outdated()
         self._create_due(now)
         for record in self.records.values():
@@ -269,8 +269,8 @@ class Lifecycle:
             elif isinstance(record, HistoryRecord):
                 record.spec = cluster.history or record.spec
 
-    def _restart_sick(self, now: float) -> None:
-        """See `sickness`."""
+    def _restart_sick(self, now: float, *, has_head: bool) -> None:
+        """See `sickness`. Without Ray's head, a kill would block this loop, and no new actor could start."""
         members, election_seconds = members_of(self.records), self._cluster().timing.election_seconds
         answers = [member.status for member in members if member.silent_seconds(now) < SILENT_SECONDS]
         leaders = [status for status in answers if status and status.role == "leader" and not status.stall]
@@ -285,7 +285,7 @@ class Lifecycle:
                 is_silent = is_silent and not is_heard(member.spec.id, leaders, election_seconds)
                 symptom = "it answers neither the supervisor nor the leader" if is_silent else ""
             member.has_progressed = False
-            if member.sickness.observe(now, bool(symptom and leaders), election_seconds):
+            if member.sickness.observe(now, bool(symptom and leaders and has_head), election_seconds):
                 self._on_death(member, f"it was restarted because {symptom}")
 
     def _restart_outdated(self) -> None:

@@ -62,6 +62,13 @@ def test_a_member_that_a_restart_does_not_cure_is_replaced(scenario, sick, monke
     assert sick.host not in hosts_of_members(scenario).values()
 
 
+def test_no_member_is_restarted_without_the_head(scenario, sick, monkeypatch):
+    stall(monkeypatch, lambda member: member is sick)
+    monkeypatch.setattr(type(scenario.loop.machines), "head_silent_seconds", 9.0)
+    scenario.run(100)
+    assert not restarts(scenario)
+
+
 def test_a_stall_that_all_members_share_restarts_none(scenario, monkeypatch):
     stall(monkeypatch, lambda member: True)
     scenario.run(100)
