@@ -36,7 +36,8 @@ THREADS: Final = {
 """The thread that does each role's main work."""
 SAMPLE_SECONDS: Final = 0.4
 CACHE_BYTES: Final = 2**20
-COLD_VALUES: Final = 16
+COLD_VALUES: Final = 120
+"""More than a step of scrubbing reads, which would leave them all in DuckDB's cache."""
 COLD_VALUE_BYTES: Final = CACHE_BYTES // 4
 PROVOKE_SECONDS_MAX: Final = 1.0
 DEFRAGMENT: Final = calls.Call("/etcdserverpb.Maintenance/Defragment", b"", bytes, writes=False)
@@ -143,6 +144,7 @@ def prepare(system: System, who: str, fault: str) -> None:
                 client.put("prepared", b"")
                 client.sql("SELECT 1", timeout=HEAL_SECONDS_MAX)
         else:
+            client.sql("SELECT 1", timeout=HEAL_SECONDS_MAX)  # the history's reads would cache them too
             client._call(DEFRAGMENT)
 
 
@@ -152,7 +154,7 @@ def provoke(system: System, who: str, fault: str) -> None:
         if fault == "hung-reads" and who == "history":
             client.sql("SELECT max(md5(value)) FROM history", timeout=PROVOKE_SECONDS_MAX)
         elif fault == "hung-reads":  # every member reads the values that a writing transaction compares
-            compares = [Value(f"cold/{number}") > b"\0" for number in range(COLD_VALUES)]
+            compares = [Value(f"cold/{number}") > b"\0" for number in range(0, COLD_VALUES, 8)]
             client.txn().compare(*compares).then(Put("cold/read", b"")).commit()
         elif fault in DISKS and who == "history" and (prepared := client.get("prepared")):
             client.compact(prepared.mod_revision)  # the history syncs its tail only then
