@@ -8,7 +8,7 @@ An encoded batch never changes: `BatchRouter` may send it to several leaders, an
 it by (session, sequence). Each command has a deadline, at which it is answered with a timeout. Its batch
 still stays until it is answered, because only then may the state machine forget it (`Batch.acknowledged`). A
 membership change is alone in its batch, because the leader gives it a special entry. A command whose client
-leaves before it is batched is not sent.
+leaves before it is batched is not sent. A deadline is postponed while the leader applies earlier entries.
 
 Sequence 0 opens the session. If the state machine has evicted the session, after very many gateways came and
 went, it refuses a batch as a whole. A batch that was sent only once was certainly not applied, and its

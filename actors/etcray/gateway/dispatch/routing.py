@@ -22,7 +22,7 @@ machine applies a batch once. So the rules are simple:
 
 In a cluster with many gateways, the batches for a busy leader go to a relay instead (`relays`). The relay
 finds the leader and resends to it, so the gateway polls only the relay, and late. After a refusal, a failed
-call or `RESEND_SECONDS` without progress, the batch goes to the next relay. A relayed batch that is not
+call or `REROUTE_SECONDS` without progress, the batch goes to the next relay. A relayed batch that is not
 answered within the silence threshold is hedged: a copy goes to the leader. If that copy is answered first,
 the relay was at fault, and is avoided. So no state of a relay delays a request for longer than that.
 
