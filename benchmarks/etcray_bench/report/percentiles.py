@@ -24,9 +24,3 @@ def shares() -> Sequence[float]:
     """The shares to plot, evenly spaced on a logarithmic percentile axis."""
     exponents = [step / STEPS_PER_NINE for step in range(NINES_MAX * STEPS_PER_NINE + 1)]
     return [1 - 0.5 * 10**-exponent for exponent in exponents]
-
-
-def value_at(points: Sequence[tuple[float, float]], share: float) -> float:
-    """The first value at or beyond the share; the last one if the curve ends before."""
-    assert points, "an empty curve has no values"
-    return next((value for at, value in points if at >= share - 1e-9), points[-1][1])

@@ -16,7 +16,7 @@ from etcray_bench.catalog.registry import experiments
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.report.charts import charts_of
 from etcray_bench.report.page import report_page
-from etcray_bench.report.percentiles import curve, value_at
+from etcray_bench.report.percentiles import curve
 from etcray_bench.report.plots import KINDS, draw
 from etcray_bench.results.reading import read_source
 from etcray_bench.results.records import PLACES, Event, Prediction, Slice, Variables
@@ -104,9 +104,9 @@ def test_latency_by_throughput_names_the_load_at_its_points(path: Path) -> None:
 def test_percentiles_are_those_of_the_histograms(path: Path) -> None:
     slow, quick = [sample(100, 4.0)], [sample(100, 2.0)]
     points = curve([*slow, *quick, *quick])
-    assert value_at(points, 0.5) == pytest.approx(2.0, rel=0.01)
-    assert value_at(points, 0.9) == pytest.approx(4.0, rel=0.01)
-    assert value_at(points, 0.999) == pytest.approx(40.0, rel=0.01)
+    for share, expected_ms in ((0.5, 2.0), (0.9, 4.0), (0.999, 40.0)):
+        ms = next((ms for at, ms in points if at >= share - 1e-9), points[-1][1])
+        assert ms == pytest.approx(expected_ms, rel=0.01)
     shares = [share for share, _ in points]
     assert shares == sorted(shares)
     assert 0.999 <= shares[-1] < 0.9999, "3,000 requests say nothing about one in ten thousand"
