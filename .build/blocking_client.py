@@ -28,7 +28,7 @@ WORDS: Final = (
     (r"\ban asyncio client", "a blocking client"),
     (r"asyncio client", "blocking client"),
     (r"for asyncio\b", "for threads"),
-    (r"inside its `async with` block", "after this has returned"),
+    (r"inside its `async with` block", "after this call returns"),
     # Python's
     (r"\basync (?=def|with|for)", ""),
     (r"\bawait ", ""),

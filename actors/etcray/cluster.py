@@ -191,8 +191,8 @@ class Cluster(Membership, Programs):
         """Start a cluster, or restart the one in `data_dir`, and wait until it serves (see `wait_ready`).
 
         `nodes` is 1, 3, 5 or 7 (default: as stored, else 3). The cluster runs in the Ray at `address` ("auto"
-        finds one), or else in this program's or job's Ray, and outlives the program. Without either, it runs
-        in a new local Ray and ends with the program.
+        finds one). The default is the Ray of this program or job. In both cases the cluster outlives the
+        program. If there is no such Ray, the cluster runs in a new local Ray and ends with the program.
 
         In a new Ray, gateways listen on consecutive ports from `listen` (127.0.0.1:2379); port 0 picks free
         ones. In an existing Ray, each machine (up to `gateways`) has a gateway at its own address, unless
@@ -276,9 +276,9 @@ class Cluster(Membership, Programs):
 
     @classmethod
     def connect(cls, name: str = "default", address: str | None = None) -> Cluster:
-        """Find a running cluster by name. It is looked for in the Ray cluster at `address`; otherwise in the
-        one that this program is connected to, as in a Ray task; otherwise through this machine's record of
-        `etcray up`; otherwise in the Ray cluster that this machine joined with `ray start`.
+        """Find a running cluster by name. Without `address`, this looks in the Ray cluster that this program
+        is connected to. If it is not connected, this tries the Ray that `etcray up` recorded on this machine,
+        and then the Ray that this machine joined with `ray start`.
 
         Raises ClusterNotFoundError, or RayError if Ray cannot be joined. A program can be connected to only
         one Ray cluster at a time: close one handle before connecting to another Ray cluster, or use `Client`.
@@ -399,8 +399,8 @@ class Cluster(Membership, Programs):
         """Back up the history to the URL of an object store, or into a directory on the history's machine.
         The default is the cluster's `backup_dir`. With `keep`, only that many of the newest backups are kept.
 
-        `take_over` makes this the cluster that the backups there continue: after it was superseded, or after
-        the location has lost its backups. The reply's `warnings` list damage found in earlier backups."""
+        `take_over` makes this cluster the owner of the location. Use it after the cluster was superseded, or
+        after the backups there were lost. The reply's `warnings` list damage found in earlier backups."""
         wait_for_history(self.status)
         with ray_connection.calls(self._session):
             location = scheduled_location(self.name) if directory is None else directory
@@ -460,8 +460,9 @@ class Cluster(Membership, Programs):
         `watch` is called with each polled status, or None if there was no response, and may raise to stop
         waiting.
 
-        Raises NotReadyError after `timeout` seconds, or without a timeout after two minutes without progress,
-        or once too many members have failed to open for a quorum. The message says what is missing.
+        Raises NotReadyError after `timeout` seconds. Without a timeout, it is raised after two minutes in
+        which nothing has progressed. It is also raised if so many members fail to open that no quorum is
+        possible. The message says what is missing.
         """
         # An explicit timeout is real time. The progress check skips pauses, such as a laptop's sleep.
         clock = time.monotonic if timeout is not None else TickClock(time.monotonic, 2 * LOOK_SECONDS)
@@ -507,9 +508,9 @@ class Cluster(Membership, Programs):
     def restart(
         self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent, hold_cluster_version: bool = False
     ) -> None:
-        """Do a rolling restart of all processes, for example to upgrade. `timeout` applies to each
-        process. A cluster to which etcray was shipped keeps that version. An upgrade raises the cluster
-        version, which ends the chance of a rollback, unless `hold_cluster_version` holds it back."""
+        """Do a rolling restart of all processes, for example to upgrade. `timeout` applies to each process. A
+        cluster to which etcray was shipped keeps that version. An upgrade raises the cluster version, after
+        which you cannot roll back. `hold_cluster_version` prevents that."""
         self.status()  # raises for a release that is too old
         if environments.is_shipped(self._actors_environment()):
             tell(

@@ -154,7 +154,7 @@ def options_page():
             f"Each variable also works with the prefix `{PREFIXES[1]}` instead of `{PREFIXES[0]}`. "
             "In a configuration file, the key is the option without its leading dashes. See "
             "[Configuration](../configuration.md) for their precedence. A stored option keeps its value "
-            "from the previous start, and `etcray config set` changes some in a running cluster. "
+            "from the previous start, and `etcray config set` changes some options at run time. "
             "`Cluster.launch` takes each option as a keyword, with underscores."
         ),
         table((*HEADINGS, "Stored", "In etcd", "Environment variable"), options),

@@ -41,9 +41,10 @@ DESCRIPTIONS = {
     "/readyz/not_superseded": "The cluster is not [superseded](../backup.md#superseded-clusters).",
     "/version": "The etcd version whose API is served.",
     "/metrics": "[Prometheus metrics](metrics.md) of this gateway and of the member behind this port.",
-    "/metrics/": "`members/ID`, `gateway` and `history`: the metrics of one actor. `conditions`: the "
-    "cluster's [conditions](conditions.md), also as `conditions/json`. `targets`: all of these, "
-    "for [Prometheus service discovery](../monitoring.md#prometheus).",
+    "/metrics/": "Append `members/ID`, `gateway` or `history` for the metrics of one actor. Append "
+    "`conditions` or `conditions/json` for the cluster's [conditions](conditions.md). "
+    "`/metrics/targets` lists all these pages, for [Prometheus service "
+    "discovery](../monitoring.md#prometheus).",
     "/sql": "[Run a SQL query](../http-api.md#sql-queries).",
     "/tree": "[List one level of the key tree](../http-api.md#key-tree).",
     "/diff": "[Compare two texts](../http-api.md#comparing-texts).",
@@ -51,7 +52,7 @@ DESCRIPTIONS = {
     "/watchers": "[Count this gateway's watchers by prefix](../http-api.md#watcher-counts).",
     "/cluster": "[Cluster status and recent events](../http-api.md#cluster-status).",
     "/cluster/status": "[Cluster status that needs no supervisor](../http-api.md#cluster-status).",
-    "/cluster/source": "[Whether this is a copy, and its lag](../http-api.md#cluster-status).",
+    "/cluster/source": "[Whether this cluster follows an etcd, and its lag](../http-api.md#cluster-status).",
     "/cluster/changes": "[Change the membership](../http-api.md#membership-changes).",
 }
 """Add a line here for each new route."""
@@ -163,9 +164,10 @@ def conditions_page():
     return [
         "# Conditions",
         (
-            "The worst come first. One with a time has the severity `info` until it has lasted that long. "
-            "The last column has the values of `etcray status --require` that it fails, besides `healthy`. "
-            "See [Monitoring](../monitoring.md#conditions)."
+            "The most severe conditions come first. A severity such as 'warning after 1m' means that the "
+            "condition is only `info` during its first minute. Every critical condition and warning fails "
+            "`etcray status --require healthy`. The last column lists the other values of `--require` "
+            "that fail. See [Monitoring](../monitoring.md#conditions)."
         ),
         table(("Name", "Severity", "Meaning", "What to do", "Fails"), rows),
     ]

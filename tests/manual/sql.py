@@ -30,8 +30,9 @@ COLUMNS = {
     "op": "`put` or `delete`.",
     "committed_at": "Time of the change, by the leader's clock; see `time_source`.",
     "time_source": (
-        "`commit`. In a copy made with `--follow`: `observed` if `committed_at` is the time of arrival, "
-        "within 5 s of the commit, and `late` if the commit may have been much earlier."
+        "What `committed_at` means. Normally `commit`. A copy made with `--follow` records when a "
+        "change arrived: `observed` means within 5 s of the commit, and `late` means possibly much "
+        "later."
     ),
     "author": "The user who made the change, if authentication was enabled.",
     "previous_value": "The value before the change; NULL if there was none, or it is in a gap.",
@@ -39,15 +40,18 @@ COLUMNS = {
     "previous_mod_revision": "Revision of the previous value.",
     "previous_value_json": "The previous value as JSON.",
     "lease_expired": (
-        "Whether the key was deleted because its lease expired; false for a revoked lease. NULL if there is "
-        "no delete, or it is in a gap. Always false for deletes from before etcray recorded this."
+        "Whether the key was deleted because its lease expired; false for a revoked lease. NULL if "
+        "the key was not deleted, or the delete is in a gap. Always false for deletes recorded by "
+        "early releases."
     ),
-    "created_at": "Time of the creation; NULL if that revision is not retained, or reached a copy late.",
+    "created_at": "Time of the creation; NULL if that revision is not retained, or arrived late at "
+    "a copy made "
+    "with `--follow`.",
     "delete_revision": "Revision of the delete; NULL if there is none in the history.",
-    "deleted_at": "Time of the delete; NULL if it reached a copy late.",
+    "deleted_at": "Time of the delete; NULL if it arrived late at a copy made with `--follow`.",
     "duration": "Time from creation to delete.",
-    "is_current": "Whether the key still exists in this life.",
-    "lifetimes.writes": "Number of puts in this life.",
+    "is_current": "Whether the key has not been deleted since this creation.",
+    "lifetimes.writes": "Number of puts from the creation to the delete.",
     "lifetimes.lease": "ID of the lease of the last put; 0 for none.",
     "api_version": "The API version in which the object was stored.",
     "kubernetes_history.kind": "The object's kind, such as `Deployment`.",
@@ -59,8 +63,9 @@ COLUMNS = {
     "changed_paths": "The JSON paths that changed, without `resourceVersion` and `managedFields`.",
     "object": "The object after the change; NULL for a delete.",
     "previous_object": "The object before the change; NULL if there was none, or it is in a gap.",
-    "entry": "`change`; a note on a `gap`, on `late` changes or on a wrong `clock`; or a `hidden` count. See "
-    "[What changed?](../what-changed.md#in-sql) for the arguments and further entries.",
+    "entry": "The type of the row. `change` is a change, and `hidden` counts hidden changes. `gap`, `late` "
+    "and `clock` mark missing revisions or unreliable times. See [What "
+    "changed?](../what-changed.md#in-sql) for the arguments and further entries.",
     "action": "`created`, `changed`, `deleted` or `expired`.",
     "change_log.kind": "The kind of a Kubernetes object; NULL for other keys.",
     "full_kind": "The kind, followed by its API group unless it is built in: `Service.serving.knative.dev`.",
@@ -68,7 +73,7 @@ COLUMNS = {
     "change_log.name": "The name of a Kubernetes object.",
     "manager": "The field manager of a Kubernetes object, or the author of another key; NULL if unknown.",
     "fields": "The changed fields, for display: each has `old` and `new`, or the `lines` of a diff.",
-    "note": "The text of a note or a count, or why a change lacks fields.",
+    "note": "The message of a row that is not a change. For a change without `fields`, the reason.",
     "category": "Why the counted changes are hidden.",
     "changes": "Number of hidden changes.",
     "path": "A JSON path such as `$.spec.ports[0].name`. Arrays are compared by position.",
@@ -114,11 +119,14 @@ COLUMNS = {
     "erasures.kind": "`erase` for `etcray history erase`, `redact` for `--history-redact`.",
     "erasures.key": "The key or prefix.",
     "erasures.range_end": "End of the key range, exclusive; empty for no end.",
-    "before_revision": "It applies to values written before this revision; NULL while a prefix is redacted.",
-    "erasures.revision": "The history's revision at the request. An erasure keeps the values current then.",
+    "before_revision": "The erasure applies to values written before this revision; NULL while a "
+    "prefix is redacted.",
+    "erasures.revision": "The history's revision when the erasure was requested. Values that were "
+    "current then are "
+    "kept.",
     "requested_at": "Time of the request.",
     "requested_by": "The account and host that ran `etcray history erase`.",
-    "erased_values": "Number of stored values that it removed.",
+    "erased_values": "Number of stored values that the erasure removed.",
     "first_revision": "First missing revision.",
     "last_revision": "Last missing revision.",
     "raft_log.index": "Raft index of the entry.",

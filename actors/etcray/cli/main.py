@@ -156,7 +156,8 @@ def status(
         list[Requirement] | None,
         typer.Option(
             "--require",
-            help="Exit with 4 if this is degraded or unknown; healthy covers everything. Repeatable.",
+            help="Exit with 4 if this requirement is not met, or cannot be checked. healthy covers all "
+            "warnings and critical conditions. Repeatable.",
             show_default=False,
         ),
     ] = None,

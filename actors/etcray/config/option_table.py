@@ -129,7 +129,7 @@ class ClientAuthOptions:
     )
     auth_token_ttl: int | None = _etcds(
         types.WHOLE_SECONDS,
-        "A simple token expires after this long unused.",
+        "A simple token expires if it is not used for this long.",
         setting="client_auth.token_ttl_seconds",
     )
     bcrypt_cost: int | None = _etcds(
@@ -188,7 +188,8 @@ class LaunchOptions:
     dashboard: bool = option(SWITCH, "Start Ray's dashboard.", unset=False)
     nodes: int | None = option(
         integer(),
-        "Number of voting members: 1, 3, 5 or 7. With --follow on a Ray of its own, the default is 1.",
+        "Number of voting members: 1, 3, 5 or 7. With --follow and no existing Ray cluster, the "
+        "default is 1.",
         NODES_DEFAULT,
         stored=True,
     )
@@ -243,8 +244,9 @@ class LaunchOptions:
     )
     gateway_idle_timeout: float | str | None = option(
         dataclasses.replace(types.SECONDS_OR_NEVER, reset=AUTO),
-        "In a joined Ray cluster, stop the gateway of a machine that has had no member, client or other work "
-        "for this long, so that it can be scaled away; 0: never. auto: 30s if Ray has an autoscaler, else 0.",
+        "In a joined Ray cluster, stop the gateway of a machine that has had no member, client or "
+        "other work for this long, so that the autoscaler can remove the machine. 0: never. auto: 30s "
+        "if Ray has an autoscaler, else 0.",
         setting="client_api.gateway_idle_seconds",
     )
     advertise_client_urls: str | Sequence[str] | None = _etcds(
@@ -291,8 +293,8 @@ class LaunchOptions:
     # --- replication ---
     transport: str | None = option(
         types.TRANSPORT,
-        "What carries messages between the actors: Ray's actor calls, which need no port beside Ray's, or "
-        "sockets of their own, which are faster.",
+        "How the actors exchange messages. ray: by actor calls, which need no extra ports. direct: "
+        "over their own sockets, which is faster.",
         setting="transport",
     )
     transport_ports: tuple[int, int] | Literal["off"] | None = option(
@@ -325,8 +327,8 @@ class LaunchOptions:
     )
     cluster_version: int | None = option(
         integer(),
-        "The commands and file formats that the cluster may use. A version below the newest is held, as by "
-        "--hold-cluster-version. It cannot be lowered.",
+        "The commands and file formats that the cluster may use. A version below the newest implies "
+        "--hold-cluster-version. The version cannot be lowered.",
         setting="upkeep.cluster_version",
         changeable=True,
         within=(1, versions.NEWEST),
@@ -405,8 +407,9 @@ class LaunchOptions:
     )
     history_redact: Sequence[str] = option(
         types.PREFIXES,
-        "Keep no values under this prefix in the history, and remove those it has; may be repeated. Backups "
-        "still have the current values. PREFIX=off stops redacting one prefix, and off all.",
+        "Keep no values under this prefix in the history, and remove those it has; may be repeated. "
+        "Backups still have the current values. PREFIX=off stops redacting one prefix, and off stops "
+        "all redacting.",
         unset=(),
         setting="history.redact",
         changeable=True,
@@ -419,10 +422,14 @@ class LaunchOptions:
     follow_cacert: str | None = option(
         types.PATH, "CA certificates to verify the etcd of --follow.", setting="source.cacert"
     )
-    follow_cert: str | None = option(types.PATH, "Client certificate for that etcd.", setting="source.cert")
+    follow_cert: str | None = option(
+        types.PATH, "Client certificate for the etcd of --follow.", setting="source.cert"
+    )
     follow_key: str | None = option(types.PATH, "The private key of --follow-cert.", setting="source.key")
     follow_user: str | None = option(
-        text("NAME", OFF), "User at that etcd; must be able to read all keys.", setting="source.user"
+        text("NAME", OFF),
+        "User at the etcd of --follow; must be able to read all keys.",
+        setting="source.user",
     )
     follow_password_file: str | None = option(
         types.PATH, "A file with the password of --follow-user.", setting="source.password_file"
@@ -450,7 +457,8 @@ class LaunchOptions:
     )
     audit: Limit = option(
         types.SIZE_LIMIT,
-        "Record client requests in the SQL table `requests`, keeping this much of the newest: 256M, or off.",
+        "Record client requests in the SQL table `requests`, and keep the newest records up to this "
+        "size: 256M, or off.",
         setting="history.audit_bytes",
     )
     backups: BackupOptions = BackupOptions()
@@ -482,7 +490,9 @@ class LaunchOptions:
         unset=0,
     )
     mark_compacted: bool = option(
-        SWITCH, "Mark the bumped revision as compacted, so that old watchers list again.", unset=False
+        SWITCH,
+        "Mark the bumped revision as compacted, so that clients with old watches read their keys again.",
+        unset=False,
     )
     accept_data_loss: bool = option(
         SWITCH, "Restore an older state if the newest backup or snapshot is damaged.", unset=False
@@ -496,16 +506,17 @@ class LaunchOptions:
     # --- later fields, which pickles need at the end ---
     follow_drop_values: Sequence[str] = option(
         types.DROPPED_PREFIXES,
-        "Drop the values under this prefix as they arrive from that etcd, and keep their changes; may be "
-        "repeated. Only for a new copy.",
+        "Drop the values under this prefix as they arrive from the etcd of --follow, keeping only "
+        "keys, revisions and times; may be repeated. Only for a new copy.",
         unset=(),
         setting="source.drop_values",
         listed_after="follow-password-file",
     )
     follow_catch_up: str | None = option(
         types.CATCH_UP,
-        "How to take a long backlog of that etcd. snapshot: from its snapshot. skip: leave a gap. auto: "
-        "snapshot, or else skip. watch: by a watch, which can block its writes.",
+        "How to catch up when far behind the etcd of --follow. snapshot: read its snapshot. skip: "
+        "leave a gap. auto: try snapshot, then skip. watch: use a watch, which can block that etcd's "
+        "writes.",
         setting="source.catch_up",
         listed_after="follow-drop-values",
     )
@@ -518,8 +529,9 @@ class LaunchOptions:
     )
     take_over: bool = option(
         SWITCH,
-        "Replace a cluster that still runs: supersede the one that writes to --backup-dir, or become the "
-        "launcher of the one in this Ray. Do not put it in a configuration file.",
+        "Start even though the cluster still runs. If it runs in this Ray, become its launcher. If it "
+        "runs elsewhere, take over its --backup-dir, after which it refuses writes. Do not put it in "
+        "a configuration file.",
         unset=False,
         listed_after="auto-restore",
     )

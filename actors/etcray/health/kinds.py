@@ -210,7 +210,7 @@ LINK_BROKEN: Final = Kind(
 GATEWAY_CUT_OFF: Final = Kind(
     "GatewayCutOff",
     WARNING,
-    "a gateway does not reach the leader; critical unless each machine has a gateway",
+    "a gateway does not reach the leader. This is critical, unless each machine has a gateway",
     _NETWORK,
 )
 GATEWAY_DOWN: Final = Kind(

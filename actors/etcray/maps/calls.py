@@ -173,18 +173,20 @@ class Programs:
         a list of at most so many items, and returns as many results or a table with as many rows.
 
         `key(item)` names an item, so that items can be added, removed and reordered; `version` names the
-        code. Without them, both are hashed. If the job `name` was started with others, `on_change` decides:
-        raise MapChangedError, "restart" from nothing, or "keep" the results so far.
+        code. By default, items and code are identified by their hashes. If they have changed since the job
+        `name` was started, `on_change` decides: raise MapChangedError, "restart" from nothing, or "keep" the
+        results so far.
 
         An item is retried `retries` times if its worker dies, or if it raises one of `retry_exceptions`
-        (True: any), then after a pause that doubles from `retry_delay`. After `timeout` seconds it raises
-        TimeoutError. An item that fails for good raises MapError (see `etcray.maps`); with
-        `on_error="collect"`, that error takes the place of its result.
+        (True: any). After an exception, the first retry waits `retry_delay` seconds, and each further one
+        twice as long. A call that exceeds `timeout` seconds raises TimeoutError. An item that fails for good
+        raises MapError (see `etcray.maps`); with `on_error="collect"`, that error takes the place of its
+        result.
 
-        Results stay until `delete_map`: in the store, encoded with `codec`, or with `storage`, a directory or
-        URL, in Parquet files, from which the job resumes also with a new store. At most `max_tasks` tasks are
-        submitted at once; `ray_options` are theirs, such as `{"num_gpus": 1}`. `client` commits as another
-        user, or in another store.
+        Results stay until `delete_map`. By default they are in the store, encoded with `codec`. With
+        `storage`, a directory or URL, they are in Parquet files, from which the job can resume even with a
+        new store. At most `max_tasks` tasks are submitted at once. `ray_options` are the tasks' options, such
+        as `{"num_gpus": 1}`. `client` commits as another user, or in another store.
         """
         from etcray.maps.options import Options
 
@@ -310,7 +312,8 @@ class Programs:
         self, name: str, *, codec: Literal["json", "pickle"] = "json", client: Client | None = None
     ) -> Iterator[tuple[int | str, Any]]:
         """Yield the results that a job has committed so far, also while it runs, and compute nothing. Each
-        comes with its item's index, or its key as text, in that order. Raises MapError."""
+        comes with its item's index, or its key as text. The results are sorted by that index or key. Raises
+        MapError."""
         from etcray.maps import results
 
         with self._store(client) as store:

@@ -20,7 +20,7 @@ EXPORT_SECONDS: Final = 5.0
 
 GAUGES: Final = {
     "etcray_ready": "1 while the cluster serves and no condition is critical, else 0.",
-    "etcray_healthy": "0 while a condition needs a person or a start is not over, else 1.",
+    "etcray_healthy": "0 during a start, and while there is a warning or a critical condition; else 1.",
     "etcray_condition": "1 while the condition holds.",
     "etcray_actor_up": "1 while the actor serves, else 0.",
     "etcd_server_is_leader": "1 if the member is the leader, else 0.",

@@ -131,7 +131,7 @@ class Plan:
     """The fields of each `Plot` that a user's experiment declares."""
     higher_is_better: tuple[str, ...] = ()
     lower_is_better: tuple[str, ...] = ()
-    """These are names of figures."""
+    """This and `higher_is_better` hold names of figures."""
     digest: str = ""
     """A hash of the user's code, so that a run is not resumed after that has changed."""
     command: str = ""

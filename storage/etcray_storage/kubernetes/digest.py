@@ -32,7 +32,7 @@ TIME_BYTES_MAX: Final = 32
 
 _NAMESPACE, _RESOURCE_VERSION, _GENERATION, _ANNOTATIONS, _MANAGED_FIELDS = 3, 6, 7, 12, 17
 _MANAGER, _OPERATION, _TIME, _FIELDS, _SUBRESOURCE = 1, 2, 4, 7, 8
-"""These are the field numbers of ObjectMeta and of ManagedFieldsEntry."""
+"""The field numbers of ObjectMeta and of ManagedFieldsEntry."""
 _LAST_APPLIED_ITEM: Final = bytes([0x0A, len(LAST_APPLIED)]) + LAST_APPLIED.encode()
 _EPOCH: Final = datetime(1970, 1, 1)
 _KEY: Final = re.compile(KEY)

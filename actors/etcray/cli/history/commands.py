@@ -112,7 +112,7 @@ Kinds = Annotated[
 Managers = Annotated[
     list[str] | None,
     typer.Option(
-        "--manager", metavar="NAME", help="Only changes by this field manager, or for other keys this user."
+        "--manager", metavar="NAME", help="Only changes by this Kubernetes field manager, or by this user."
     ),
 ]
 ShowOption = Annotated[
@@ -273,7 +273,8 @@ def erase(
     """Remove the past values of a key from the history, for good.
 
     The current value stays, and so does who changed the key and when. The output says where copies remain,
-    and how to remove them. If the history is not running, it is changed in --data-dir on this machine.
+    and how to remove them. If the history is not running, the command changes its files in --data-dir on this
+    machine.
     """
     from etcray.cli.history import erase as history_erase
 

@@ -30,8 +30,8 @@ def backup(
         bool,
         typer.Option(
             "--take-over",
-            help="Continue the backups from this cluster, although it was superseded or DIR has lost them. "
-            "Another cluster that uses DIR then refuses writes.",
+            help="Make this cluster the owner of DIR, even if it was superseded or the backups in DIR were "
+            "lost. Another cluster that uses DIR then refuses writes.",
         ),
     ] = False,
     *,

@@ -29,7 +29,9 @@ def migrate(
     ] = None,
     overwrite: Annotated[
         bool,
-        typer.Option("--overwrite", help="Change and delete the target's keys even if they may be its own."),
+        typer.Option(
+            "--overwrite", help="Change and delete the target's keys even if they may not be from the source."
+        ),
     ] = False,
     once: Annotated[bool, typer.Option("--once", help="Exit after the first verification.")] = False,
     max_revision_gap: Annotated[
@@ -52,7 +54,7 @@ def migrate(
         Literal["skip", "watch"],
         typer.Option(
             "--catch-up",
-            help=f"How to take a backlog above {BACKLOG_REVISIONS_MAX:,} revisions. skip: copy the keys that "
+            help=f"How to catch up on over {BACKLOG_REVISIONS_MAX:,} revisions. skip: copy the keys that "
             "differ. watch: replay every revision, which can block the source's writes.",
         ),
     ] = "skip",

@@ -144,9 +144,9 @@ class AsyncClient(AsyncCaller):
     def changes(
         self, prefix: Data = "", since: int = 0, *, follow: bool = True, cluster_id: str = ""
     ) -> AsyncChanges:
-        """Every change under `prefix` after revision `since`, with its previous value: compacted ones from
-        the history, and then, if `follow` is set, live ones. `cluster_id` is that of the feed that gave
-        `since`. Not supported by etcd."""
+        """Every change under `prefix` after revision `since`, with its previous value. Past changes come from
+        the history, even if they were compacted. With `follow`, the feed then waits for new ones. To resume
+        an earlier feed, also pass its `cluster_id`. Not supported by etcd."""
         return AsyncChanges(self, prefix, since, follow, cluster_id)
 
     async def request_progress(self) -> None:
@@ -267,9 +267,10 @@ class AsyncClient(AsyncCaller):
 
     async def duckdb(self, directory: Directory = None) -> Connection:
         """A DuckDB connection in this process with the history's tables and functions, for joins with
-        DataFrames and files. It has what this user may read, as of this call. The rows are held in memory,
-        or with a `directory` in an export there, which later calls update incrementally.
-        Raises SqlError, UnavailableError, and CommandFailedError for a directory that cannot be used."""
+        DataFrames and files. It has the rows that this user may read, as of this call. They are held in
+        memory, unless you give a `directory`. In that case they are exported there, and later calls fetch
+        only what is new. Raises SqlError, UnavailableError, and CommandFailedError for a directory that
+        cannot be used."""
         return await LocalCopy(directory).run_in_thread(self.sql)
 
     @property

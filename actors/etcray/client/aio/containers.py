@@ -260,7 +260,7 @@ class AsyncState(AsyncHandle, Generic[V]):
         return value
 
     async def load(self, default: Any = None) -> V:
-        """Become the writer, and return the saved value or `default`. Earlier writers are fenced off."""
+        """Become the writer, and return the saved value or `default`. Earlier writers can no longer save."""
         owner = f"{socket.gethostname()}:{os.getpid()}"
         token, pair = await self._run(updates.take_over(self._context, self._prefix, owner))
         value = self._value(pair, default)
@@ -290,5 +290,5 @@ class AsyncState(AsyncHandle, Generic[V]):
         return ModRevision(self._prefix + b"owner") == self.fencing_token
 
     async def delete(self) -> None:
-        """Also fences off the writer."""
+        """Delete the value. The current writer can then no longer save."""
         await self._run(steps.delete_object(self._context, self._prefix))

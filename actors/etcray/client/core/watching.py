@@ -101,8 +101,7 @@ class WatchEvent:
 
     is_delete: bool
     kv: KeyValue
-    """The pair that was written. Of a deleted key, only `key` and `mod_revision`, the revision that
-    deleted it."""
+    """The pair that was written. For a delete, only `key` and `mod_revision` are set."""
     prev_kv: KeyValue | None
     """The previous key-value pair, if requested, if there was one, and if it was not compacted."""
 

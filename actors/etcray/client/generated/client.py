@@ -117,7 +117,7 @@ class Client(Caller):
     def watch(self, key: Data, range_end: Data | None = None, **options: Unpack[WatchOptions]) -> Watch:
         """Watch a key or a range, from now or from a revision; see `WatchOptions`.
 
-        Nothing that happens after this has returned is missed.
+        Nothing that happens after this call returns is missed.
         """
         return Watch(self._watches, self.timeout, key, range_end, **options)
 
@@ -140,9 +140,9 @@ class Client(Caller):
     def changes(
         self, prefix: Data = "", since: int = 0, *, follow: bool = True, cluster_id: str = ""
     ) -> Changes:
-        """Every change under `prefix` after revision `since`, with its previous value: compacted ones from
-        the history, and then, if `follow` is set, live ones. `cluster_id` is that of the feed that gave
-        `since`. Not supported by etcd."""
+        """Every change under `prefix` after revision `since`, with its previous value. Past changes come from
+        the history, even if they were compacted. With `follow`, the feed then waits for new ones. To resume
+        an earlier feed, also pass its `cluster_id`. Not supported by etcd."""
         return Changes(self, prefix, since, follow, cluster_id)
 
     def request_progress(self) -> None:
@@ -256,9 +256,10 @@ class Client(Caller):
 
     def duckdb(self, directory: Directory = None) -> Connection:
         """A DuckDB connection in this process with the history's tables and functions, for joins with
-        DataFrames and files. It has what this user may read, as of this call. The rows are held in memory,
-        or with a `directory` in an export there, which later calls update incrementally.
-        Raises SqlError, UnavailableError, and CommandFailedError for a directory that cannot be used."""
+        DataFrames and files. It has the rows that this user may read, as of this call. They are held in
+        memory, unless you give a `directory`. In that case they are exported there, and later calls fetch
+        only what is new. Raises SqlError, UnavailableError, and CommandFailedError for a directory that
+        cannot be used."""
         return LocalCopy(directory).run(self.sql)
 
     @property

@@ -257,7 +257,7 @@ class State(Handle, Generic[V]):
         return value
 
     def load(self, default: Any = None) -> V:
-        """Become the writer, and return the saved value or `default`. Earlier writers are fenced off."""
+        """Become the writer, and return the saved value or `default`. Earlier writers can no longer save."""
         owner = f"{socket.gethostname()}:{os.getpid()}"
         token, pair = self._run(updates.take_over(self._context, self._prefix, owner))
         value = self._value(pair, default)
@@ -287,5 +287,5 @@ class State(Handle, Generic[V]):
         return ModRevision(self._prefix + b"owner") == self.fencing_token
 
     def delete(self) -> None:
-        """Also fences off the writer."""
+        """Delete the value. The current writer can then no longer save."""
         self._run(steps.delete_object(self._context, self._prefix))

@@ -28,8 +28,8 @@ DRAIN_POLL_SECONDS: Final = 0.5
 class Queue(Handle, Generic[V]):
     """A durable work queue. An item is delivered until it is acknowledged, or has used up its attempts.
 
-    A handle that has received messages has a lease. When that expires, they return to the queue; `close`,
-    or the end of an `with` block, returns them at once."""
+    A handle holds its messages under a lease. If the lease expires, the messages return to the queue;
+    `close`, or the end of `with`, returns them at once."""
 
     def __init__(
         self,
@@ -100,8 +100,9 @@ class Queue(Handle, Generic[V]):
         return [Message(self, delivery, holder) for delivery in deliveries]
 
     def drain(self) -> Generator[Message[V], None, None]:
-        """Yield messages until every item is acknowledged or dead. While other consumers hold the last
-        items, it waits: they return if those consumers die. Settle each message before you take the next."""
+        """Yield messages until every item is acknowledged or dead. If other consumers hold the last items,
+        this waits, because those items return if their consumers die. Call `ack` or `nack` on each message
+        before you take the next."""
         while True:
             if message := self.get(timeout=0):
                 yield message
@@ -171,8 +172,9 @@ class Message(Generic[V]):
     """One delivery of an item. `with` acknowledges it, or calls `nack` if the block raises or an
     `ack` inside it has failed.
 
-    A message that is garbage-collected unsettled returns to the queue. One that was pickled does not: the
-    copy can settle it, for as long as the receiving queue handle keeps its lease."""
+    If a message is garbage-collected before `ack` or `nack`, its item returns to the queue. That does not
+    happen once the message has been pickled, as for a Ray task. The copy can then call `ack` or `nack`, as
+    long as the queue handle that received the message keeps its lease."""
 
     def __init__(self, queue: Queue[V], delivery: Delivery, holder: Holder | None = None) -> None:
         self._holder = holder

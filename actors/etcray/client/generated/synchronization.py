@@ -122,7 +122,8 @@ class Barrier(Handle):
     """`wait` returns when `parties` participants have called it, round after round.
 
     Inside `with`, you are a participant for the whole block: your death or an exception breaks the
-    barrier for the others, also between two rounds. Outside, you are one only during `wait`."""
+    barrier for the others, also between two rounds. Without `with`, you are a participant only during
+    `wait`."""
 
     def __init__(self, client: Caller, name: str, parties: int, ttl: int, join_timeout: float | None) -> None:
         super().__init__(client, name, parties, ttl, join_timeout)

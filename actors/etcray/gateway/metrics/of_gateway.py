@@ -79,7 +79,7 @@ def add_conditions(page: Page, conditions: Sequence[Condition]) -> None:
     ]
     page.gauge(
         "etcray_healthy",
-        "0 while a condition needs a person or a start is not over, else 1.",
+        "0 during a start, and while there is a warning or a critical condition; else 1.",
         int(is_healthy(conditions)),
     )
     page.gauges("etcray_condition", "1 for each condition that holds.", [(of, 1) for of, _ in named])

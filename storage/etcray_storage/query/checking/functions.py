@@ -93,6 +93,6 @@ _MADE_BY_THE_PARSER: Final = ("is distinct from", "is not distinct from", "unnes
 """Functions that are reached only through an operator or a clause."""
 
 MACROS: Final = frozenset(name.partition("(")[0] for name in SCALAR_FUNCTIONS)
-"""These are etcray's own functions, which are created for a query that names them."""
+"""etcray's own functions, which are created for a query that names them."""
 
 FUNCTIONS: Final = frozenset((*MACROS, *_OPERATORS.split(), *_WORDS.split(), *_MADE_BY_THE_PARSER))

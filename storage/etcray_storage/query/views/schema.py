@@ -47,7 +47,7 @@ TABLES: Final = {
     "history": "every retained revision of every key",
     "history_with_previous": "history, with each key's previous value",
     "kv": "current keys and values",
-    "lifetimes": "each life of each key, from its creation to its deletion",
+    "lifetimes": "each period in which a key existed, from creation to its deletion",
     "kubernetes_history": "every change of every Kubernetes object, decoded, with its field manager",
     "leases": "current leases",
     "members": "current cluster members",
