@@ -31,12 +31,16 @@ def launched(stored, given):
     return for_launch(stored, merged(stored, options, DIRECTORY), options)
 
 
+def committed(logged, spec):
+    return logged.with_settings(with_launch(logged, spec.launch, is_complete=True))
+
+
 def test_relative_paths_are_those_of_the_launcher(tmp_path, monkeypatch):
     for given in STARTS.values():
         monkeypatch.chdir(tmp_path)
         spec = launched(NEW, {name: value.replace("/files/", "./") for name, value in given.items()})
         monkeypatch.chdir("/")
-        assert settings_of(with_launch(NEW, spec, is_complete=True)) == settings_of(spec)
+        assert settings_of(committed(NEW, spec)) == settings_of(spec)
 
 
 @pytest.mark.parametrize(
@@ -57,11 +61,11 @@ def test_a_weakening_is_announced_and_its_reversal_is_not(words):
 
 
 def test_tls_that_only_the_log_has_keeps_data_and_secrets_off_a_ray_without_encryption():
-    secure = with_launch(NEW, launched(NEW, STARTS["auto-tls"]), is_complete=True)
+    secure = committed(NEW, launched(NEW, STARTS["auto-tls"]))
     stored = control.decode_change(command_for(replace(secure, transport=Transport.RAY), 1)).settings
     stale = replace(NEW, is_ray_readable=True)
     logged = with_logged(stale, 1, stored)
-    spec = with_launch(logged, launched(stale, {}), is_complete=True)
+    spec = committed(logged, launched(stale, {}))
     assert (spec.transport, spec.withholds_secrets, spec.authority) == ("direct", True, secure.authority)
     with pytest.raises(OptionsError, match="in the clear"):
-        with_launch(logged, launched(stale, {"transport": "ray"}), is_complete=True)
+        committed(logged, launched(stale, {"transport": "ray"}))

@@ -37,7 +37,8 @@ class Cluster(Scenario):
         """Those of Ray's head and of the control loop."""
         self.report(Member, cluster_version=versions.NEWEST, free_bytes=100_000 * MIB)
         self.report(History, backup=BackupStatus(1, 1_000))
-        self.patch(Member.__base__, "locate", lambda actor: (actor.process_id, actor.node, ""))
+        locate = Member.locate
+        self.patch(Member.__base__, "locate", lambda one: (one.process_id, one.node, "", locate(one)[3]))
         self.up()
         self.heal()
         self.world.time += START_SECONDS
@@ -75,7 +76,8 @@ class Cluster(Scenario):
         self.patch(kind, method, fail)
 
     def change_spec(self, **fields) -> None:
-        self.loop.spec_store.change(**fields)
+        store = self.loop.spec_store
+        store.set_settings(replace(store.settings, **fields))
         self.run(3)
 
     def status(self):
@@ -194,7 +196,7 @@ def lose_drains(cluster):
 
 
 def without_settings(cluster):
-    cluster.refuse(History, "configure")
+    cluster.refuse(History, "read_settings")
     cluster.configure(None)
 
 

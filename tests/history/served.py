@@ -30,9 +30,8 @@ class Served(NamedTuple):
 
     def redact(self, *prefixes):
         history = HistorySpec(directory="", redact=prefixes)
-        self.service.configure(
-            self.cluster.store_settings(msgspec.structs.replace(self.cluster.spec, history=history))
-        )
+        spec = self.cluster.store_settings(msgspec.structs.replace(self.cluster.spec, history=history))
+        self.service.control.read_settings(spec.settings_version)
 
 
 @contextmanager

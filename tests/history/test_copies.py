@@ -73,7 +73,7 @@ class Copies:
         self.settings |= settings
         spec = self.cluster.store_settings(self.spec(A))
         for one in self.running.values():
-            one.configure(spec)
+            one.control.read_settings(spec.settings_version)
 
     def put(self, key, value):
         self._sequence += 1
@@ -301,7 +301,7 @@ def test_an_outdated_spec_drops_no_revision(copies, monkeypatch):
     monkeypatch.setattr(fetcher, "FORGET_SECONDS", 0.01)
     copies.configure()
     copies.settings = {"retention_revisions": 1}
-    copies.start(A).configure(copies.spec(A))
+    copies.start(A).control.configure(copies.spec(A))
     copies.work.run(10)
     copies.settle()
     assert copies.store(A).retention == Retention()
@@ -418,7 +418,7 @@ def test_only_the_active_copy_makes_backups_and_every_copy_gets_its_audit_record
     copies.put(b"/a", b"1")
     for name, one in copies.running.items():
         copies.settings["backups"] = BackupPlan(directory=str(tmp_path / f"of-{name}"), every_seconds=3600)
-        one.configure(copies.spec(name))
+        one.control.configure(copies.spec(name))
     wait_for(lambda: first.status().backup.revision or None, "a backup of the active copy")
     first.note_requests(RequestsNote("gateway0", [(1, "ann", "here", "Put", b"/a", b"", 1, 1, 1, "OK")]))
     assert second.status().backup is None

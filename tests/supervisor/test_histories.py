@@ -83,7 +83,7 @@ class Played:
 
     def configure(self, **settings):
         history = msgspec.structs.replace(self.store.spec.history, **settings)
-        self.store.replace(msgspec.structs.replace(self.store.spec, history=history))
+        self.store.set_settings(msgspec.structs.replace(self.store.settings, history=history))
 
     def wait(self, seconds):
         for _ in range(seconds):

@@ -144,6 +144,21 @@ def test_a_member_uses_the_logs_quota_and_not_that_of_an_outdated_spec(tmp_path)
         assert member.status().quota_bytes == 1 << 34
 
 
+def test_a_member_stores_hints_beside_its_own_logs_settings_and_overrides_expire(tmp_path):
+    replace = msgspec.structs.replace
+    with LocalCluster(tmp_path, nodes=1) as cluster:
+        member, hints = cluster.leader(), replace(cluster.spec.hints, formed=True, version=9)
+        logged = cluster.store_settings(replace(cluster.spec, upkeep=Upkeep(quota_bytes=1 << 33), replicas=2))
+        overrides = replace(logged.overrides, quota_bytes=1 << 34)
+        for quota in (1 << 34, 1 << 33):
+            member.set_overrides(overrides)
+            member.store_hints(hints, overrides)
+            stored = state_file.read(Path(member.spec.data_directory))
+            assert (stored.identity, stored.hints, stored.replicas) == (logged.identity, hints, 2)
+            assert stored.upkeep.quota_bytes == member.status().quota_bytes == quota
+            cluster.store_settings(logged)
+
+
 def test_a_new_cluster_does_not_wait_for_a_founder_that_is_down(tmp_path):
     with LocalCluster(tmp_path, upkeep=FIRST) as cluster:
         spec = msgspec.structs.replace(cluster.spec, founding_version=versions.NEWEST)

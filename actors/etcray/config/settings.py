@@ -15,7 +15,7 @@ from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_fr
 from etcray.config.options import check_cluster_version, merged
 from etcray.config.weakening import weakened
 from etcray.errors import OptionsError
-from etcray.protocol.spec import BackupPlan, ClusterSpec, cluster_directory, stored_history
+from etcray.protocol.spec import BackupPlan, ClusterSpec, Launch, Settings, cluster_directory, stored_history
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.support.quantities import OFF, show_seconds
 from etcray_storage import urls
@@ -91,18 +91,14 @@ def for_launch(stored: ClusterSpec | None, spec: ClusterSpec, options: LaunchOpt
     )
 
 
-def with_launch(logged: ClusterSpec, launched: ClusterSpec, *, is_complete: bool) -> ClusterSpec:
+def with_launch(logged: ClusterSpec, launched: Launch, *, is_complete: bool) -> Settings:
     """Apply the options of a start to the log's settings. If the log's record `is_complete`, the announced
     changes are computed against it. Otherwise they stay as the start computed them against `cluster.json`.
     Raises OptionsError."""
     options = options_from(decode_changes(launched.launch_options))
     spec = transports.private(_merged(logged, options), options.transport)
-    if logged.history is None and spec.history is not None:
-        spec = msgspec.structs.replace(
-            spec, history=msgspec.structs.replace(spec.history, pin=spec.members[0].pin)
-        )
     return msgspec.structs.replace(
-        spec,
+        spec.settings,
         authority=client_tls.authority_for(spec),
         launch_id=launched.launch_id,
         launch_changes=announced(logged, spec) if is_complete else launched.launch_changes,

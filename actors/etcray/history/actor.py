@@ -112,9 +112,13 @@ class HistoryActor:
         self._links.set_addresses(addresses)
         self._service.set_links(self._links.by_member)
 
+    def read_settings(self, version: int) -> None:
+        """Return once this copy applies that version of the log's settings."""
+        self._service.control.read_settings(version)
+
     def configure(self, spec: bytes) -> None:
-        """The settings have changed: read them from the log."""
-        self._service.configure(decode_spec(spec))
+        """Take a whole spec, below cluster version 9 or from the supervisor of an earlier release."""
+        self._service.control.configure(decode_spec(spec))
 
     def set_peers(self, peers: dict[str, Any], is_active: bool, is_one_starting: bool) -> None:
         """Set the handles of the other running copies, by name, and whether this copy is active."""

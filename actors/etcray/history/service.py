@@ -29,6 +29,7 @@ import msgspec
 from etcray.history.active_role import ActiveRole
 from etcray.history.cluster_reads import STALE_TIMEOUT_SECONDS, ClusterReads, Present
 from etcray.history.links import MemberLinks, NoAnswerError
+from etcray.history.maintenance.control import ControlCache
 from etcray.history.maintenance.erasing import erase_running, finish_erasures
 from etcray.history.maintenance.pruning import new_pruning, prune_running
 from etcray.history.member_logs import LogFetch
@@ -150,11 +151,11 @@ class HistoryService:
         if self._opened is not None:
             self._opened.fetcher.set_members(list(links))
 
-    def configure(self, newer: ClusterSpec) -> None:
-        """See `ControlCache.configure`."""
+    @property
+    def control(self) -> ControlCache:
         if self._opened is None:
             raise RuntimeError("the history is not open")
-        self._opened.control.configure(newer)
+        return self._opened.control
 
     def _on_control(self, opened: Opened) -> None:
         opened.backups.may_inline = opened.control.spec.upkeep.cluster_version >= versions.INLINE_BACKUPS

@@ -16,11 +16,12 @@ import time
 from typing import TYPE_CHECKING, Final
 
 import ray
+from msgspec.msgpack import decode
 
 from etcray.protocol import member as api
 from etcray.protocol.logged_settings import fixed_in
 from etcray.protocol.methods import Kind
-from etcray.protocol.spec import decode_spec
+from etcray.protocol.spec import Hints, Overrides, decode_spec
 from etcray.support.processes import avoid_oom_killer, raise_open_files_limit
 from etcray.support.release import VERSION
 from etcray.transport.large_replies import Beginning, LargeReplies
@@ -111,8 +112,16 @@ class MemberActor:
         """A further piece of a large reply."""
         return self._large_replies.rest(number, offset)
 
+    def set_overrides(self, overrides: bytes) -> None:
+        """Apply the settings that need no quorum."""
+        self._member.set_overrides(decode(overrides, type=Overrides))
+
+    def store_hints(self, hints: bytes, overrides: bytes) -> None:
+        """Keep what the next start needs before it has a quorum."""
+        self._member.store_hints(decode(hints, type=Hints), decode(overrides, type=Overrides))
+
     def configure(self, spec: bytes) -> None:
-        """Apply the settings of a newer spec that the log does not have yet."""
+        """Take a whole spec, below cluster version 9 or from the supervisor of an earlier release."""
         self._member.configure(decode_spec(spec))
 
     def member_died(self, member: int) -> None:

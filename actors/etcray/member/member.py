@@ -20,9 +20,11 @@ import msgspec
 from etcray.member.opened import OpenMember
 from etcray.member.watchdog import StalledError
 from etcray.member.work import Activity, Work
+from etcray.protocol.logged_settings import copy_for_member
 from etcray.protocol.member import SEEKS_LEADER, MemberStatus
 from etcray.protocol.methods import Kind
-from etcray.protocol.spec import ClusterSpec
+from etcray.protocol.spec import ClusterSpec, Hints, Overrides
+from etcray.runtime import state_file
 from etcray.support.waiters import Steps, run
 from etcray.transport.calls import CallServer
 from etcray.transport.link import Address, Listener, MemberUnreachableError
@@ -122,13 +124,17 @@ class Member:
         }
         self.calls = {kind: partial(self._guarded, kind, call) for kind, call in blocking.items()}
 
+    def set_overrides(self, overrides: Overrides) -> None:
+        self._require_open().set_overrides(overrides, self.cluster)
+
     def configure(self, newer: ClusterSpec) -> None:
-        """Apply the quota and compaction settings of a newer spec."""
-        opened = self._require_open()
-        self.cluster = msgspec.structs.replace(
-            self.cluster, upkeep=newer.upkeep, settings_version=newer.settings_version
-        )
-        opened.configure(self.cluster)
+        """Apply the quota and compaction settings of a whole spec, unless the log has newer ones."""
+        self._require_open().set_overrides(newer.overrides, newer)
+
+    def store_hints(self, hints: Hints, overrides: Overrides) -> None:
+        """Replace this member's `cluster.json`. Raises DataDirectoryError."""
+        log = self._require_open().applier.machine.control
+        state_file.save(Path(self.spec.data_directory), copy_for_member(self.cluster, log, hints, overrides))
 
     def connect(self, addresses: Mapping[int, Address]) -> None:
         """Set the addresses of the peers, including future members. Call again whenever one restarts."""

@@ -51,7 +51,7 @@ from etcray.protocol.member import (
     PeerView,
     decode_hash_kv_request,
 )
-from etcray.protocol.spec import ClusterSpec, MemberSpec, Transport, waiting_polls_max
+from etcray.protocol.spec import ClusterSpec, MemberSpec, Overrides, Transport, waiting_polls_max
 from etcray.raft.config import RaftConfig
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Role, SoftState
@@ -352,10 +352,9 @@ class OpenMember:
 
     # --- background work ------------------------------------------------------------------------
 
-    def configure(self, cluster: ClusterSpec) -> None:
-        """Apply changed quota and compaction settings, from any thread."""
-        self.storage.cluster = cluster
-        self.duties.set_upkeep(cluster.upkeep, cluster.settings_version)
+    def set_overrides(self, overrides: Overrides, cached: ClusterSpec) -> None:
+        """See `LeaderDuties.set_overrides`."""
+        self.duties.set_overrides(overrides, cached)
         self.storage.quota_bytes = self.alarms.quota_bytes
         self.flusher.wake()
 

@@ -264,7 +264,7 @@ def _with_newer(spec: ClusterSpec, other: Control | Backup) -> ClusterSpec:
     logged = logged_settings.with_logged(spec, other.settings_version, other.settings)
     if other.settings_version > spec.settings_version:
         return logged
-    return msgspec.structs.replace(logged, upkeep=logged_settings.overridden(logged.upkeep, spec.upkeep))
+    return msgspec.structs.replace(logged, upkeep=spec.overrides.applied_to(logged.upkeep))
 
 
 def _redacting(spec: ClusterSpec, erasures: tuple[ErasureRecord, ...]) -> ClusterSpec:

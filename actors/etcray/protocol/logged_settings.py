@@ -11,18 +11,9 @@ import os
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from etcray.protocol.spec import (
-    HISTORY_NAME,
-    NO_UPKEEP,
-    ClusterSpec,
-    HistorySpec,
-    Settings,
-    Upkeep,
-    cluster_directory,
-    stored_history,
-)
+from etcray.protocol.spec import NO_UPKEEP, ClusterSpec, Hints, HistorySpec, Identity, Overrides, Settings
 from etcray_storage import control, urls
 
 FORMAT: Final = 2
@@ -33,8 +24,6 @@ _NONCE_BYTES: Final = 12
 
 
 class LoggedSettings(Settings, frozen=True, kw_only=True):
-    """`history` is set even while the history is off, and says nothing about its place."""
-
     epoch: int = 0
 
 
@@ -51,101 +40,97 @@ class Record(msgspec.Struct, frozen=True):
 
 
 decode = msgspec.msgpack.Decoder(Record).decode
-decode_fixed = msgspec.msgpack.Decoder(LoggedSettings).decode
+decode_fixed = msgspec.msgpack.Decoder(Settings).decode
 
 
 def is_complete(stored: bytes) -> bool:
     return decode(stored).format >= FORMAT
 
 
-def fields_of(struct: object, *names: str) -> dict[str, Any]:
-    return {name: getattr(struct, name) for name in names}
+def taking(settings: Settings, source: Settings, *names: str) -> Settings:
+    """Return the settings with the named fields of `source`."""
+    return replace(settings, **{name: getattr(source, name) for name in names})
 
 
-def logged_in(spec: ClusterSpec) -> LoggedSettings:
-    return replace(
-        LoggedSettings(**fields_of(spec, *LoggedSettings.__struct_fields__)),
-        history=replace(stored_history(spec), directory="", pin=None, erasures=()),
-        has_history=spec.history is not None,
-        authority=spec.authority and replace(spec.authority, key=""),
-    )
-
-
-def fixed_in(spec: ClusterSpec) -> LoggedSettings:
-    """The settings that a process reads once, when it starts. All others are blank."""
-    history = HistorySpec(directory="", audit_bytes=stored_history(spec).audit_bytes)
-    blank = fields_of(Settings(), *PROGRESS, *_OF_SUPERVISOR, "launch_id", "launch_changes")
-    return replace(logged_in(spec), history=history, upkeep=replace(NO_UPKEEP, cluster_version=0), **blank)
-
-
-def overridden(logged: Upkeep, by: Upkeep) -> Upkeep:
-    """Return the log's settings, but take those that can be changed without a quorum from `by`."""
-    return replace(
-        logged, **fields_of(by, "quota_bytes", "prefix_quotas", "cluster_version", "is_version_held")
-    )
+def fixed_in(spec: ClusterSpec) -> Settings:
+    """The settings that a process reads once, when it starts. All others are blank, as is the CA's key."""
+    settings = taking(spec.settings, Settings(), *PROGRESS, *_OF_SUPERVISOR, "launch_id", "launch_changes")
+    history = HistorySpec(directory="", audit_bytes=settings.history.audit_bytes)
+    return replace(_with_key(settings, ""), history=history, upkeep=replace(NO_UPKEEP, cluster_version=0))
 
 
 def command_for(spec: ClusterSpec, writer: int) -> bytes:
     """The CONTROL command that stores the spec's settings, unless the log has newer ones."""
-    settings, location, plan = logged_in(spec), b"", stored_history(spec).backups
+    identity, settings, location = spec.identity, spec.settings, b""
+    plan = settings.history.backups
     if plan is not None and (shown := urls.shown(plan.directory)) != plan.directory:
-        settings, location = _with_location(settings, shown), _encrypt(spec, plan.directory)
-    key = _encrypt(spec, spec.authority.key) if spec.authority else b""
-    stored = control.encode(Record(settings, writer, location, key, FORMAT))
-    redact = tuple(prefix.encode() for prefix in stored_history(spec).redact)
+        settings, location = _with_location(settings, shown), _encrypt(identity, plan.directory)
+    key = _encrypt(identity, settings.authority.key) if settings.authority else b""
+    logged = LoggedSettings(**asdict(_with_key(settings, "")), epoch=identity.epoch)
+    stored = control.encode(Record(logged, writer, location, key, FORMAT))
+    redact = tuple(prefix.encode() for prefix in settings.history.redact)
     return control.encode(control.SetSettings(spec.settings_version, stored, redact))
 
 
 def with_logged(spec: ClusterSpec, version: int, stored: bytes) -> ClusterSpec:
     """The spec with the settings that the log has at this version."""
-    record, authority = decode(stored), spec.authority
+    record = decode(stored)
+    settings = _settings_in(record, spec)
     if record.encrypted_location:
-        location = _decrypt(spec, record.encrypted_location)
-        record = replace(record, settings=_with_location(record.settings, location))
-    if record.settings.authority is not None:
-        authority = replace(record.settings.authority, key=_decrypt(spec, record.encrypted_key))
-    spec = _with_record(spec, record)
-    withholds = spec.is_ray_readable and spec.client_tls is not None
-    return replace(spec, settings_version=version, authority=authority, withholds_secrets=withholds)
+        settings = _with_location(settings, _decrypt(spec.identity, record.encrypted_location))
+    if record.encrypted_key:
+        settings = _with_key(settings, _decrypt(spec.identity, record.encrypted_key))
+    settings = replace(settings, authority=settings.authority or spec.authority)
+    return replace(spec.with_settings(settings), settings_version=version)
 
 
 def shown_in(spec: ClusterSpec, stored: bytes) -> ClusterSpec:
     """The spec with another cluster's settings, without their credentials and their CA."""
-    return replace(_with_record(spec, decode(stored)), authority=spec.authority)
+    return spec.with_settings(replace(_settings_in(decode(stored), spec), authority=spec.authority))
 
 
-def _with_record(spec: ClusterSpec, record: Record) -> ClusterSpec:
-    fields, own = fields_of(record.settings, *Settings.__struct_fields__), stored_history(spec)
-    history = replace(fields.pop("history"), **fields_of(own, "directory", "pin", "erasures"))
+def copy_for_member(
+    began: ClusterSpec, log: control.Control, hints: Hints, overrides: Overrides
+) -> ClusterSpec:
+    """The `cluster.json` of a member that `began` with that spec. Its settings follow its own log."""
+    spec = began.with_hints(hints)
+    if log.settings_version > began.settings_version:
+        spec = with_logged(spec, log.settings_version, log.settings)
+    if spec.launch_id != began.launch_id:  # the gateways and the settings are of different starts
+        spec = replace(spec, launch_id="")
+    return replace(spec, upkeep=overrides.applied_to(spec.upkeep, spec.settings_version))
+
+
+def _settings_in(record: Record, spec: ClusterSpec) -> Settings:
+    """The record's settings. The spec supplies those that the record lacks."""
+    settings: Settings = record.settings
     if record.format < FORMAT:
-        fields = fields_of(record.settings, *PROGRESS, "upkeep", "launch_id")
-        history = replace(history, audit_bytes=own.audit_bytes)
+        history = replace(settings.history, audit_bytes=spec.settings.history.audit_bytes)
+        settings = taking(replace(spec.settings, history=history), settings, *PROGRESS, "upkeep", "launch_id")
     if record.settings.epoch != spec.epoch:  # a recovery has left one member and one copy
-        del fields["history_copies"], fields["intents"]
-    if not fields.get("has_history", spec.history is not None):
-        return replace(spec, history=None, history_before=history, **fields)
-    if spec.history is None:
-        history = replace(
-            history, directory=f"{cluster_directory(spec)}/{HISTORY_NAME}", pin=spec.members[0].pin
-        )
-    return replace(spec, history=history, **fields)
+        settings = taking(settings, spec.settings, "history_copies", "intents")
+    return settings
 
 
-def _with_location(settings: LoggedSettings, location: str) -> LoggedSettings:
+def _with_key(settings: Settings, key: str) -> Settings:
+    return replace(settings, authority=settings.authority and replace(settings.authority, key=key))
+
+
+def _with_location(settings: Settings, location: str) -> Settings:
     history: Any = settings.history
     return replace(settings, history=replace(history, backups=replace(history.backups, directory=location)))
 
 
-def _encrypt(spec: ClusterSpec, text: str) -> bytes:
+def _encrypt(identity: Identity, text: str) -> bytes:
     nonce = os.urandom(_NONCE_BYTES)
-    return nonce + bytes(_cipher(spec).encrypt(nonce, text.encode(), None))
+    return nonce + bytes(_cipher(identity).encrypt(nonce, text.encode(), None))
 
 
-def _decrypt(spec: ClusterSpec, encrypted: bytes) -> str:
-    return str(_cipher(spec).decrypt(encrypted[:_NONCE_BYTES], encrypted[_NONCE_BYTES:], None), "utf-8")
+def _decrypt(identity: Identity, encrypted: bytes) -> str:
+    return str(_cipher(identity).decrypt(encrypted[:_NONCE_BYTES], encrypted[_NONCE_BYTES:], None), "utf-8")
 
 
-def _cipher(spec: ClusterSpec) -> Any:
+def _cipher(identity: Identity) -> Any:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # few clusters need it
 
-    return AESGCM(hashlib.sha256(f"settings/{spec.token}".encode()).digest())
+    return AESGCM(hashlib.sha256(f"settings/{identity.token}".encode()).digest())

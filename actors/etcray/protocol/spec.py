@@ -1,4 +1,5 @@
-"""A cluster's desired state, as plain data. The launcher writes it, and the supervisor maintains it.
+"""A cluster's desired state, as plain data. It has four parts, each with its own lifetime and owner:
+`Identity`, `Settings`, `Hints` and `Launch`. `ClusterSpec` is the form in which they are stored together.
 
 This module uses neither Ray nor the disk. IDs are deterministic: they are derived from the cluster's name and
 token, as etcd derives its IDs from the peer URLs and the token.
@@ -10,9 +11,10 @@ import hashlib
 import re
 from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
+from msgspec.structs import asdict, replace
 
 from etcray.protocol.erasing import StoredErasure
 from etcray.protocol.tuning import Tuning
@@ -21,6 +23,8 @@ from etcray_storage.limits import CACHE_BYTES, MIB, REQUEST_BYTES_MAX, WATCH_POL
 from etcray_storage.lineage import Ancestor
 from etcray_storage.query_limits import QueryLimits
 from etcray_storage.types import NOBODY, ClusterId, MemberId
+
+_Part = TypeVar("_Part", bound=msgspec.Struct)
 
 RAY_NAMESPACE: Final = "etcray"
 """The Ray namespace of all actors of all clusters. An actor's name begins with its cluster's name."""
@@ -408,8 +412,8 @@ class Transport(StrEnum):
     DIRECT = "direct"
 
 
-class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """Every stored option, and the supervisor's progress. The Raft log holds them; see `logged_settings`."""
+class _SettingsFields(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields that `Settings` and `ClusterSpec` have in the same form."""
 
     placement: Placement = Placement()
     replace_after_seconds: float = 60.0
@@ -432,8 +436,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     extra_addresses: tuple[ListenAddress, ...] = ()
     """The first gateway's addresses other than its main one, derived from `client_api`."""
     has_history: bool = True
-    history: HistorySpec | None = None
-    """None: the history is off. Its directory is kept for a later launch."""
     query_limits: QueryLimits = QueryLimits()
     source: SourceSpec = SourceSpec()
     history_copies: tuple[HistoryCopy, ...] = ()
@@ -447,51 +449,107 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """One line for each setting that those options changed."""
 
 
-class ClusterSpec(Settings, frozen=True, kw_only=True):
-    """One cluster, as `cluster.json` stores it and as an actor receives it. Its settings are a cache of the
-    log's. The fields are not nested by lifetime, because earlier releases read them too.
+class Settings(_SettingsFields, frozen=True, kw_only=True):
+    """Every stored option, and the supervisor's progress. The Raft log holds them, and they change by a
+    compare-and-swap there; see `supervisor.settings`."""
 
-    The defaults are those of a new cluster. A spec from an earlier release may lack fields, which then need
-    other defaults: read it with `decode_spec` or `with_old_defaults`."""
+    history: HistorySpec = HistorySpec(directory="")
+    """The history's settings, also while it is off. They have no directory, pin or erasures."""
 
-    # --- the identity, which only a creation, a restore or a recovery sets ---
+
+class Overrides(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields of `Upkeep` that get a cluster out of trouble, and so take effect without a quorum."""
+
+    settings_version: int
+    """The overrides expire once the log has a later version of the settings than this."""
+    quota_bytes: int
+    prefix_quotas: tuple[tuple[str, int], ...]
+    cluster_version: int
+    is_version_held: bool
+
+    def applied_to(self, upkeep: Upkeep, settings_version: int = 0) -> Upkeep:
+        """Override the `upkeep` that the log has at this version, unless the overrides have expired."""
+        fields = asdict(self)
+        return upkeep if settings_version > fields.pop("settings_version") else replace(upkeep, **fields)
+
+
+class Identity(msgspec.Struct, frozen=True, kw_only=True):
+    """Says which cluster this is. Only a creation, a restore or a recovery sets it."""
+
     name: str
     token: str
     """A random value, so that clusters of the same name get different IDs."""
     cluster_id: ClusterId
-    founders: tuple[Founder, ...] = ()
-    """The initial membership, which never changes. Files of older releases lack it, and their `members` are
-    the founders: use `first_members`."""
-    founding_version: int = versions.FIRST
+    founders: tuple[Founder, ...]
+    """The initial membership, which never changes."""
+    founding_version: int
     """The highest cluster version of the release that created the cluster, which every member supports."""
-    epoch: int = 0
+    epoch: int
     """Incremented by `etcray recover`. The cluster ID depends on it, so the recovered cluster rejects lost
     members that come back."""
-    ancestors: tuple[Ancestor, ...] = ()
+    ancestors: tuple[Ancestor, ...]
     """The clusters from which this one was restored or recovered."""
-    first_backup: tuple[str, int] | None = None
+    first_backup: tuple[str, int] | None
     """The location and the generation of the backup that `--auto-restore` wrote before the first start."""
 
-    # --- hints for reaching a quorum, which the supervisor maintains and which may be outdated ---
+
+class Hints(msgspec.Struct, frozen=True, kw_only=True):
+    """What is needed to reach a quorum, and so cannot come from the log. `supervisor.spec_store` changes the
+    hints, and every member keeps a copy, which may be outdated."""
+
     members: tuple[MemberSpec, ...]
-    formed: bool = False
+    formed: bool
     """True once a majority of the founders have opened their directories. From then on, a member with an
     empty directory has lost its votes and its log, unless it is `joining`: its actor refuses to open it."""
+    version: int
+    """Orders the copies. It is incremented whenever a start or the supervisor writes `cluster.json`."""
+
+
+class Launch(msgspec.Struct, frozen=True, kw_only=True):
+    """What belongs to one start. The launcher gives it to the supervisor, and the next start replaces it."""
+
+    launch_id: str
+    launch_options: str
+    """The stored options that the start was given; see `config.settings.encode_changes`."""
+    launch_changes: tuple[str, ...]
+    gateways: tuple[GatewaySpec, ...]
+    gateway_plan: GatewayPlan | None
+    """Without a plan, `gateways` is fixed, and new machines get no gateway."""
+    is_ray_readable: bool
+    """Ray's traffic may cross a network unencrypted."""
+
+
+class ClusterSpec(_SettingsFields, frozen=True, kw_only=True):
+    """The four parts of a cluster, as `cluster.json` stores them and as a new actor receives them. Its
+    settings are a cache of the log's. The fields are not nested, because earlier releases read them too.
+
+    The defaults are those of a new cluster. A spec from an earlier release may lack fields, which then need
+    other defaults: read it with `decode_spec` or `with_old_defaults`."""
+
+    name: str
+    token: str
+    cluster_id: ClusterId
+    founders: tuple[Founder, ...] = ()
+    """Files of older releases lack this, and their `members` are the founders: use `first_members`."""
+    founding_version: int = versions.FIRST
+    epoch: int = 0
+    ancestors: tuple[Ancestor, ...] = ()
+    first_backup: tuple[str, int] | None = None
+
+    members: tuple[MemberSpec, ...]
+    formed: bool = False
     version: int = 0
-    """Incremented with every change of this spec; see `age`."""
+
     settings_version: int = 0
     """The version of the log's settings that this spec caches."""
+    history: HistorySpec | None = None
+    """None: the history is off, and `history_before` has its settings. Its directory is kept."""
     history_before: HistorySpec | None = None
-    """Caches the history's settings while it is off."""
 
-    # --- one start, which the next replaces ---
     launch_options: str = ""
-    """The stored options that the start was given; see `config.settings.encode_changes`."""
     gateways: tuple[GatewaySpec, ...]
     gateway_plan: GatewayPlan | None = None
-    """Without a plan, `gateways` is fixed, and new machines get no gateway."""
     is_ray_readable: bool = False
-    """Ray's traffic may cross a network unencrypted."""
     withholds_secrets: bool = False
     """Encoding and pickling leave out the token and the CA, and the receiver looks them up. Set for a cluster
     with client TLS on such a Ray. The oldest releases cannot decode such a spec."""
@@ -499,6 +557,43 @@ class ClusterSpec(Settings, frozen=True, kw_only=True):
     def __reduce__(self) -> str | tuple[Any, ...]:
         """Ray pickles the arguments and results of tasks."""
         return (decode_spec, (encode_spec(self),)) if self.withholds_secrets else super().__reduce__()
+
+    @property
+    def identity(self) -> Identity:
+        return _part(Identity, self, founders=self.first_members)
+
+    @property
+    def settings(self) -> Settings:
+        history = replace(stored_history(self), directory="", pin=None, erasures=())
+        return _part(Settings, self, history=history, has_history=self.history is not None)
+
+    @property
+    def overrides(self) -> Overrides:
+        return _part(Overrides, self.upkeep, settings_version=self.settings_version)
+
+    @property
+    def hints(self) -> Hints:
+        return _part(Hints, self)
+
+    @property
+    def launch(self) -> Launch:
+        return _part(Launch, self)
+
+    def with_hints(self, hints: Hints) -> ClusterSpec:
+        return replace(self, founders=self.first_members, **asdict(hints))
+
+    def with_settings(self, settings: Settings) -> ClusterSpec:
+        """A history that these settings turn on is placed with the first member."""
+        own = stored_history(self)
+        history = replace(settings.history, directory=own.directory, pin=own.pin, erasures=own.erasures)
+        withholds = self.is_ray_readable and settings.client_tls is not None
+        spec = replace(self, withholds_secrets=withholds, **asdict(_part(_SettingsFields, settings)))
+        if not settings.has_history:
+            return replace(spec, history=None, history_before=history)
+        if self.history is None:
+            directory = f"{cluster_directory(self)}/{HISTORY_NAME}"
+            history = replace(history, directory=directory, pin=self.members[0].pin)
+        return replace(spec, history=history)
 
     @property
     def age(self) -> tuple[int, int]:
@@ -514,7 +609,7 @@ class ClusterSpec(Settings, frozen=True, kw_only=True):
         """Gateways on one machine take consecutive ports, and only the first has the metrics addresses."""
         offset = gateway.index if self.gateway_plan is None else 0
         return [
-            msgspec.structs.replace(address, port=address.port + offset)
+            replace(address, port=address.port + offset)
             for address in self.extra_addresses
             if not (offset and address.is_metrics)
         ]
@@ -525,6 +620,12 @@ class ClusterSpec(Settings, frozen=True, kw_only=True):
         return self.founders or tuple(Founder(id=member.id, name=member.name) for member in self.members)
 
 
+def _part(kind: type[_Part], source: object, **given: object) -> _Part:
+    """Build a struct, and take the fields that are not given from the attributes of `source`."""
+    names = [name for name in kind.__struct_fields__ if name not in given]
+    return kind(**{name: getattr(source, name) for name in names}, **given)
+
+
 secret_finders: Final[list[Callable[[bytes, str, str, bytes], Secrets]]] = []
 """`etcray.runtime` registers `spec_secrets.find`, which does I/O and so cannot be in this package."""
 
@@ -533,7 +634,7 @@ def encode_spec(spec: ClusterSpec) -> bytes:
     """Encode the spec for a call through Ray; see `ClusterSpec.withholds_secrets`."""
     if not spec.withholds_secrets:
         return msgspec.msgpack.encode(spec)
-    fields = msgspec.structs.asdict(spec)
+    fields = asdict(spec)
     secrets = Secrets(fields.pop("token"), fields.pop("authority"))
     fields["withheld_token"] = Secrets(spec.token).fingerprint
     return msgspec.msgpack.encode({**fields, "withheld": [secrets.fingerprint, cluster_directory(spec)]})
@@ -555,9 +656,7 @@ def decode_spec(encoded: bytes) -> ClusterSpec:
     fields = with_old_defaults(msgspec.msgpack.decode(encoded, type=dict[str, Any]))
     if "withheld" in fields:
         (find,), (fingerprint, directory) = secret_finders, fields.pop("withheld")
-        fields |= msgspec.structs.asdict(
-            find(fingerprint, fields["name"], directory, fields.get("withheld_token", b""))
-        )
+        fields |= asdict(find(fingerprint, fields["name"], directory, fields.get("withheld_token", b"")))
     return msgspec.msgpack.decode(msgspec.msgpack.encode(fields), type=ClusterSpec)
 
 

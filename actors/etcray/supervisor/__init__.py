@@ -27,8 +27,8 @@ Modules
     facts          pure: the observed state from which membership and placement are decided
     minimum_state  pure: what a member's directory must hold, so that a clone cannot vote twice
     polling        decides which actors are asked for their status, and how often
-    spec_store     the only writer of the spec; `book` reads and writes its copies inside the members
-    push           the only way in which addresses, settings and the spec reach running actors
+    spec_store     holds the spec's four parts, and writes the hints; `book` reads the members' copies
+    push           the only way in which addresses, hints and overrides reach running actors
     pacing         pure: limits the rate of routine calls to gateways, whatever their number
     membership/    adds, replaces, moves and removes members
     history/       keeps the history's copies, and one of them active

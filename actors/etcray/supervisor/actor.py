@@ -70,7 +70,7 @@ class Supervisor:
 
     def __repr__(self) -> str:
         """Shown in Ray's dashboard."""
-        return f"etcray {self._spec_store.spec.name}: supervisor"
+        return f"etcray {self._spec_store.identity.name}: supervisor"
 
     # --- calls --------------------------------------------------------------------------------
 

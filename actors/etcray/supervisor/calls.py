@@ -70,11 +70,16 @@ READ_SPEC: Final[Method[ClusterSpec | None]] = Method(
 SET_STREAMS: Final = Method("set_streams", _ignore)
 SET_CLIENT_URLS: Final = Method("set_client_urls", _ignore)
 SET_HISTORY: Final = Method("set_history", _ignore)
-STORE_SPEC: Final = Method("store_spec", _ignore, write_copy)
+STORE_HINTS: Final = Method("store_hints", _ignore)
 FENCE: Final = Method("fence", _ignore)
-CONFIGURE: Final = Method("configure", _ignore)
+SET_OVERRIDES: Final = Method("set_overrides", _ignore)
+READ_SETTINGS: Final = Method("read_settings", _ignore)
 SET_HISTORY_COPIES: Final = Method("set_history_copies", _ignore)
 SET_PEERS: Final = Method("set_peers", _ignore)
+
+CONFIGURE: Final = Method("configure", _ignore)
+STORE_SPEC: Final = Method("store_spec", _ignore, write_copy)
+"""These two carry a whole spec. They serve earlier releases, and clusters below version 9."""
 
 
 def own_batch(kind: CommandKind, request: bytes) -> bytes:

@@ -47,7 +47,7 @@ class ControlLoop:
         self._gateways = GatewayController(self.lifecycle, store, self.machines, note)
         self._histories = HistoryController(self.lifecycle, store, self.machines, note)
         self.leftovers = Leftovers(runtime, self.lifecycle, store, self.machines, note)
-        self._links = Links(store.spec.timing.election_seconds)
+        self._links = Links(store.settings.timing.election_seconds)
         self._timeline = Timeline()
         self._start = Start(self.lifecycle.clock())
         self._pusher = Pusher(self.lifecycle, store, self._histories)

@@ -71,7 +71,7 @@ class Leftovers:
         self._nodes: dict[str, _Node] = {}
         """The live nodes, by ID."""
         self._living: object = None
-        self._members = {member.name for member in spec_store.spec.members}
+        self._members = {member.name for member in spec_store.hints.members}
         self._is_requested = False
         self._with_leftovers: set[str] = set()
 

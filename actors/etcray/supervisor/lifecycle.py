@@ -392,6 +392,7 @@ class Lifecycle:
             record.locate_again_at = self.clock() + LOOP_INTERVAL_SECONDS
             return
         record.process_id, record.ray_node, record.version, settings = result
+        record.is_earlier_release = not settings
         if settings:
             record.settings = decode_fixed(settings)
         record.placed_on = record.ray_node

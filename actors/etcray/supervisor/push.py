@@ -1,9 +1,12 @@
-"""Pushes state to the serving actors: addresses, incarnations, the spec, and the history's peers.
+"""Pushes state to the serving actors: addresses, incarnations, hints, overrides, and the history's peers.
 
 Each piece of state has a version, and an idempotent method that replaces it in the actor. The rule is
 the same for all: send the newest version until the actor's current process has acknowledged it.
-At most one call for each actor and method is in flight. Ray does not order calls, so a paused process could
+At most one call for each actor and piece is in flight. Ray does not order calls, so a paused process could
 otherwise apply two in reverse and keep the older state.
+
+Settings are not pushed, because the actors read them from the log. A whole spec goes only to an actor that
+cannot: one of an earlier release, or any while the cluster version is below 9.
 """
 
 from __future__ import annotations
@@ -15,7 +18,8 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from etcray.config.gateway_plan import urls_in_member_order
-from etcray.protocol.spec import ClusterSpec, encode_spec
+from etcray.protocol.member import encode
+from etcray.protocol.spec import encode_spec
 from etcray.supervisor import calls
 from etcray.supervisor.calls import CallError, Method
 from etcray.supervisor.history.controller import HistoryController
@@ -27,6 +31,8 @@ from etcray.supervisor.spec_store import SpecStore
 from etcray.transport.link import Address
 
 RETRY_SECONDS: Final = 0.25
+_SETTINGS: Final = "settings"
+_FILE: Final = "file"
 
 
 class _Update(NamedTuple):
@@ -36,20 +42,18 @@ class _Update(NamedTuple):
     version: object
     """The update is sent again when this value changes."""
     arguments: Callable[[], tuple[Any, ...]]
+    piece: str = ""
+    """Names a piece of state that several methods replace."""
 
 
 @dataclass(slots=True)
 class _Delivery:
-    """The progress of one method in one generation of an actor."""
+    """The progress of one piece of state in one generation of an actor."""
 
     acknowledged: object = None
     is_in_flight: bool = False
     retry_at: float = 0.0
     sent_at: float | None = None
-
-
-def _settings_in(spec: ClusterSpec) -> object:
-    return spec.settings_version, spec.upkeep
 
 
 class Pusher:
@@ -59,7 +63,7 @@ class Pusher:
         self._lifecycle = lifecycle
         self._spec_store = spec_store
         self._histories = histories
-        self._deliveries: dict[tuple[str, int], dict[Method[None], _Delivery]] = {}
+        self._deliveries: dict[tuple[str, int], dict[str, _Delivery]] = {}
         """The deliveries, by actor name and generation."""
         self._pace = Pace()
         self._urls: tuple[str, ...] = ()
@@ -73,11 +77,14 @@ class Pusher:
             key = record.name, record.state.generation
             deliveries = self._deliveries[key] = before.get(key, {})
             for update in of_gateways if isinstance(record, GatewayRecord) else self._updates(record):
-                delivery = deliveries.get(update.method) or deliveries.setdefault(update.method, _Delivery())
+                piece = update.piece or update.method.name
+                delivery = deliveries.get(piece) or deliveries.setdefault(piece, _Delivery())
                 is_current = (
                     delivery.acknowledged is update.version or delivery.acknowledged == update.version
                 )
                 if is_current or delivery.is_in_flight or delivery.retry_at > now:
+                    continue
+                if update.piece and not record.process_id:  # its release, and so the method, is not known yet
                     continue
                 if update.method is calls.SET_CLIENT_URLS and delivery.sent_at is not None:
                     paced.append((delivery.sent_at, record, update, delivery))
@@ -94,12 +101,12 @@ class Pusher:
     def without_settings(self) -> list[str]:
         """The serving actors that have not acknowledged the current settings, as of the last `turn`. Silent
         ones are left out: like those that are down, they take the settings from the log."""
-        wanted, now = _settings_in(self._spec_store.spec), self._lifecycle.clock()
+        wanted, now = self._spec_store.spec.overrides, self._lifecycle.clock()
         silent = {one.name for one in self._lifecycle.serving() if one.silent_seconds(now) >= SILENT_SECONDS}
         return [
             name
             for (name, _), deliveries in self._deliveries.items()
-            if calls.CONFIGURE in deliveries and deliveries[calls.CONFIGURE].acknowledged != wanted
+            if _SETTINGS in deliveries and deliveries[_SETTINGS].acknowledged != wanted
             if name not in silent
         ]
 
@@ -128,20 +135,35 @@ class Pusher:
 
     def _updates(self, record: ActorRecord) -> Iterator[_Update]:
         """Yield the updates for a member or a copy of the history."""
-        spec, addresses = self._spec_store.spec, self._lifecycle.addresses_version
+        addresses = self._lifecycle.addresses_version
         if isinstance(record, MemberRecord) and record.pin is not None:
             yield _Update(calls.FENCE, addresses, lambda: (self._incarnations(),))
         yield _Update(calls.SET_STREAMS, addresses, lambda: (self._addresses(),))
-        # Announces a new version of the log's settings, and carries those that cannot wait for a commit.
-        yield _Update(calls.CONFIGURE, _settings_in(spec), lambda: (encode_spec(spec),))
+        yield from self._spec_updates(record)
         if isinstance(record, HistoryRecord):
             peers = self._histories.peers_of(record)
             yield _Update(calls.SET_PEERS, peers, lambda: self._histories.arguments_for(peers))
-        elif spec.formed:  # a start from an unformed copy would let members begin with empty directories
-            yield _Update(calls.STORE_SPEC, spec.version, lambda: (record.directory, encode_spec(spec)))
+
+    def _spec_updates(self, record: ActorRecord) -> Iterator[_Update]:
+        store = self._spec_store
+        spec, hints, overrides = store.spec, store.hints, store.spec.overrides
+        needs_spec = record.is_earlier_release or not store.are_settings_logged
+        if needs_spec:
+            yield _Update(calls.CONFIGURE, overrides, lambda: (encode_spec(spec),), _SETTINGS)
+        elif isinstance(record, MemberRecord):
+            yield _Update(calls.SET_OVERRIDES, overrides, lambda: (encode(overrides),), _SETTINGS)
+        else:
+            yield _Update(calls.READ_SETTINGS, overrides, lambda: (spec.settings_version,), _SETTINGS)
+        # A start from an unformed copy would let members begin with empty directories.
+        if isinstance(record, MemberRecord) and record.status is not None and hints.formed:
+            version = hints.version, record.status.settings_version  # the file also follows the member's log
+            if needs_spec:
+                yield _Update(calls.STORE_SPEC, version, lambda: (record.directory, encode_spec(spec)), _FILE)
+            else:
+                yield _Update(calls.STORE_HINTS, version, lambda: (encode(hints), encode(overrides)), _FILE)
 
     def _addresses(self) -> dict[int, Address]:
-        transport = self._spec_store.spec.transport
+        transport = self._spec_store.settings.transport
         found = {int(one.spec.id): one.address(transport) for one in members_of(self._lifecycle.records)}
         return {member: address for member, address in found.items() if address is not None}
 

@@ -7,7 +7,7 @@
 3. The settings are *known* when the log has this start's. Only then do gateways and the history open.
    `lifecycle` restarts any process that began with other settings.
 
-A user's change reaches the spec, and so the actors, after its commit. The exceptions are `_OVERRIDES`.
+The actors read a user's change from the log. Only the `Overrides` are sent to them, before their commit.
 Below cluster version 9 the log cannot hold settings: the spec's then count, and other changes are refused.
 """
 
@@ -26,8 +26,8 @@ from msgspec.structs import replace
 from etcray.config.settings import changed, changes, decode_changes, with_launch
 from etcray.errors import OptionsError
 from etcray.protocol import logged_settings
-from etcray.protocol.logged_settings import PROGRESS, LoggedSettings, fields_of, logged_in, overridden
-from etcray.protocol.spec import ClusterSpec
+from etcray.protocol.logged_settings import PROGRESS, is_complete, taking
+from etcray.protocol.spec import ClusterSpec, Settings
 from etcray.supervisor import calls
 from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.links import SILENT_SECONDS
@@ -48,7 +48,7 @@ REQUESTS_MAX: Final = 64
 NO_QUORUM: Final = "there is no quorum"
 _VERSION: Final = {"cluster_version", "hold_cluster_version"}
 _OVERRIDES: Final = {*_VERSION, "quota_backend_bytes", "quota_prefix"}
-"""These settings are needed for recovery, so they take effect before they are committed."""
+"""The options that change nothing but the `Overrides`."""
 
 
 @dataclass(eq=False)
@@ -65,12 +65,15 @@ class Request:
     waits_for: str = "the supervisor has not begun it"
     done: threading.Event = field(default_factory=threading.Event)
 
+    def refuse(self, reason: str) -> None:
+        self.refusal = reason
+        self.done.set()
+
     def apply(self, spec: ClusterSpec) -> ClusterSpec:
         try:
             after = changed(spec, self.options)
         except OptionsError as error:
-            self.refusal = str(error)
-            self.done.set()
+            self.refuse(str(error))
             return spec
         self.lines = list(changes(spec, after)) or self.lines
         return after
@@ -95,14 +98,14 @@ class SettingsController:
         """Why the options of the start do not fit the log's settings."""
         self._lifecycle = lifecycle
         self._store = spec_store
-        self._launched = launched
+        self._launch = launched.launch
         self._note = note
         self._read_version = 0
         self._read_index = inf
         """The lowest last index that any leader has reported to this supervisor. Every entry that was
         committed before the supervisor started is at or below it."""
         self._has_read = self._has_log = False
-        self._logged: LoggedSettings | None = None
+        self._logged: Settings | None = None
         """The log's settings, if this supervisor wrote them."""
         self._leader: MemberRecord | None = None
         self._proposal: _Proposal | None = None
@@ -118,7 +121,7 @@ class SettingsController:
 
     @property
     def is_committed(self) -> bool:
-        return self._logged == logged_in(self._store.spec)
+        return self._logged == self._store.settings
 
     @property
     def is_current(self) -> bool:
@@ -129,9 +132,13 @@ class SettingsController:
         self._read_log()
         self._raise_version()
         while not self._submitted.empty():
-            self._requests.append(request := self._submitted.get())
+            request = self._submitted.get()
+            if self._has_log and len(self._requests) == REQUESTS_MAX:  # a dropped override could expire
+                request.refuse(f"nothing was changed: {REQUESTS_MAX} earlier changes wait for a quorum")
+                continue
+            self._requests.append(request)
             if not request.done.is_set() and decode_changes(request.options).keys() <= _OVERRIDES:
-                self._store.replace(request.apply(self._store.spec))
+                self._store.set_settings(request.apply(self._store.spec).settings)
                 request.is_applied = True
 
     def propose(self) -> None:
@@ -174,7 +181,7 @@ class SettingsController:
         obstacle = "" if request.is_committed else self._obstacle()
         if request.is_committed or (request.is_applied and obstacle):
             if obstacle:  # overrides concern only the members
-                behind = [one.name for one in self._store.spec.members if one.name in behind]
+                behind = [one.name for one in self._store.hints.members if one.name in behind]
             request.waits_for = f"it is stored, but not yet applied by {', '.join(behind)}"
             if not behind:
                 if obstacle and not decode_changes(request.options).keys() <= _VERSION:
@@ -186,8 +193,7 @@ class SettingsController:
         elif obstacle == NO_QUORUM:
             request.waits_for = f"nothing was changed: {obstacle}"
         else:
-            request.refusal = f"nothing was changed: {obstacle}"
-            request.done.set()
+            request.refuse(f"nothing was changed: {obstacle}")
 
     def _read_log(self) -> None:
         members, leader = members_of(self._lifecycle.records), find_leader(self._lifecycle)
@@ -198,9 +204,7 @@ class SettingsController:
             return
         self._has_read |= newest.applied_index >= self._read_index
         self._has_log |= newest.cluster_version >= versions.CONTROL_RECORDS
-        spec = self._store.spec
-        will_log = min(spec.founding_version, spec.upkeep.cluster_version) >= versions.CONTROL_RECORDS
-        self.are_known |= self._has_read and not (self._has_log or will_log)
+        self.are_known |= self._has_read and not (self._has_log or self._store.are_settings_logged)
         if newest.settings_version > self._read_version:
             try:
                 self._take(newest.settings_version, newest.settings)
@@ -214,35 +218,37 @@ class SettingsController:
     def _take(self, version: int, stored: bytes) -> None:
         """Take a record of the log. Raises OptionsError if the start cannot use it."""
         record, own, proposal = logged_settings.decode(stored), self._store.spec, self._proposal
-        has_launch = record.settings.launch_id == self._launched.launch_id
+        has_launch = record.settings.launch_id == self._launch.launch_id
         if proposal is not None and record.writer == proposal.writer:
-            spec, self._logged = replace(own, settings_version=version), logged_in(proposal.spec)
-            for request in [one for one in proposal.requests if not one.refusal]:
-                spec = spec if request.is_applied else request.apply(spec)
-                request.is_committed = True
-            for line in () if self.are_known else spec.launch_changes:
+            self._logged = proposal.spec.settings
+            settings = taking(self._logged, own.settings, *PROGRESS)  # the controllers may have gone on
+            for request in proposal.requests:
+                request.is_committed = not request.refusal
+            for line in () if self.are_known else settings.launch_changes:
                 self._note("setting", reason=line)
         elif version < own.settings_version:  # the member lags, or a recovery lost the end of the log
             self.are_known |= has_launch
             return
         else:
-            spec, self._logged = logged_settings.with_logged(own, version, stored), None
+            logged, self._logged = logged_settings.with_logged(own, version, stored), None
+            settings = logged.settings
             if not has_launch:
-                spec = with_launch(spec, self._launched, is_complete=logged_settings.is_complete(stored))
+                settings = with_launch(logged, self._launch, is_complete=is_complete(stored))
             if version == own.settings_version:  # an earlier supervisor could not commit these
-                spec = replace(spec, upkeep=overridden(spec.upkeep, own.upkeep), **fields_of(own, *PROGRESS))
-            spec = self._store.with_gateways_for(spec)
-        for request in [one for one in self._requests if one.is_applied and not one.is_committed]:
-            spec = request.apply(spec)
-        self._store.replace(spec)
+                settings = replace(settings, upkeep=own.overrides.applied_to(settings.upkeep))
+                settings = taking(settings, own.settings, *PROGRESS)
+        for override in [one for one in self._requests if one.is_applied and not one.is_committed]:
+            settings = override.apply(own.with_settings(settings)).settings  # or it would expire now
+        self._store.set_settings(settings, version)
         self._proposal, self.are_known = None, self.are_known or has_launch
 
     def _raise_version(self) -> None:
         """The leader raises the cluster version to the spec's, once all members support that."""
-        upkeep = self._store.spec.upkeep
+        upkeep = self._store.settings.upkeep
         is_held = upkeep.is_version_held or (self._store.spec.settings_version and not self.are_known)
         if upkeep.cluster_version < versions.NEWEST and not is_held and not self._outdated():
-            self._store.change(upkeep=replace(upkeep, cluster_version=versions.NEWEST))
+            upkeep = replace(upkeep, cluster_version=versions.NEWEST)
+            self._store.set_settings(replace(self._store.settings, upkeep=upkeep))
 
     def _outdated(self) -> list[str]:
         """The actors that are not known to run this release. One that is down will when it starts."""
@@ -257,7 +263,8 @@ class SettingsController:
             return NO_QUORUM
         if self._has_log or not self._has_read:
             return self.refusal
-        needs, upkeep = f"changes need cluster version {versions.CONTROL_RECORDS}", self._store.spec.upkeep
+        needs = f"changes need cluster version {versions.CONTROL_RECORDS}"
+        upkeep = self._store.settings.upkeep
         if upkeep.cluster_version < versions.CONTROL_RECORDS and upkeep.is_version_held:
             release = f"`etcray config set cluster-version={versions.NEWEST}` raises it"
             return f"{needs}, which is held back. {release}, and ends the chance of a rollback"

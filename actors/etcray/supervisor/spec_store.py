@@ -1,24 +1,25 @@
-"""Owns the cluster's spec: all changes go through `SpecStore`.
+"""Holds the four parts of the cluster's spec for the supervisor, and is the only writer of the `Hints`.
 
-Each change atomically replaces `cluster.json` on the launcher's node, and every member's directory gets a
-copy (`push`). The copies hold what is needed before there is a quorum, and so cannot come from the log: the
-members, their places and their minimum states. No copy decides a setting; see `settings`."""
+Each change atomically replaces `cluster.json` on the launcher's node. The members get the hints (`push`), and
+store them beside the settings of their own logs. No file decides a setting; see `settings`."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from etcray.config.gateway_plan import gateways_on
 from etcray.config.gateways import replanned
-from etcray.protocol.logged_settings import PROGRESS, fields_of
+from etcray.protocol.logged_settings import PROGRESS, taking
 from etcray.protocol.spec import (
     ClusterSpec,
     GatewaySpec,
+    Hints,
     MemberSpec,
+    Settings,
     cluster_directory,
     gateway_actor_name,
     member_actor_name,
@@ -27,39 +28,59 @@ from etcray.supervisor.calls import READ_SPEC
 from etcray.supervisor.placement.matching import nodes_at, pin_of, pins_of, suited
 from etcray.supervisor.records import MemberRecord
 from etcray.supervisor.runtime import Runtime
+from etcray_storage import versions
 from etcray_storage.errors import DataDirectoryError
 
 COPIES_SECONDS: Final = 5.0
 """How long a restarted supervisor waits for the members' copies."""
 FIRST_VERSION: Final = 1
 """The version of the spec with which a launch creates or restores a cluster."""
+_OF_GATEWAYS: Final = ("client_api", "client_tls", "placement")
+"""The settings from which the gateways are planned."""
 
 
 class SpecStore:
-    """The only writer of the cluster's spec. Not thread-safe."""
+    """Each part has one way to change, and the identity has none. Not thread-safe."""
 
     def __init__(self, runtime: Runtime, spec: ClusterSpec) -> None:
-        self.spec = spec
+        self.identity: Final = spec.identity
+        self._hold(spec)
         self.problem = ""
         """Why `cluster.json` is outdated, as on a full or read-only disk; empty if it is current. Healing
         continues meanwhile, because the members still get their copies."""
         self._runtime = runtime
 
+    @property
+    def are_settings_logged(self) -> bool:
+        """Whether the log has the settings, or is sure to get them. Otherwise only the files have them."""
+        version = min(self.identity.founding_version, self.settings.upkeep.cluster_version)
+        return self.spec.settings_version > 0 or version >= versions.CONTROL_RECORDS
+
     def find_newest(self) -> None:
-        """Load the newest spec from the local disk and from the running members."""
-        runtime, directory = self._runtime, cluster_directory(self.spec)
+        """Continue from what an earlier supervisor has left. The hints are ordered by their own version, and
+        the cached settings by the log's. Settings that lack the options of this start do not count."""
+        copies = [one for one in self._read_copies() if one.cluster_id == self.identity.cluster_id]
+        found = [self.spec, *copies]
+        newest = max(found, key=lambda one: one.version)
+        of_launch = [one for one in found if one.launch_id == self.launch.launch_id]
+        spec = max(of_launch, key=lambda one: (one.settings_version, one.version))
+        if not spec.settings_version:
+            spec = spec.with_settings(taking(spec.settings, newest.settings, *PROGRESS))
+        self._hold(spec.with_hints(newest.hints))
+
+    def _read_copies(self) -> list[ClusterSpec]:
+        """Read `cluster.json` from the local disk and from the running members."""
+        runtime, directory, stored = self._runtime, cluster_directory(self.spec), None
         with suppress(DataDirectoryError):  # the next launch reports a damaged file
-            if (stored := runtime.load_spec(directory, self.spec.name)) is not None:
-                self._take(stored)
-        prefix = member_actor_name(self.spec.name, "")
+            stored = runtime.load_spec(directory, self.identity.name)
+        prefix = member_actor_name(self.identity.name, "")
         asked = [
             runtime.call(handle, READ_SPEC, f"{directory}/{name.removeprefix(prefix)}")
             for name in runtime.actor_names(prefix)
             if (handle := runtime.find_actor(name)) is not None
         ]
-        for copy in map(READ_SPEC.decode, runtime.wait_for(asked, COPIES_SECONDS)):
-            if copy is not None:
-                self._take(copy)
+        copies = map(READ_SPEC.decode, runtime.wait_for(asked, COPIES_SECONDS))
+        return [one for one in (stored, *copies) if one is not None]
 
     def possible_voters(self, *, is_restarted: bool) -> set[str]:
         """The members that may start empty according to the spec, but may have opened, and voted, under an
@@ -80,27 +101,21 @@ class SpecStore:
         is_own = not is_restarted or runtime.has_spec(cluster_directory(spec), spec)
         return set() if is_own and are_all_up else unopened
 
-    def _take(self, found: ClusterSpec) -> None:
-        """Adopt a newer spec of this cluster. If it comes from another start, only its hints are adopted."""
-        own = self.spec
-        if found.age <= own.age or found.cluster_id != own.cluster_id:
-            return
-        if found.launch_id == own.launch_id:
-            self.spec = found
-        else:
-            unlogged = () if own.settings_version else PROGRESS
-            self.spec = replace(own, **fields_of(found, "members", "formed", "version", *unlogged))
-
-    def with_gateways_for(self, spec: ClusterSpec) -> ClusterSpec:
-        """Adapt the gateways to other settings. Raises OptionsError."""
-        nodes = self._runtime.live_nodes() if any(one.pin for one in spec.gateways) else []
-        here = next((pin_of(one) for one in nodes if one["NodeID"] == self._runtime.own_node), None)
-        return replanned(self.spec, spec, here, pins_of(suited(nodes, spec.placement.gateways_on)))
+    def set_settings(self, settings: Settings, version: int = 0) -> None:
+        """Cache the settings that the log has at `version`. Without a version, they have overrides or
+        progress that `SettingsController` is yet to commit. Raises OptionsError if no gateways fit them."""
+        version = version or self.spec.settings_version
+        spec = replace(self.spec.with_settings(settings), settings_version=version)
+        if any(getattr(settings, name) != getattr(self.settings, name) for name in _OF_GATEWAYS):
+            nodes = self._runtime.live_nodes() if any(one.pin for one in spec.gateways) else []
+            here = next((pin_of(one) for one in nodes if one["NodeID"] == self._runtime.own_node), None)
+            spec = replanned(self.spec, spec, here, pins_of(suited(nodes, settings.placement.gateways_on)))
+        self._store(spec)
 
     def find_gateways(self) -> None:
         """After a restart with one gateway on each machine, list the gateways that run."""
-        plan = self.spec.gateway_plan
-        prefix = gateway_actor_name(self.spec.name, "")
+        plan = self.launch.gateway_plan
+        prefix = gateway_actor_name(self.identity.name, "")
         living = {name.removeprefix(prefix) for name in self._runtime.actor_names(prefix)}
         if plan is not None and living:
             pins = [pin for pin in pins_of(self._runtime.live_nodes()) if pin.address in living]
@@ -108,14 +123,15 @@ class SpecStore:
 
     def serve_by(self, gateways: tuple[GatewaySpec, ...]) -> None:
         """Set the gateways without storing them: each launch chooses its own."""
-        self.spec = replace(self.spec, gateways=gateways)
+        self._hold(replace(self.spec, gateways=gateways))
 
     def add(self, member: MemberSpec) -> None:
         """Call this before the member's actor is created, or a restart would forget the member."""
-        self.change(members=(*self.spec.members, member))
+        self._set_hints(replace(self.hints, members=(*self.hints.members, member)))
 
     def remove(self, name: str) -> None:
-        self.change(members=tuple(member for member in self.spec.members if member.name != name))
+        members = tuple(member for member in self.hints.members if member.name != name)
+        self._set_hints(replace(self.hints, members=members))
 
     def record(self, records: Iterable[MemberRecord]) -> None:
         """Store where the members last opened, their minimum state, and drains. A member that has opened must
@@ -131,34 +147,38 @@ class SpecStore:
             )
             if (one := known.get(member.name)) is not None
             else member
-            for member in self.spec.members
+            for member in self.hints.members
         )
-        if members != self.spec.members:
-            self.change(members=members)
+        if members != self.hints.members:
+            self._set_hints(replace(self.hints, members=members))
         elif self.problem:
             self._save()
 
     def require_directories(self, names: Collection[str]) -> None:
         """Record that these members must never start with an empty directory."""
-        self.change(members=self._with_joining(names, False))
+        self._set_hints(replace(self.hints, members=self._with_joining(names, False)))
 
     def formed(self, unopened: Collection[str]) -> None:
         """Mark the cluster as formed. From now on, only the founders in `unopened` may start with an empty
         directory."""
-        if not self.spec.formed:
-            self.change(formed=True, members=self._with_joining(unopened, True))
+        if not self.hints.formed:
+            self._set_hints(replace(self.hints, formed=True, members=self._with_joining(unopened, True)))
 
     def _with_joining(self, names: Collection[str], joining: bool) -> tuple[MemberSpec, ...]:
-        return tuple(replace(one, joining=joining) if one.name in names else one for one in self.spec.members)
+        return tuple(
+            replace(one, joining=joining) if one.name in names else one for one in self.hints.members
+        )
 
-    def change(self, **fields: Any) -> None:
-        self.replace(replace(self.spec, **fields))
+    def _set_hints(self, hints: Hints) -> None:
+        self._store(self.spec.with_hints(hints))
 
-    def replace(self, spec: ClusterSpec) -> None:
-        """Take a spec that was derived from the current one."""
+    def _store(self, spec: ClusterSpec) -> None:
         if spec != self.spec:
-            self.spec = replace(spec, version=spec.version + 1, founders=self.spec.first_members)
+            self._hold(replace(spec, version=spec.version + 1))
             self._save()
+
+    def _hold(self, spec: ClusterSpec) -> None:
+        self.spec, self.settings, self.hints, self.launch = spec, spec.settings, spec.hints, spec.launch
 
     def _save(self) -> None:
         try:

@@ -10,6 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from msgspec.msgpack import decode as decode_as
 from msgspec.structs import replace
 
 from etcray.history.links import NoAnswerError
@@ -19,8 +20,8 @@ from etcray.protocol import member as api
 from etcray.protocol.counts import Durations, MemberCounts, PeerCounts
 from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.history import CopyStatus, HistoryStatus
-from etcray.protocol.logged_settings import fixed_in
-from etcray.protocol.spec import ClusterSpec, decode_spec, encode_spec, peer_url
+from etcray.protocol.logged_settings import copy_for_member, fixed_in, with_logged
+from etcray.protocol.spec import ClusterSpec, Hints, Overrides, Upkeep, decode_spec, encode_spec, peer_url
 from etcray.support.process_usage import ProcessUsage
 from etcray_storage import commands, control, versions
 from etcray_storage.commands import BatchAnswer, CommandKind
@@ -129,9 +130,6 @@ class Actor:
             for member, one in addresses.items()
         }
 
-    def configure(self, spec: bytes) -> None:
-        self.cluster = decode_spec(spec)
-
     def member_died(self, _member: int) -> None:
         pass
 
@@ -224,6 +222,9 @@ class History(Actor):
     def configure(self, spec: bytes) -> None:
         self.control.configure(decode_spec(spec))
 
+    def read_settings(self, version: int) -> None:
+        self.control.read_settings(version)
+
     def erase(self, key: bytes) -> bool:
         """True if it is acknowledged."""
         request_erasure(
@@ -297,6 +298,7 @@ class Member(Actor):
         super().__init__(world, host, ray_name, spec)
         self.spec = next(one for one in self.cluster.members if one.name == self.name)
         self.id = self.spec.id
+        self.overrides = self.cluster.overrides
         self.leader = 0
         self.peers: list[Member] = []
         """The running members with which this one is connected."""
@@ -342,6 +344,25 @@ class Member(Actor):
 
     def fence(self, _incarnations: dict[int, int]) -> None:
         """Two processes of one member never run at once here."""
+
+    def set_overrides(self, overrides: bytes) -> None:
+        self.overrides = decode_as(overrides, type=Overrides)
+
+    def configure(self, spec: bytes) -> None:
+        self.cluster = decode_spec(spec)
+        self.overrides = self.cluster.overrides
+
+    @property
+    def upkeep(self) -> Upkeep:
+        """The quotas, the compaction and the cluster version that are in force."""
+        log = self.last.control
+        if log.settings_version > self.cluster.settings_version:
+            self.cluster = with_logged(self.cluster, log.settings_version, log.settings)
+        return self.overrides.applied_to(self.cluster.upkeep, self.cluster.settings_version)
+
+    def store_hints(self, hints: bytes, overrides: bytes) -> None:
+        parts = decode_as(hints, type=Hints), decode_as(overrides, type=Overrides)
+        self.store_spec("", encode_spec(copy_for_member(self.began_with, self.last.control, *parts)))
 
     def store_spec(self, _directory: str, spec: bytes) -> None:
         if self.host.disk.is_read_only:
@@ -447,7 +468,7 @@ class Member(Actor):
         if not (is_current and self._is_quorum(followers) and self.id in self.members.membership.voters):
             self.leader = 0
             return
-        wanted = self.cluster.upkeep.cluster_version
+        wanted = self.upkeep.cluster_version
         is_supported = wanted <= self.cluster.founding_version or len(followers) + 1 == len(self.members.all)
         if wanted > self.last.version and is_supported:
             self._commit(followers, version=wanted)

@@ -244,7 +244,7 @@ class Scenario:
                 is_current = actor.history is next(iter(active), None) and set(actor.urls) == urls
             else:
                 is_current = (
-                    actor.control.spec if isinstance(actor, History) else actor.cluster
+                    actor.control.spec if isinstance(actor, History) else actor
                 ).upkeep == spec.upkeep
             if isinstance(actor, Member):
                 is_current &= actor.directory.spec is not None and actor.directory.spec.upkeep == spec.upkeep

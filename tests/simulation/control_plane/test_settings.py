@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from etcray.config.settings import settings_of
 from etcray.protocol.goals import Lead
 from etcray.protocol.logged_settings import decode
-from etcray.protocol.spec import DEFAULT_UPKEEP
-from etcray.supervisor.settings import Request
+from etcray.protocol.spec import DEFAULT_UPKEEP, ClusterSpec, Hints, Identity, Launch, Settings
+from etcray.supervisor.settings import REQUESTS_MAX, Request
 from etcray_storage import versions
-from tests.simulation.control_plane.actors import Gateway, Member
+from tests.simulation.control_plane.actors import Actor, Gateway, Member
 from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.stored_options import STARTS
 
@@ -147,7 +147,7 @@ def test_without_a_quorum_a_quota_takes_effect_and_other_settings_wait(is_paused
     quota = ask(scenario, quota_backend_bytes=8 * GIB)
     assert (quota.done.is_set(), quota.refusal) == (True, "")
     assert "only in cluster.json until there is a quorum" in quota.lines[-1]
-    assert [one.cluster.upkeep.quota_bytes for one in scenario.world.running(Member)] == [8 * GIB]
+    assert [one.upkeep.quota_bytes for one in scenario.world.running(Member)] == [8 * GIB]
     for host in scenario.world.hosts:
         host.disk.is_read_only = host.is_paused = False
     scenario.heal()
@@ -177,3 +177,38 @@ def test_the_version_rises_only_once_the_gateways_support_it_too(monkeypatch: py
     monkeypatch.undo()
     scenario.run(10)
     assert last(scenario).version == versions.NEWEST
+
+
+def test_every_field_of_the_spec_belongs_to_one_part():
+    parts = [name for part in (Identity, Settings, Hints, Launch) for name in part.__struct_fields__]
+    assert {name for name in parts if parts.count(name) > 1} == {"launch_id", "launch_changes"}  # logged too
+    of_file = {"settings_version", "history_before", "withholds_secrets"}
+    assert set(ClusterSpec.__struct_fields__) == {*parts, *of_file}
+
+
+@pytest.mark.parametrize("reason", ["", "earlier release", "held version"])
+def test_a_whole_spec_is_pushed_only_to_actors_that_cannot_use_the_log(reason, monkeypatch):
+    if reason == "earlier release":
+        monkeypatch.setattr(Actor, "locate", lambda actor: (actor.process_id, actor.node, "0", b""))
+    scenario = started(cluster_version=7, is_version_held=True) if reason == "held version" else started()
+    ask(scenario, quota_backend_bytes=8 * GIB)
+    scenario.loop = None
+    scenario.heal()
+    assert {one.directory.spec.upkeep.quota_bytes for one in scenario.world.running(Member)} == {8 * GIB}
+    whole, parts = {"configure", "store_spec"}, {"set_overrides", "read_settings", "store_hints"}
+    assert {method for _, method in scenario.world.calls} & (whole | parts) == (whole if reason else parts)
+
+
+def test_overrides_outlast_an_earlier_proposal_and_too_many_are_refused():
+    scenario = started()
+    pause_others(scenario)
+    assert "may still be" in ask(scenario, history_redact=["/s/"]).waits_for
+    requests = [Request(json.dumps({"quota_prefix": [f"/{one // 2}/=1M"]})) for one in range(REQUESTS_MAX)]
+    for request in requests:
+        scenario.loop.settings.submit(request)
+    scenario.run(3)
+    assert [one for one in requests if one.refusal] == requests[-1:]
+    pause_others(scenario, False)
+    scenario.run(15)
+    quotas = decode(last(scenario).control.settings).settings.upkeep.prefix_quotas
+    assert (len(quotas), redacted(scenario)) == (REQUESTS_MAX // 2, [b"/s/"])

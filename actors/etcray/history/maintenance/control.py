@@ -79,13 +79,16 @@ class ControlCache:
             f"knows all erasures: {self._problem}. Keys, revisions and times can still be queried"
         )
 
+    def read_settings(self, version: int) -> None:
+        """Read the settings from the log, unless this version is known. Raises NoAnswerError."""
+        if self.is_known and version > self.records.settings_version and (problem := self.confirm()):
+            raise NoAnswerError(problem)
+
     def configure(self, spec: ClusterSpec) -> None:
-        """Read the settings from the log if `spec` shows that there are newer ones. The settings in `spec`
-        itself are used only while the log has none. Raises StorageFullError or NoAnswerError."""
+        """Use the settings in `spec` while the log has none, and otherwise read the log's. Raises
+        StorageFullError or NoAnswerError."""
         if spec.settings_version:
-            is_behind = self.is_known and spec.settings_version > self.records.settings_version
-            if is_behind and (problem := self.confirm()):
-                raise NoAnswerError(problem)
+            self.read_settings(spec.settings_version)
             return
         with self._applying:
             if not self.spec.settings_version:

@@ -10,8 +10,8 @@ from etcray.member.consensus.cluster_version import PeerVersions
 from etcray.member.consensus.internal_commands import InternalCommands
 from etcray.member.maintenance.alarms import AlarmMonitor
 from etcray.member.maintenance.compactor import Compactor
-from etcray.protocol.logged_settings import decode, overridden
-from etcray.protocol.spec import ClusterSpec, Upkeep
+from etcray.protocol.logged_settings import decode
+from etcray.protocol.spec import ClusterSpec, Overrides
 from etcray_storage.commands import CommandKind, PrefixQuotas, encode_cluster_version, encode_prefix_quotas
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.proto.rpc_pb2 import CompactionRequest
@@ -37,7 +37,9 @@ class LeaderDuties:
         self._commands = commands
         self._clock = clock
         self._upkeep = cluster.upkeep
-        self._of_spec = cluster.settings_version, cluster.upkeep
+        self._cached, self._overrides = cluster, cluster.overrides
+        self._lacks_settings = False
+        """The log has newer settings than this member has applied, which may keep more revisions."""
         self._founding_version = cluster.founding_version
         self.compactor = Compactor(self._upkeep, clock())
 
@@ -49,24 +51,23 @@ class LeaderDuties:
         self._limit_prefixes(machine)
         self._raise_version(machine)
         at = self.compactor.due(self._clock(), machine.revision, machine.compact_revision)
-        if at is not None and self._commands.leads:
+        if at is not None and self._commands.leads and not self._lacks_settings:
             request = CompactionRequest(revision=at).SerializeToString()
             self._commands.propose("compaction", CommandKind.COMPACT, request)
 
-    def set_upkeep(self, upkeep: Upkeep, settings_version: int = 0) -> None:
-        """Take the supervisor's settings, from any thread.
-
-        They apply in full while this member's log has an older version. At the same version, the log's
-        settings apply, except for those that can be changed without a quorum. A newer version in the log
-        replaces them all."""
-        self._of_spec = settings_version, upkeep
+    def set_overrides(self, overrides: Overrides, cached: ClusterSpec) -> None:
+        """Take the supervisor's overrides, from any thread. The settings in `cached` stand in for the log's
+        while that has none, or older ones."""
+        self._cached, self._overrides = cached, overrides
         self._follow_settings()
 
     def _follow_settings(self) -> None:
-        (version, upkeep), control = self._of_spec, self.applier.machine.control
+        cached, overrides, control = self._cached, self._overrides, self.applier.machine.control
+        version, upkeep = cached.settings_version, cached.upkeep
         if control.settings and control.settings_version >= version:
-            logged = decode(control.settings).settings.upkeep
-            upkeep = overridden(logged, upkeep) if control.settings_version == version else logged
+            version, upkeep = control.settings_version, decode(control.settings).settings.upkeep
+        self._lacks_settings = version < overrides.settings_version
+        upkeep = overrides.applied_to(upkeep, version)
         before, self._upkeep = self._upkeep, upkeep
         self.alarms.quota_bytes = upkeep.quota_bytes
         if (upkeep.keep_seconds, upkeep.keep_revisions) != (before.keep_seconds, before.keep_revisions):

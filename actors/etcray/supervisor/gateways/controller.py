@@ -36,7 +36,7 @@ class GatewayController:
         self._living: object = None
         """The list of nodes that was last handled."""
         self._served: tuple[NodePin, ...] = ()
-        self._gateways = spec_store.spec.gateways
+        self._gateways = spec_store.launch.gateways
         self._policy: IdleMachines | None = None
         self._usage: Usage | None = None
         """The last observation that the policy has seen."""
@@ -48,12 +48,12 @@ class GatewayController:
     def turn(self, usage: Usage | None) -> None:
         """Stop the gateways of machines that are gone or idle, and start one on each other machine."""
         self._follow_spec(is_first=True)  # the log's settings may ask for other gateways than the start did
-        spec = self._spec_store.spec
+        launch = self._spec_store.launch
         living = self._machines.living
-        if spec.gateway_plan is None or (living is self._living and usage is self._usage):
+        if launch.gateway_plan is None or (living is self._living and usage is self._usage):
             return
         self._living = living
-        nodes = suited(living, spec.placement.gateways_on)
+        nodes = suited(living, self._spec_store.settings.placement.gateways_on)
         if usage is not self._usage:
             self._usage = usage
             ids = defaultdict(list)
@@ -64,12 +64,12 @@ class GatewayController:
         if not seen or seen == self._served:
             return
         self._served = seen
-        self._spec_store.serve_by(gateways_on(spec.gateway_plan, seen, spec.gateways))
+        self._spec_store.serve_by(gateways_on(launch.gateway_plan, seen, launch.gateways))
         self._follow_spec(is_first=False)
 
     def _follow_spec(self, *, is_first: bool) -> None:
-        spec = self._spec_store.spec
-        before, now, self._gateways = self._gateways, spec.gateways, spec.gateways
+        launch = self._spec_store.launch
+        before, now, self._gateways = self._gateways, launch.gateways, launch.gateways
         if now is before:
             return
         kept = set(before) & set(now)
@@ -81,7 +81,9 @@ class GatewayController:
                 self._lifecycle.dismiss(gateway.name, seconds=IDLE_STOP_SECONDS if is_idle else 0.0)
         for gateway in now:
             if gateway not in kept:
-                self._lifecycle.adopt(GatewayRecord(spec.name, gateway, is_first=is_first))
+                self._lifecycle.adopt(
+                    GatewayRecord(self._spec_store.identity.name, gateway, is_first=is_first)
+                )
 
     def _find_idle(self, ids: dict[str, list[str]], usage: Usage) -> frozenset[str]:
         """`ids` maps each address to its Ray nodes."""

@@ -13,6 +13,8 @@ from collections import deque
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from etcray.health.supervised import Copies
 from etcray.protocol.history import SILENT_SECONDS
 from etcray.protocol.history_copies import copies_of, copy_name
@@ -70,7 +72,7 @@ class HistoryController:
         self._now = lifecycle.clock()
         self._starts_until = self._now + START_SECONDS
         self._has_served = False
-        self._new = set() if spec_store.spec.formed else {HISTORY_NAME}
+        self._new = set() if spec_store.hints.formed else {HISTORY_NAME}
         """Copies that had no directory when this supervisor first saw them."""
         self._active = ""
         self._seen: list[ObservedCopy] = []
@@ -199,7 +201,7 @@ class HistoryController:
         is_away = record.gone_since is not None or cannot_open or (record.name, "away") in self._since
         away_seconds = self._lasted(record, "away", is_away and not has_process)
         is_empty = record.name in self._new and not record.has_opened  # it has no data to wait for
-        timeout = SILENT_SECONDS if is_empty else self._spec_store.spec.replace_after_seconds
+        timeout = SILENT_SECONDS if is_empty else self._spec_store.settings.replace_after_seconds
         is_alone = has_process and place not in places.values()
         return ObservedCopy(
             name=record.name,
@@ -268,7 +270,9 @@ class HistoryController:
             number = spec.last_history_copy + 1
             self._adding = copy_name(number), homes[pin]
             copies = (*copies_of(spec), HistoryCopy(name=copy_name(number), pin=pin))
-            self._spec_store.change(history_copies=copies, last_history_copy=number)
+            self._spec_store.set_settings(
+                replace(spec.settings, history_copies=copies, last_history_copy=number)
+            )
 
     def _remove(self, name: str) -> None:
         self._lifecycle.dismiss(name, seconds=0.0)
@@ -277,11 +281,12 @@ class HistoryController:
         self._discarding = ""
         self._note("history_removed", who=name)
         spec = self._spec_store.spec
-        self._spec_store.change(history_copies=tuple(one for one in copies_of(spec) if one.name != name))
+        copies = tuple(one for one in copies_of(spec) if one.name != name)
+        self._spec_store.set_settings(replace(spec.settings, history_copies=copies))
 
     def _store(self) -> None:
         """Store where each copy last opened."""
         spec, records = self._spec_store.spec, self._lifecycle.records
         copies = tuple(HistoryCopy(name=one.name, pin=records[one.name].home) for one in copies_of(spec))
         if copies != copies_of(spec):
-            self._spec_store.change(history_copies=copies)
+            self._spec_store.set_settings(replace(spec.settings, history_copies=copies))

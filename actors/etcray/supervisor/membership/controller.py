@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from etcray.protocol.goals import Change, Goal, HandOver, RecordIntents, Replace, StartActor, StopActor
 from etcray.protocol.member import (
     Outcome,
@@ -197,7 +199,7 @@ class MembershipController:
 
     def _note_nodes(self) -> None:
         """Remember each member's zone, and the nodes on which a new member failed to start."""
-        now, label = self._lifecycle.clock(), self._spec_store.spec.placement.zone_label
+        now, label = self._lifecycle.clock(), self._spec_store.settings.placement.zone_label
         ending = self._machines.ending  # read before `living`, which drops a node first
         zones = {node["NodeID"]: str(node.get("Labels", {}).get(label, "")) for node in self._machines.living}
         members = members_of(self._lifecycle.records)
@@ -236,13 +238,13 @@ class MembershipController:
             self._lifecycle.set_possible_voters(voters)
 
     def _nodes(self) -> tuple[Node, ...] | None:
-        spec, members = self._spec_store.spec, members_of(self._lifecycle.records)
-        if any(member.pin is None for member in spec.members):
+        placement, members = self._spec_store.settings.placement, members_of(self._lifecycle.records)
+        if any(member.pin is None for member in self._spec_store.hints.members):
             return None
-        label, awaited = spec.placement.zone_label, self._nodes_awaiting_volumes(members)
+        label, awaited = placement.zone_label, self._nodes_awaiting_volumes(members)
         return tuple(
             Node(node_id, str(node.get("Labels", {}).get(label, "")), node_id not in self._unfit_until)
-            for node in suited(self._machines.staying, spec.placement.members_on)
+            for node in suited(self._machines.staying, placement.members_on)
             if (node_id := node["NodeID"]) in self._joined_at
             if not any(self._may_bring_back(node_id, member) for member in members)
             if node_id not in awaited
@@ -251,7 +253,7 @@ class MembershipController:
     def _nodes_awaiting_volumes(self, members: list[MemberRecord]) -> set[str]:
         """The nodes of machines that have returned without a member, which is not given up yet. A new member
         there would be built under the bare mount point, and be hidden when the volume is mounted."""
-        now, timeout = self._lifecycle.clock(), self._spec_store.spec.replace_after_seconds
+        now, timeout = self._lifecycle.clock(), self._spec_store.settings.replace_after_seconds
         pending = self._first_pending()
         replaced = pending.goal.member if pending and isinstance(pending.goal, Replace) else NOBODY
         return {
@@ -274,15 +276,15 @@ class MembershipController:
     def _facts(self) -> Facts | None:
         """Collect the facts. Returns None until the cluster is formed and a member has reported the list."""
         newest = newest_status(self._lifecycle)
-        if newest is None or not self._spec_store.spec.formed:
+        if newest is None or not self._spec_store.hints.formed:
             return None
-        spec = self._spec_store.spec
+        identity, settings = self._spec_store.identity, self._spec_store.settings
         records = {member.spec.id: member for member in members_of(self._lifecycle.records)}
         leader = find_leader(self._lifecycle)
         led_by = records[leader].status if leader in records else None
         return Facts(
-            cluster=spec.name,
-            token=spec.token,
+            cluster=identity.name,
+            token=identity.token,
             members=tuple(self._observe(member, records.get(member.id)) for member in newest.members),
             removed=frozenset(newest.removed_ids),
             actors=tuple((member.name, member_id) for member_id, member in records.items()),
@@ -290,11 +292,11 @@ class MembershipController:
             commit=led_by.commit_index if led_by is not None else newest.commit_index,
             client_urls=client_urls(self._lifecycle.gateways()),
             now=self._lifecycle.clock(),
-            replace_after=spec.replace_after_seconds,
-            replicas_wanted=spec.replicas,
+            replace_after=settings.replace_after_seconds,
+            replicas_wanted=settings.replicas,
             nodes=self._nodes(),
             node_count=len(self._machines.living),
-        ).with_intents(spec.intents)
+        ).with_intents(settings.intents)
 
     def _observe(self, member: Any, record: MemberRecord | None) -> ObservedMember:
         status = record.status if record is not None else None
@@ -333,7 +335,7 @@ class MembershipController:
         )
 
     def _may_lead(self, record: MemberRecord) -> bool:
-        words = self._spec_store.spec.placement.leader_on
+        words = self._spec_store.settings.placement.leader_on
         here = [node for node in self._machines.living if node["NodeID"] == record.ray_node]
         is_stalled = record.status is not None and bool(record.status.stall)
         return not words or (bool(suited(here, words)) and not is_stalled)
@@ -369,8 +371,8 @@ class MembershipController:
             is_replica=step.is_replica,
         )
         self._spec_store.add(spec)
-        place = len(self._spec_store.spec.members) - 1
-        record = MemberRecord(self._spec_store.spec.name, spec, place)
+        place = len(self._spec_store.hints.members) - 1
+        record = MemberRecord(self._spec_store.identity.name, spec, place)
         self._lifecycle.adopt(
             record, "" if node is None or has_voted else node["NodeID"], self._machines.living
         )
@@ -386,7 +388,7 @@ class MembershipController:
         for node in self._machines.living:
             if chosen is not None and node["NodeID"] == chosen.id:
                 return node
-        words = " or ".join(self._spec_store.spec.placement.members_on)
+        words = " or ".join(self._spec_store.settings.placement.members_on)
         raise LookupError(f"no live Ray node matches {words}" if words else "no Ray node is available")
 
     def _stop(self, name: str) -> None:
@@ -411,7 +413,7 @@ class MembershipController:
 
     def _begin(self, change: Change, now: float, facts: Facts) -> None:
         if isinstance(change, RecordIntents):
-            self._spec_store.change(intents=change.intents)
+            self._spec_store.set_settings(replace(self._spec_store.settings, intents=change.intents))
             return
         leader = next(m for m in members_of(self._lifecycle.records) if m.spec.id == facts.leader)
         self._in_flight = _ChangeInFlight(change, facts.leader, now + CHANGE_SECONDS)
