@@ -159,6 +159,14 @@ def test_a_member_stores_hints_beside_its_own_logs_settings_and_overrides_expire
             cluster.store_settings(logged)
 
 
+def test_of_two_copies_with_the_same_hints_that_with_the_newer_settings_is_loaded(tmp_path):
+    spec = make_spec(tmp_path, 2, Timing())
+    for version, member in enumerate(spec.members):
+        (directory := tmp_path / member.name).mkdir()
+        state_file.save(directory, msgspec.structs.replace(spec, settings_version=version))
+    assert state_file.load(tmp_path, spec.name).settings_version == 1
+
+
 def test_a_new_cluster_does_not_wait_for_a_founder_that_is_down(tmp_path):
     with LocalCluster(tmp_path, upkeep=FIRST) as cluster:
         spec = msgspec.structs.replace(cluster.spec, founding_version=versions.NEWEST)

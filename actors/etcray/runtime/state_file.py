@@ -102,6 +102,8 @@ def _checked(spec: ClusterSpec, directory: Path, name: str) -> ClusterSpec:
 
 
 def _newest(specs: list[ClusterSpec], directory: Path) -> ClusterSpec:
+    # Copies with the same hints differ if one member's log lags, and the first of them is chosen.
+    specs = sorted(specs, key=lambda spec: -spec.settings_version)
     records = [Record.of(spec) for spec in specs]
     decision = decide(Entry("", FILE_NAME, record.ids[-1], record) for record in records)
     if not isinstance(decision, Open):

@@ -1,5 +1,5 @@
-"""Functions that the supervisor runs inside a member's actor. Ray sends them by name, and during a rolling
-upgrade the member is of the older version: so this module and these names must stay."""
+"""Reads and writes a whole spec inside a member's actor. Ray sends these functions by name, and during an
+upgrade or a rollback one side is of another release: so this module and these names must stay."""
 
 from __future__ import annotations
 

@@ -35,14 +35,7 @@ from etcray.supervisor.pacing import Pace
 from etcray.supervisor.placement.locating import SearchingError, locate
 from etcray.supervisor.placement.matching import pin_of
 from etcray.supervisor.polling import STATUS_INTERVAL_SECONDS, Polls
-from etcray.supervisor.records import (
-    ActorRecord,
-    GatewayRecord,
-    HistoryRecord,
-    MemberRecord,
-    member_id_of,
-    members_of,
-)
+from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
 from etcray.supervisor.runtime import Runtime
 from etcray.supervisor.supervision import REFUSED_PAUSE_SECONDS, Phase
 from etcray.support.event_log import Note, nothing
@@ -52,7 +45,6 @@ from etcray_storage.errors import (
     StorageBusyError,
     StorageCorruptError,
 )
-from etcray_storage.types import NOBODY
 
 LOOP_INTERVAL_SECONDS: Final = 0.25
 """The longest sleep of the control loop. In an idle cluster it is STATUS_INTERVAL_SECONDS."""
@@ -478,10 +470,10 @@ class Lifecycle:
 
     def _on_death(self, record: ActorRecord, problem: str) -> None:
         record.state.died(problem, self.clock())
-        if (member := member_id_of(record)) != NOBODY:
+        if isinstance(record, MemberRecord):
             # Sent first: if it was the leader, the election starts before any timeout.
             for other in self.serving():
-                self.call(other, calls.MEMBER_DIED, member)
+                self.call(other, calls.MEMBER_DIED, record.spec.id)
         output = self._runtime.output_of(record.process_id) if record.is_placed_on(self.node) else ""
         self._note("died", who=record.name, reason=problem, output=output, process=record.process_id)
         self._clean_up(record)

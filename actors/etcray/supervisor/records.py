@@ -40,7 +40,7 @@ from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
 from etcray_storage import urls
 from etcray_storage.progress import Progress
-from etcray_storage.types import NOBODY, MemberId, Term
+from etcray_storage.types import Term
 
 MEMBER_CONCURRENCY: Final = 16
 """Threads for the supervisor's calls, some of which wait, and for gateways that ask for the status."""
@@ -373,8 +373,3 @@ def records_of(cluster: ClusterSpec) -> list[ActorRecord]:
 
 def members_of(records: dict[str, ActorRecord]) -> list[MemberRecord]:
     return [one for one in records.values() if isinstance(one, MemberRecord)]
-
-
-def member_id_of(record: ActorRecord) -> MemberId:
-    """NOBODY unless the actor is a member."""
-    return record.spec.id if isinstance(record, MemberRecord) else NOBODY

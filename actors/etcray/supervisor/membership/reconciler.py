@@ -25,7 +25,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from etcray.protocol.goals import (
@@ -69,49 +69,32 @@ _INTENT_IN_URL: Final = re.compile(r"(ray://[^?]*)\?(?:voter|(replaces|moves|vac
 class Plan:
     """The actions to take now. The caller executes all of them, and plans again after the results."""
 
-    actors: tuple[StartActor | StopActor, ...] = ()
     change: Change | None = None
     """The next change. No second one is decided before the first is seen in the member list."""
     doing: str = ""
     """The current step, for `etcray status`; empty if there is nothing to do."""
+    actors: tuple[StartActor | StopActor, ...] = ()
     is_done: bool = False
     """The goal is reached."""
     refusal: str = ""
     """Why the goal cannot be reached. The goal is then dropped."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Step:
-    """One step towards a goal or a replacement: a change, a wait, or a refusal."""
-
-    change: Change | None = None
-    doing: str = ""
-    refusal: str = ""
-
-
 def plan(facts: Facts, goal: Goal | None) -> Plan:
     """The next steps. Call it whenever a fact may have changed."""
     actors = _actors_due(facts)
     if facts.leader == NOBODY:
-        return Plan(actors, doing="waiting for a leader" if goal else "")
+        return Plan(actors=actors, doing="waiting for a leader" if goal else "")
     urgent = _leave_drained_node(facts) or _publication(facts) or _intent_from_url(facts)
-    if urgent is not None:
-        return Plan(actors, urgent, urgent.reason)
-    step = _next(facts, goal)
+    step = _next(facts, goal) if urgent is None else Plan(urgent)
     if step is not None:
-        return Plan(
-            actors,
-            step.change,
-            step.doing or (step.change.reason if step.change else ""),
-            False,
-            step.refusal,
-        )
+        return replace(step, actors=actors, doing=step.change.reason if step.change else step.doing)
     waiting = _unsettled(facts)
     is_waited_for = bool(actors) or (bool(waiting) and isinstance(goal, Resize | Add | Replace))
-    return Plan(actors, doing=waiting, is_done=goal is not None and not is_waited_for)
+    return Plan(actors=actors, doing=waiting, is_done=goal is not None and not is_waited_for)
 
 
-def _next(facts: Facts, goal: Goal | None) -> _Step | None:
+def _next(facts: Facts, goal: Goal | None) -> Plan | None:
     """Return the next step, or None if the member list satisfies the goal and no member needs replacing."""
     match goal:
         case Remove() | Promote() | Update() | Lead():
@@ -206,11 +189,11 @@ def _leave_drained_node(facts: Facts) -> HandOver | None:
     )
 
 
-def _heal(facts: Facts) -> _Step | None:
+def _heal(facts: Facts) -> Plan | None:
     for new in facts.voters:
         if (old := facts.member(new.predecessor)) is not None:
             step = _remove(facts, new if old.serves and not new.serves else old)
-            return _Step(step.change, step.refusal)
+            return Plan(step.change, step.refusal)
     # Lost voters first: one on a draining node still counts towards a majority.
     going = sorted(filter(facts.has_to_go, facts.voters), key=lambda voter: not facts.is_lost(voter))
     lost = [voter for voter in going if spread.can_replace(facts, voter)]
@@ -219,8 +202,8 @@ def _heal(facts: Facts) -> _Step | None:
         if facts.is_lost(learner) and (learner.is_coming or lost or facts.vacancy):
             if learner.replaces in facts.removed and not facts.vacancy:
                 reason = f"recording that {learner.name} is lost and a voter is missing"
-                return _Step(_recording(facts, NOBODY, Intent(NOBODY, learner.replaces), reason))
-            return _Step(_removal(learner, f"removing {learner.name}, which was lost before it could vote"))
+                return Plan(_recording(facts, NOBODY, Intent(NOBODY, learner.replaces), reason))
+            return Plan(_removal(learner, f"removing {learner.name}, which was lost before it could vote"))
     if facts.vacancy:
         return _fill_vacancy(facts)
     for coming in facts.learners:
@@ -229,108 +212,104 @@ def _heal(facts: Facts) -> _Step | None:
     return _replace(facts, lost[0]) if lost else None
 
 
-def _fill_vacancy(facts: Facts) -> _Step:
+def _fill_vacancy(facts: Facts) -> Plan:
     if not facts.learners:
         name = next_name(facts)
         reason = f"adding {name} in place of the missing voter"
-        return _Step(_addition(facts, name, Intent(NOBODY, facts.vacancy), reason))
+        return Plan(_addition(facts, name, Intent(NOBODY, facts.vacancy), reason))
     learner = facts.learners[0]
     if learner.is_coming:
-        return _Step(_recording(facts, NOBODY, None, f"{learner.name} takes the place of the missing voter"))
-    return _Step(
-        doing=f"a voter is missing; promote or remove the learner {learner.name} to let one be added"
-    )
+        return Plan(_recording(facts, NOBODY, None, f"{learner.name} takes the place of the missing voter"))
+    return Plan(doing=f"a voter is missing; promote or remove the learner {learner.name} to let one be added")
 
 
-def _give_up(facts: Facts, coming: ObservedMember) -> _Step | None:
+def _give_up(facts: Facts, coming: ObservedMember) -> Plan | None:
     """Remove a learner that the supervisor added, if it is no longer of use where it is."""
     old = facts.member(coming.predecessor)
     if old is None:
         return None
     if coming.is_leaving or coming.gone_since is not None:
-        return _Step(_removal(coming, f"removing {coming.name}, whose node is drained or gone"))
+        return Plan(_removal(coming, f"removing {coming.name}, whose node is drained or gone"))
     if coming.moves and not spread.is_worth_moving(facts, old, coming):
-        return _Step(_removal(coming, f"removing {coming.name}: {old.name} is not moved after all"))
+        return Plan(_removal(coming, f"removing {coming.name}: {old.name} is not moved after all"))
     if coming.replaces and old.is_leaving and not spread.can_replace(facts, old, coming):
-        return _Step(_removal(coming, f"removing {coming.name}, which would not keep the spread"))
+        return Plan(_removal(coming, f"removing {coming.name}, which would not keep the spread"))
     return None
 
 
-def _respread(facts: Facts) -> _Step | None:
+def _respread(facts: Facts) -> Plan | None:
     crowded = spread.voter_to_move(facts)
     if crowded is not None:
         name = next_name(facts)
         reason = f"adding {name} to spread the members: it takes over from {crowded.name}"
-        return _Step(_addition(facts, name, Intent(NOBODY, moves=crowded.id), reason))
+        return Plan(_addition(facts, name, Intent(NOBODY, moves=crowded.id), reason))
     replica = spread.replica_to_move(facts)
     if replica is not None:
-        return _Step(
-            _removal(replica, f"removing the replica {replica.name}: another node has fewer members")
-        )
+        return Plan(_removal(replica, f"removing the replica {replica.name}: another node has fewer members"))
     return None
 
 
-def _await_drained(facts: Facts) -> _Step | None:
+def _await_drained(facts: Facts) -> Plan | None:
     names = ", ".join(voter.name for voter in facts.voters if voter.is_leaving and facts.replace_after > 0)
     if not names:
         return None
-    return _Step(
+    return Plan(
         doing=f"waiting for the drained node of {names} to return, or for a node that keeps the spread"
     )
 
 
-def _replace(facts: Facts, lost: ObservedMember) -> _Step:
+def _replace(facts: Facts, lost: ObservedMember) -> Plan:
     if lost.serves and len(facts.voters) % 2 == 0:
         # With an even number of voters, one fewer tolerates as many failures.
-        return _Step(_removal(lost, f"removing {lost.name}, whose node is being drained"))
+        return Plan(_removal(lost, f"removing {lost.name}, whose node is being drained"))
     if not facts.leaves_majority(lost) and not lost.serves:
-        return _Step(doing=f"{lost.name} is lost, but removing it would leave no quorum")
+        return Plan(doing=f"{lost.name} is lost, but removing it would leave no quorum")
     if facts.learners:
         in_the_way = facts.learners[0].name
-        return _Step(
+        return Plan(
             doing=f"{lost.name} is lost; promote or remove the learner {in_the_way} to let it be replaced"
         )
     name = next_name(facts)
-    return _Step(_addition(facts, name, Intent(NOBODY, lost.id), f"adding {name} to replace {lost.name}"))
+    return Plan(_addition(facts, name, Intent(NOBODY, lost.id), f"adding {name} to replace {lost.name}"))
 
 
-def _bring_in(facts: Facts, coming: ObservedMember) -> _Step:
+def _bring_in(facts: Facts, coming: ObservedMember) -> Plan:
     """Let a learner catch up, remove the voter that it replaces, and promote it."""
     name = coming.name or coming.actor or f"{coming.id:x}"
     old = facts.member(coming.replaces)
     if old is not None and not facts.has_to_go(old) and old.serves:
-        return _Step(_removal(coming, f"removing {name}: {old.name} is back"))
+        return Plan(_removal(coming, f"removing {name}: {old.name} is back"))
     if not facts.is_caught_up(coming):
-        return _Step(doing=f"{name} is catching up ({coming.applied} of {facts.commit} entries)")
+        return Plan(doing=f"{name} is catching up ({coming.applied} of {facts.commit} entries)")
     if old is None or (old.serves and len(facts.voters) == 1):
-        return _Step(Propose(CommandKind.MEMBER_PROMOTE, MemberPromote(coming.id), f"promoting {name}"))
+        return Plan(Propose(CommandKind.MEMBER_PROMOTE, MemberPromote(coming.id), f"promoting {name}"))
     if not facts.leaves_majority(old):
-        return _Step(doing=f"{old.name} is not removed: that would leave no quorum")
-    return _Step(_removal(old, f"removing {old.name}, which {name} replaces"))
+        return Plan(doing=f"{old.name} is not removed: that would leave no quorum")
+    return Plan(_removal(old, f"removing {old.name}, which {name} replaces"))
 
 
-def _drop_lost_replica(facts: Facts) -> _Step | None:
+def _drop_lost_replica(facts: Facts) -> Plan | None:
     gone = [replica for replica in facts.replicas if facts.is_lost(replica)]
     if gone:
-        return _Step(_removal(gone[0], f"removing {gone[0].name}, a replica whose disk or node is lost"))
+        return Plan(_removal(gone[0], f"removing {gone[0].name}, a replica whose disk or node is lost"))
     return None
 
 
-def _replicate(facts: Facts) -> _Step | None:
+def _replicate(facts: Facts) -> Plan | None:
     """Keep the requested number of read replicas, and remove lost ones."""
     surplus = len(facts.replicas) - facts.replicas_wanted
     if (step := _drop_lost_replica(facts)) is not None:
         return step
     if surplus > 0:
         spare = min(facts.replicas, key=lambda replica: (replica.serves, -facts.members.index(replica)))
-        return _Step(_removal(spare, f"removing {spare.name}, a surplus replica"))
+        return Plan(_removal(spare, f"removing {spare.name}, a surplus replica"))
     if surplus < 0:
         name = next_name(facts)
-        return _Step(_addition(facts, name, None, f"adding the replica {name}", is_replica=True))
+        return Plan(_addition(facts, name, None, f"adding the replica {name}", is_replica=True))
     return None
 
 
-def _place_leader(facts: Facts) -> _Step | None:
+def _place_leader(facts: Facts) -> Plan | None:
     """Transfer leadership to a voter that matches `--leader-on` and has caught up."""
     leader = facts.member(facts.leader)
     able = [
@@ -341,7 +320,7 @@ def _place_leader(facts: Facts) -> _Step | None:
     if leader is None or leader.may_lead or not able:
         return None
     successor = max(able, key=lambda voter: (voter.applied, voter.id))
-    return _Step(
+    return Plan(
         HandOver(successor.id, f"transferring leadership to {successor.name}, which matches --leader-on")
     )
 
@@ -373,33 +352,31 @@ def _removal(member: ObservedMember, reason: str) -> Propose:
 # --- the user's goals -------------------------------------------------------------------------
 
 
-def _toward(facts: Facts, goal: Remove | Promote | Update | Lead) -> _Step | None:
+def _toward(facts: Facts, goal: Remove | Promote | Update | Lead) -> Plan | None:
     member = facts.member(goal.member)
     if member is None:
         if isinstance(goal, Remove) and goal.member in facts.removed:
             return None
         absent = _absent(goal.member)
-        return _bad_transferee(absent) if isinstance(goal, Lead) else _Step(refusal=absent)
+        return _bad_transferee(absent) if isinstance(goal, Lead) else Plan(refusal=absent)
     match goal:
         case Remove():
             return _remove(facts, member)
         case Promote():
             if member.is_replica:
-                return _Step(
+                return Plan(
                     refusal=f"{member.name} is a read replica and cannot be promoted: `etcray resize` adds "
                     "voters"
                 )
             if not member.is_learner:
                 return None
             change = Propose(CommandKind.MEMBER_PROMOTE, MemberPromote(member.id), f"promoting {member.name}")
-            return (
-                _Step(change) if facts.is_caught_up(member) else _Step(doing=f"{member.name} is catching up")
-            )
+            return Plan(change) if facts.is_caught_up(member) else Plan(doing=f"{member.name} is catching up")
         case Update():
             if member.peer_urls == goal.peer_urls:
                 return None
             content = MemberUpdate(member.id, goal.peer_urls)
-            return _Step(Propose(CommandKind.MEMBER_UPDATE, content, f"updating {member.name}"))
+            return Plan(Propose(CommandKind.MEMBER_UPDATE, content, f"updating {member.name}"))
     if member.is_learner:
         return _bad_transferee(f"{member.name} is a learner and cannot lead")
     if member.is_leaving and facts.leader != member.id:
@@ -407,28 +384,28 @@ def _toward(facts: Facts, goal: Remove | Promote | Update | Lead) -> _Step | Non
     return (
         None
         if facts.leader == member.id
-        else _Step(HandOver(member.id, f"transferring leadership to {member.name}"))
+        else Plan(HandOver(member.id, f"transferring leadership to {member.name}"))
     )
 
 
-def _bad_transferee(why: str) -> _Step:
-    return _Step(refusal=f"{BAD_LEADER_TRANSFEREE.message}: {why}")
+def _bad_transferee(why: str) -> Plan:
+    return Plan(refusal=f"{BAD_LEADER_TRANSFEREE.message}: {why}")
 
 
-def _remove(facts: Facts, member: ObservedMember) -> _Step:
+def _remove(facts: Facts, member: ObservedMember) -> Plan:
     name = member.name or f"{member.id:x}"
     if member.is_learner:
-        return _Step(_removal(member, f"removing {name}"))
+        return Plan(_removal(member, f"removing {name}"))
     if len(facts.voters) == 1:
-        return _Step(refusal=f"{name} is the only voter")
+        return Plan(refusal=f"{name} is the only voter")
     if not facts.leaves_majority(member):
-        return _Step(refusal=f"removing {name} would leave no quorum")
+        return Plan(refusal=f"removing {name} would leave no quorum")
     if facts.leader == member.id:
         successor = _successor(facts, member)
-        return _Step(
+        return Plan(
             HandOver(successor.id, f"transferring leadership to {successor.name} before removing {name}")
         )
-    return _Step(_removal(member, f"removing {name}"))
+    return Plan(_removal(member, f"removing {name}"))
 
 
 def _successor(facts: Facts, leaving: ObservedMember) -> ObservedMember:
@@ -437,28 +414,28 @@ def _successor(facts: Facts, leaving: ObservedMember) -> ObservedMember:
     return max(others, key=lambda voter: (not voter.is_leaving, voter.applied, voter.id))
 
 
-def _add(facts: Facts, goal: Add) -> _Step | None:
+def _add(facts: Facts, goal: Add) -> Plan | None:
     if any(member.name == goal.name for member in facts.members):
         return None
     if _id_of(facts, goal.name) in facts.removed:
-        return _Step(refusal=f"the name {goal.name} belonged to a removed member: choose another name")
+        return Plan(refusal=f"the name {goal.name} belonged to a removed member: choose another name")
     if facts.learners:
-        return _Step(refusal=f"{facts.learners[0].name} is still a learner; promote or remove it first")
-    return _Step(
+        return Plan(refusal=f"{facts.learners[0].name} is still a learner; promote or remove it first")
+    return Plan(
         _addition(facts, goal.name, None if goal.is_learner else Intent(NOBODY), f"adding {goal.name}")
     )
 
 
-def _exchange(facts: Facts, goal: Replace) -> _Step | None:
+def _exchange(facts: Facts, goal: Replace) -> Plan | None:
     """Add the new voter before removing the old one, which may be healthy. If the old one is lost, healing
     replaces it instead."""
     old = facts.member(goal.member)
     if old is None:
         if goal.member not in facts.removed:
-            return _Step(refusal=_absent(goal.member))
+            return Plan(refusal=_absent(goal.member))
         return _heal(facts) or _drop_lost_replica(facts)
     if old.is_learner:
-        return _Step(refusal=f"{old.name} is a learner: remove it, and add another one")
+        return Plan(refusal=f"{old.name} is a learner: remove it, and add another one")
     if any(member.name == goal.name and not member.is_learner for member in facts.members):
         return _remove(facts, old)
     return _heal(facts) or _add(facts, Add(goal.name))
@@ -468,7 +445,7 @@ def _absent(member: MemberId) -> str:
     return f"there is no member {member:x}"
 
 
-def _resize(facts: Facts, wanted: int) -> _Step | None:
+def _resize(facts: Facts, wanted: int) -> Plan | None:
     voters = facts.voters
     if len(voters) < wanted:
         return _add(facts, Add(next_name(facts)))
