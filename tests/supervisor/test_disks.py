@@ -44,6 +44,8 @@ class Ray:
         members = tuple(msgspec.structs.replace(member, pin=OLD) for member in spec.members)
         self.spec = msgspec.structs.replace(spec, members=members, formed=True)
         self.members = [MemberRecord("test", member, place) for place, member in enumerate(members)]
+        for member in self.members:
+            member.has_opened = True  # so none waits for the others when it moves
         self.nodes: list[dict[str, Any]] = []
         self.volumes: dict[str, str] = {}
         self.silent: dict[str, Callable[[], None] | None] = {}
@@ -221,7 +223,7 @@ def test_a_machine_that_returns_before_its_volume_is_waited_for(ray, tmp_path):
 
 def test_the_volume_of_a_drained_machine_has_the_usual_time_from_its_return(ray):
     member = ray.members[0]
-    member.is_drained = True
+    member.is_drained, member.minimum = True, MinimumState(incarnation=1)
     with pytest.raises(LookupError):
         ray.locate(now=1)
     ray.join("a", hostname="old")
@@ -229,6 +231,38 @@ def test_the_volume_of_a_drained_machine_has_the_usual_time_from_its_return(ray)
         with pytest.raises(LookupError, match="Mount its volume"):
             ray.locate(now=now)
     assert (member.is_drained, member.gone_since) == (False, 1_000)
+
+
+def test_a_drained_member_that_never_opened_is_not_waited_for(ray):
+    member = ray.members[0]
+    member.is_drained, member.has_opened = True, False
+    with pytest.raises(LookupError):
+        ray.locate(now=1)
+    assert (member.is_drained, member.gone_since) == (False, 1)
+
+
+def test_a_moved_directory_is_confirmed_for_one_start(ray, tmp_path):
+    ray.members[0].has_opened = False
+    ray.join("a")
+    ray.write("a", starts=2)
+    (tmp_path / "a" / "m1" / "not-a-clone-1").touch()
+    with pytest.raises(SearchingError):
+        ray.locate()
+    with pytest.raises(LookupError, match=r"waits for m2, m3\. .*`touch /\S+/m1/not-a-clone-2`"):
+        ray.locate(now=600)
+    assert ray.members[0].gone_since is None, "it is not replaced while it waits"
+    (tmp_path / "a" / "m1" / "not-a-clone-2").touch()
+    assert ray.locate(now=600 + disks.REPEAT_SECONDS_MIN) == "a"
+
+
+def test_a_move_is_learned_from_the_cluster_file_of_another_member(ray, tmp_path):
+    replace, new = msgspec.structs.replace, NodePin(hostname="new", address="10.0.0.2")
+    moved = replace(ray.spec.members[2], pin=new, minimum=MinimumState(incarnation=2, term=3, index=9))
+    ray.join("a")
+    ray.write("a")
+    state_file.save(tmp_path / "a" / "m1", replace(ray.spec, members=(*ray.spec.members[:2], moved)))
+    ray.locate()
+    assert (ray.members[2].home, ray.members[2].minimum) == (new, moved.minimum)
 
 
 def test_what_never_had_a_directory_does_not_wait_for_one(ray, tmp_path):

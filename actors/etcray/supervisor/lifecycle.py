@@ -233,6 +233,7 @@ class Lifecycle:
         self._restart_sick(now, has_head=head_silent_seconds < SILENT_SECONDS)
         self._restart_outdated()
         self._create_due(now)
+        self._end_misplaced()
         for record in self.records.values():
             if record.locate_again_at <= now:
                 self._locate(record)
@@ -290,6 +291,11 @@ class Lifecycle:
             self._runtime.forget_process(record.name)
             record.state.died("", self.clock())
             record.forget_process()
+
+    def _end_misplaced(self) -> None:
+        for member in members_of(self.records):
+            if member.is_misplaced:
+                self._on_death(member, "it was stopped because it has since run on another machine")
 
     def _create_due(self, now: float) -> None:
         due = [one for one in self.records.values() if not one.state.is_alive and one.state.due <= now]

@@ -13,12 +13,12 @@ taken. Four rules keep it from giving one member two votes:
 
 The minimum state follows the members' status, twice a second. It is stored in the spec when a member opens or
 goes missing, and every `STORE_SECONDS`: so after the loss of the supervisor it may be that much too low.
-`implied_index` then recovers what it can from the other members.
+`placement.moved` keeps a clone from that time out of elections.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 from etcray.protocol.member import MemberStatus
@@ -44,20 +44,6 @@ def raised(known: MinimumState, member: MemberId, status: MemberStatus, *, is_sy
     return MinimumState(
         incarnation=incarnation, term=max(known.term, status.term), index=index if is_synced else known.index
     )
-
-
-def implied_index(
-    member: MemberId, statuses: Collection[MemberStatus], starting: Iterable[MemberId] = ()
-) -> int:
-    """A committed index that the member must have had, because otherwise a majority of the voters would lack
-    it. That majority could elect a leader without it. 0 while there is a leader, whose followers catch up.
-    Members that are `starting` may lack it too."""
-    if not statuses or any(status.role == "leader" for status in statuses):
-        return 0
-    newest = max(statuses, key=lambda status: status.commit_index)
-    voters = set(newest.membership.voters)
-    lacking = {member, *starting, *(one.member for one in statuses if one.last_index < newest.commit_index)}
-    return newest.commit_index if member in voters and 2 * len(lacking & voters) > len(voters) else 0
 
 
 def is_heard(member: MemberId, statuses: Iterable[MemberStatus], election_seconds: float) -> bool:

@@ -188,8 +188,10 @@ class MemberRecord(ActorRecord):
         """The last term in which the member reported that it leads, and when it first did."""
         self.may_have_voted = False
         """The spec lets the member start empty, but it may have opened; see `SpecStore.possible_voters`."""
-        self.index_for_copy = 0
-        """Raises `minimum` for a start on another machine. Not stored: its statuses may be outdated."""
+        self.moved_copy: Copy | None = None
+        """The directory on another machine from which the member waits to start; see `placement.moved`."""
+        self.is_misplaced = False
+        """The actor runs on a machine that the member has left, according to another member's disk."""
 
     def accepts(self, copy: Copy, cluster: ClusterSpec) -> bool:
         is_own = copy.owner == (f"{cluster.cluster_id:x}", f"{self.spec.id:x}")
@@ -198,7 +200,7 @@ class MemberRecord(ActorRecord):
     def forget_process(self) -> None:
         super().forget_process()
         self.status = self.opening = None
-        self.has_progressed = False
+        self.has_progressed = self.is_misplaced = False
 
     @property
     def has_had_directory(self) -> bool:
@@ -222,9 +224,8 @@ class MemberRecord(ActorRecord):
 
     def arguments(self, cluster: ClusterSpec) -> tuple[Any, ...]:
         joining = not self.has_had_directory
-        minimum = msgspec.structs.replace(self.minimum, index=max(self.minimum.index, self.index_for_copy))
         members = tuple(
-            msgspec.structs.replace(one, pin=self.pin, minimum=minimum, joining=joining)
+            msgspec.structs.replace(one, pin=self.pin, minimum=self.minimum, joining=joining)
             if one.id == self.spec.id
             else one
             for one in cluster.members

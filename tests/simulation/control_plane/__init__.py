@@ -19,6 +19,7 @@ What is simulated
     starts again before its disks are back. An operator resizes the cluster, changes its settings and
     redactions, also by a start's options, and erases keys. Some clusters begin at an earlier cluster version.
     A start changes any of the `stored_options` while a host is away, and the next start finds only that host.
+    If a moved member waits for a disk that is lost, the operator confirms its directory, but never a clone.
 
 What is checked
     One cluster for each name: no launch opens one cluster while another's writes are visible, unless the

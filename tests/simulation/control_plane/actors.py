@@ -82,6 +82,8 @@ class Directory:
     spec: ClusterSpec | None = None
     is_damaged: bool = False
     erasures: tuple[Erasure, ...] = ()
+    confirmed: int | None = None
+    """The incarnation for which the operator has confirmed that this is not a clone."""
 
 
 @dataclass
@@ -332,7 +334,7 @@ class Member(Actor):
         if not self.is_open:
             found, minimum = self.host.disk.directories.get(self.name), self.spec.minimum
             if found is None and self.cluster.formed and not self.spec.joining:
-                raise QuarantinedError("the data is lost")
+                raise self.world.data_lost(self.host, self.name)
             if found is not None and found.member == self.id and found.incarnation < minimum.incarnation:
                 raise QuarantinedError("an outdated copy")
             self._open_directory(self.id)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import re
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -44,6 +45,8 @@ from tests.simulation.control_plane.world import REPLACE_AFTER, Host, Supervisor
 NAME, DATA, DIRECTORY = "c", Path("/data"), "/data/c"
 HEALING_SECONDS = UNFIT_SECONDS + 300
 """After the last fault."""
+PATIENCE_SECONDS = 60
+"""How long the operator lets a moved member wait for a disk that is lost."""
 
 
 class Scenario:
@@ -63,6 +66,7 @@ class Scenario:
         self.cluster_id = 0
         """Of the cluster that the operator wants."""
         self._was_resized = False
+        self._has_lost_disk = False
         self._is_restarted = False
         self.founding_version = 0
         self.upkeep = DEFAULT_UPKEEP
@@ -280,7 +284,18 @@ class Scenario:
                 self._restart()
             if self._was_resized and self.loop is not None and self.world.is_quiet:
                 self.pursue(Resize(self.voters), 10.0)  # the operator repeats an interrupted command
+            if self.world.time > deadline - HEALING_SECONDS + PATIENCE_SECONDS and self._has_lost_disk:
+                self.confirm_moved_disks()
             self.run(2)
+
+    def confirm_moved_disks(self) -> None:
+        """The operator follows the advice in the status, but only for the disk that a member last used."""
+        for member in self.loop.status().members if self.loop else ():
+            if advice := re.search(r"now on (\w+) .*`touch \S+-(\d+)`", member.problem):
+                host = next(one for one in self.world.hosts if one.name == advice[1])
+                if (directory := host.disk.directories[member.name]) is self.world.last_used[member.id]:
+                    self.counts["confirmed disks"] += directory.confirmed != int(advice[2])
+                    directory.confirmed = int(advice[2])
 
     # --- faults -------------------------------------------------------------------------------
 
@@ -306,8 +321,6 @@ class Scenario:
     def drain(self, host: Host) -> None:
         node = host.node
         self.world.draining.add(node)
-        if host.volume.is_read_only:  # a drained member waits for a usable node that keeps the spread
-            self.world.after(60, lambda: host.volume.is_read_only and self.add_host(host))
         self.world.after(self.random.randint(3, 20), lambda: host.node == node and self.reboot(host))
 
     def mount_late(self, host: Host) -> None:
@@ -342,10 +355,11 @@ class Scenario:
     def lose_host(self, host: Host) -> None:
         self.world.halt(host, self.random.randint(0, 4))
         self.world.hosts.remove(host)
+        self._has_lost_disk = True
         self.world.after(self.random.choice((3, 40)), lambda: self.add_host(host))
 
     def wipe_disk(self, host: Host) -> None:
-        host.volume = Disk()
+        host.volume, self._has_lost_disk = Disk(), True
         self._crash_actors(host)
 
     def damage_log(self, host: Host) -> None:
@@ -445,8 +459,6 @@ class Scenario:
 
     def return_stale_disk(self, host: Host) -> None:
         """A start changes options while the host is away. After a power failure, that host is up first."""
-        if any(one.inode < 0 for one in self.world.directories()):
-            return  # a recent clone may be missed if its original and the supervisor are both away
         self._wait_for_quiet()
         names = [one for one in STARTS if not one.startswith("auto-compaction") and one != "history-redact"]
         first, second = (STARTS[self.random.choice(names)] for _ in range(2))  # `_change` has the others

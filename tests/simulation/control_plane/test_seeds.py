@@ -35,14 +35,5 @@ def test_a_seed_repeats_its_run() -> None:
 @pytest.mark.parametrize("fault", PLANTED)
 def test_a_fault_that_is_put_back_is_found(fault: str) -> None:
     patch, symptom = PLANTED[fault]
-    with patch:
-        assert any(symptom in violation_in(seed) for seed in range(200))
-
-
-def violation_in(seed: int) -> str:
-    """A fault may break other invariants in earlier seeds."""
-    try:
-        run_seed(seed)
-    except ViolationError as error:
-        return str(error)
-    return ""
+    with patch, pytest.raises(ViolationError, match=symptom):
+        run_seeds(range(200))

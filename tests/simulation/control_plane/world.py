@@ -10,6 +10,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any
 
+import msgspec
 from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 from etcray.history.links import NoAnswerError
@@ -85,6 +86,8 @@ class World:
         """By cluster ID."""
         self.intents: Callable[[], Sequence[Intent]] = tuple
         """Those that the supervisor has now."""
+        self.last_used: dict[int, Directory] = {}
+        """By member ID."""
         self._booted: dict[str, Host] = {}
         self._calls: list[_Call] = []
         self._timers: list[tuple[float, Callable[[], object]]] = []
@@ -166,7 +169,7 @@ class World:
     def _run_consensus(self) -> None:
         members: list[Member] = self.running(Member)
         for member in members:
-            self._ran_at[member.id] = self.time
+            self._ran_at[member.id], self.last_used[member.id] = self.time, member.directory
             member.peers = [
                 one
                 for one in members
@@ -252,6 +255,12 @@ class World:
             for directory in self.directories():
                 if f"{directory.member:x}" == old and self._is_awaited(directory) and not is_back:
                     raise ViolationError(f"{command.name} replaces an intact member before --replace-after")
+
+    def data_lost(self, host: Host, member: str) -> QuarantinedError:
+        """The error for a missing directory, which makes the supervisor replace the member at once."""
+        if (hidden := host.volume.directories.get(member)) and self._is_awaited(hidden):
+            raise ViolationError(f"{member}, whose volume is late, is given up before --replace-after")
+        return QuarantinedError("the data is lost")
 
     def check_creation(self, actor: Actor) -> None:
         hidden = actor.host.volume.directories.values() if actor.host.bare else ()
@@ -347,7 +356,9 @@ class World:
             if (found := disk.directories.get(directory.rpartition("/")[2])) is None:
                 return None
             owner = (f"{found.cluster:x}", f"{found.member:x}") if found.member else ("", "")
-            return found.inode, int(found.written_at), owner, found.incarnation
+            members = msgspec.json.encode(found.spec.members if found.spec else ()).decode()
+            is_confirmed = found.confirmed == found.incarnation
+            return found.inode, int(found.written_at), owner, found.incarnation, is_confirmed, members
 
         return self._task(node, inspect)
 
@@ -376,7 +387,7 @@ class World:
 
     def check_directory(self, member: MemberSpec) -> None:
         if member.name not in self.host_of(self.own_node).disk.directories:
-            raise QuarantinedError("the data is gone")
+            raise self.data_lost(self.host_of(self.own_node), member.name)
 
     def load_spec(self, directory: str, name: str) -> ClusterSpec | None:
         specs = self.host_of(self.own_node).disk.specs()

@@ -2,7 +2,7 @@
 
 A search runs one small task on each live node, and only while a directory is missing: a task keeps its node
 from being idle. Which of several copies is used is decided by `choose_copy`; whether a member may vote from
-it, by `minimum_state`.
+it, by `minimum_state` and `moved`.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ directory is always asked at the shortest interval."""
 TASKS_MAX: Final = 64
 """The most tasks of one search that are awaited at once."""
 
+CONFIRMATION: Final = "not-a-clone-{incarnation}"
+"""The operator creates this file in a moved directory to let its member start. It holds for one start."""
 
 Inspect = Callable[[str, str], Future[Any]]
 """Runs `inspector` for a node and a directory."""
@@ -39,6 +41,9 @@ class Copy(NamedTuple):
     owner: tuple[str, str] = ("", "")
     """A member's cluster ID and member ID in hexadecimal; empty without a readable `identity.json`."""
     incarnation: int = 0
+    is_confirmed: bool = False
+    members: str = "[]"
+    """The members in its copy of the spec, as JSON."""
 
 
 class Search(NamedTuple):
@@ -52,6 +57,7 @@ class Search(NamedTuple):
 def inspector() -> Callable[[str], tuple[Any, ...] | None]:
     """A function that gives the fields of a `Copy`, or None for a missing or empty directory. Ray sends it by
     value, so a node needs to import nothing for it."""
+    confirmation = CONFIRMATION
 
     def inspect(directory: str) -> tuple[Any, ...] | None:
         import contextlib
@@ -70,11 +76,16 @@ def inspector() -> Callable[[str], tuple[Any, ...] | None]:
             with contextlib.suppress(OSError):
                 times.append(file.stat().st_mtime_ns)
         found = own.st_ino, max(times, default=own.st_mtime_ns)
+        unreadable = OSError, ValueError, KeyError, TypeError
         try:
             identity = json.loads((path / "identity.json").read_bytes())
-            return *found, (identity["cluster_id"], identity["member_id"]), int(identity["incarnation"])
-        except (OSError, ValueError, KeyError, TypeError):
+            owner, incarnation = (identity["cluster_id"], identity["member_id"]), int(identity["incarnation"])
+        except unreadable:
             return found
+        is_confirmed, members = (path / confirmation.format(incarnation=incarnation)).exists(), []
+        with contextlib.suppress(*unreadable):
+            members = json.loads((path / "cluster.json").read_bytes())["cluster"]["members"]
+        return *found, owner, incarnation, is_confirmed, json.dumps(members)
 
     return inspect
 
@@ -115,6 +126,8 @@ class DiskSearch:
         self.since: Final = now
         self.repeats = True
         """Whether nodes are asked again after their first answer."""
+        self.chosen: str | None = None
+        """The node whose copy is to be used. It is asked at the shortest interval, for a confirmation."""
         self._directory = directory
         self._inspect = inspect
         self._probes: dict[str, _Probe] = {}
@@ -127,7 +140,7 @@ class DiskSearch:
         probes = self._probes = {node: probe for node, probe in self._probes.items() if node in nodes}
         awaited = sum(self._is_awaited(probe, now) for probe in probes.values())
         for node in nodes:
-            if awaited < TASKS_MAX and self._is_due(probes.get(node), now, node in home):
+            if awaited < TASKS_MAX and self._is_due(probes.get(node), now, node in (*home, self.chosen)):
                 self._ask(node, probes.setdefault(node, _Probe(now)), now)
                 awaited += 1
         for probe in probes.values():
@@ -136,6 +149,9 @@ class DiskSearch:
                 probe.task, probe.has_answered, probe.copy = None, True, Copy(*found) if found else None
         copies = {node: probe.copy for node, probe in probes.items() if probe.copy is not None}
         return Search(copies, all(self.has_covered(node, now) for node in nodes))
+
+    def copy_on(self, node: str) -> Copy | None:
+        return self._probes[node].copy
 
     def has_covered(self, node: str, now: float) -> bool:
         """Whether that node has answered, or is no longer waited for."""

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import Any
+from typing import Any, Final
 
-from etcray.protocol.spec import ClusterSpec
-from etcray.protocol.tuning import Durability
-from etcray.supervisor.minimum_state import implied_index, is_heard
-from etcray.supervisor.placement.disks import DiskSearch, Inspect, choose_copy
+import msgspec
+
+from etcray.protocol.spec import ClusterSpec, MemberSpec, MinimumState, NodePin
+from etcray.supervisor.links import SILENT_SECONDS
+from etcray.supervisor.minimum_state import is_heard
+from etcray.supervisor.placement import moved
+from etcray.supervisor.placement.disks import CONFIRMATION, Copy, DiskSearch, Inspect, choose_copy
 from etcray.supervisor.placement.matching import choose_node, nodes_at, pin_of, suited
 from etcray.supervisor.records import ActorRecord, MemberRecord
 
+QUIET_SECONDS: Final = 10.0
+"""A moved member's wait is reported once its search has lasted this long. An ordinary start is shorter."""
+
 
 class SearchingError(LookupError):
-    """Not all nodes have answered yet."""
+    """The actor has to wait briefly, as for the nodes' answers. That is not reported as a problem."""
 
 
 def locate(
@@ -40,25 +47,22 @@ def locate(
         if is_new and not record.has_opened and nodes_at(record.home, nodes):
             found = choose_node(record.home, nodes, record.place)
         else:
-            if isinstance(record, MemberRecord) and record.is_drained and nodes_at(record.home, nodes):
-                # Its machine is back, which ends the drain. The disk gets the usual timeout to reappear.
-                record.is_drained, record.search = False, None
+            if isinstance(record, MemberRecord):
+                record.moved_copy = None
+                # A drain ends when the machine is back, and the disk then gets the usual timeout to reappear.
+                # A member that has never opened has no disk to wait for.
+                if record.is_drained and (nodes_at(record.home, nodes) or not record.minimum.incarnation):
+                    record.is_drained, record.search = False, None
             record.search = record.search or DiskSearch(record.directory, inspect, now)
             try:
                 found = _find(record, record.search, others, cluster, nodes, now)
             except LookupError:
                 record.gone_since = record.search.since
                 raise
+            if isinstance(record, MemberRecord):
+                _admit(record, record.search, pin_of(living[found]), others, now)
         record.move_to(found, pin_of(living[found]), living)
         record.is_at_home = found in nodes_at(record.home, nodes)
-    if isinstance(record, MemberRecord):
-        members = [one for one in others if isinstance(one, MemberRecord)]
-        statuses = [one.status for one in members if one.status is not None]
-        unopened = [one for one in members if one.status is None]
-        # A member whose directory is still being searched for may start a moment after this one.
-        starting = [one.spec.id for one in unopened if one.state.is_alive or not one.state.problem]
-        is_checked = not record.is_at_home and cluster.tuning.durability is Durability.SYNCED
-        record.index_for_copy = implied_index(record.spec.id, statuses, starting) if is_checked else 0
     record.pin = pin_of(living[record.placed_on])  # an actor that was taken over may have an older pin
     return record.placed_on
 
@@ -78,7 +82,7 @@ def _find(
     refused = search.refusals(now)
     members = [one for one in others if isinstance(one, MemberRecord) and one is not record]
     preferred = _by_preference(nodes, members, cluster)
-    chosen = choose_copy(
+    chosen = search.chosen = choose_copy(
         copies, home=home, neighbours=record.neighbours, refused=refused, preferred=preferred
     )
     # The copy at home needs no comparison if the spec says which incarnation was the last.
@@ -120,6 +124,78 @@ def _find(
     ):
         raise LookupError("Ray has lost its node, but the leader still hears from it: its copy is not used")
     return chosen
+
+
+def _admit(
+    record: MemberRecord, search: DiskSearch, pin: NodePin, others: Collection[ActorRecord], now: float
+) -> None:
+    """Raises LookupError if the member may not start yet from the copy that was chosen, on `pin`."""
+    if search.chosen is None or (copy := search.copy_on(search.chosen)) is None:
+        return
+    members = [one for one in others if isinstance(one, MemberRecord)]
+    record.gone_since, record.is_drained = None, False
+    _learn_homes(record, copy, members)
+    if any(one.is_misplaced for one in members):
+        raise SearchingError
+    if pin == record.home or copy.is_confirmed or record.spec.is_replica:
+        return
+    record.moved_copy = copy
+    if not (awaited := _awaited_by_moved(record, members, now)):
+        record.moved_copy = None
+        return
+    if now < search.since + QUIET_SECONDS:
+        raise SearchingError
+    file = f"{record.directory}/{CONFIRMATION.format(incarnation=copy.incarnation)}"
+    raise LookupError(
+        f"its data is now on {pin.hostname} ({pin.name}), and could be an outdated clone, so it waits for "
+        f"{awaited}. If this is the disk that it last used, run `touch {shlex.quote(file)}` there"
+    )
+
+
+def _learn_homes(record: MemberRecord, copy: Copy, members: Collection[MemberRecord]) -> None:
+    """Adopt the moves that are recorded in the directory of `record`. A start from an outdated spec would
+    otherwise trust a disk that a clone has taken over from."""
+    try:
+        recorded = {one.id: one for one in msgspec.json.decode(copy.members, type=list[MemberSpec])}
+    except msgspec.DecodeError:  # a damaged copy is replaced once the member has opened
+        return
+    for member in members:
+        theirs, known = recorded.get(member.spec.id), member.minimum
+        if theirs is None or theirs.pin in (None, member.home) or (member.status and member.status.leader):
+            continue
+        if moved.is_later_home(theirs.minimum, known, is_own_record=member is record):
+            member.home = theirs.pin
+            member.minimum = MinimumState(
+                incarnation=max(known.incarnation, theirs.minimum.incarnation),
+                term=theirs.minimum.term,
+                index=max(known.index, theirs.minimum.index),
+            )
+            if member.pin != member.home:
+                member.placed_on, member.has_opened, member.is_misplaced = "", False, member.state.is_alive
+
+
+def _awaited_by_moved(record: MemberRecord, members: Collection[MemberRecord], now: float) -> str:
+    """What a moved member waits for, by the rules of `moved`; empty if it may start."""
+    running = {one.spec.id: one.status for one in members if _is_running(one, now)}
+    statuses = [status for status in running.values() if status is not None]
+    if any(moved.has_quorum_without(record.spec.id, status) for status in statuses):
+        return ""
+    newest = max(statuses, key=lambda status: status.commit_index, default=None)
+    voters = newest.membership.voters if newest else [m.spec.id for m in members if not m.spec.is_replica]
+    waiting = {one.spec.id: one.moved_copy.changed_ns for one in members if one.moved_copy is not None}
+    # A member without usable data cannot have a write that the others lack.
+    empty = {one.spec.id for one in members if one.is_quarantined or not one.has_had_directory}
+    names = {one.spec.id: one.name for one in members}
+    absent = [names.get(one, f"{one:x}") for one in voters if one not in {*running, *waiting, *empty}]
+    if absent and not record.has_opened:
+        return ", ".join(sorted(absent))
+    is_needed = record.spec.id in moved.completing_quorum(voters, running, waiting)
+    return "" if is_needed else "the other members to elect a leader"
+
+
+def _is_running(member: MemberRecord, now: float) -> bool:
+    is_sick = member.is_quarantined or bool(member.status and member.status.stall)
+    return member.state.is_alive and not is_sick and member.silent_seconds(now) < SILENT_SECONDS
 
 
 def _awaits_volume(record: ActorRecord, members: Collection[MemberRecord], home: Collection[str]) -> bool:
