@@ -66,7 +66,6 @@ class Scenario:
         self.cluster_id = 0
         """Of the cluster that the operator wants."""
         self._was_resized = False
-        self._has_lost_disk = False
         self._is_restarted = False
         self.founding_version = 0
         self.upkeep = DEFAULT_UPKEEP
@@ -284,9 +283,14 @@ class Scenario:
                 self._restart()
             if self._was_resized and self.loop is not None and self.world.is_quiet:
                 self.pursue(Resize(self.voters), 10.0)  # the operator repeats an interrupted command
-            if self.world.time > deadline - HEALING_SECONDS + PATIENCE_SECONDS and self._has_lost_disk:
+            if self.world.time > deadline - HEALING_SECONDS + PATIENCE_SECONDS and self._lacks_a_disk():
                 self.confirm_moved_disks()
             self.run(2)
+
+    def _lacks_a_disk(self) -> bool:
+        """Whether some member's directory cannot come back, because it is lost or was never created."""
+        members, left = self.loop.spec_store.spec.members if self.loop else (), self.world.directories()
+        return any(self.world.last_used.get(one.id) not in left for one in members)
 
     def confirm_moved_disks(self) -> None:
         """The operator follows the advice in the status, but only for the disk that a member last used."""
@@ -355,11 +359,10 @@ class Scenario:
     def lose_host(self, host: Host) -> None:
         self.world.halt(host, self.random.randint(0, 4))
         self.world.hosts.remove(host)
-        self._has_lost_disk = True
         self.world.after(self.random.choice((3, 40)), lambda: self.add_host(host))
 
     def wipe_disk(self, host: Host) -> None:
-        host.volume, self._has_lost_disk = Disk(), True
+        host.volume = Disk()
         self._crash_actors(host)
 
     def damage_log(self, host: Host) -> None:
