@@ -25,8 +25,11 @@ from tests.etcd_tools import etcd_program
 if TYPE_CHECKING:
     from etcray import Cluster
 
-SHARED_WITH_REAL_HOME = (".cache", ".config", ".gitconfig", ".m2", ".npmrc", ".pip", "go")
+SHARED_WITH_REAL_HOME = (".cache", ".config", ".gitconfig", ".m2", ".npmrc", ".pip")
 """The settings and caches of the tools that tests run."""
+
+STARTED_FIRST = ("test_project.py", "test_rolling_upgrade.py")
+"""Long files at the end of the alphabet. Under xdist, the other workers would have to wait for them."""
 
 # A shell that starts something in the background has it ignore Ctrl-C, and what it starts inherits that: the
 # programs whose end by Ctrl-C is tested would not end.
@@ -76,6 +79,8 @@ def offline_home(tmp_path_factory: pytest.TempPathFactory) -> None:
     for name in SHARED_WITH_REAL_HOME:
         if (real := Path.home() / name).exists():
             (home / name).symlink_to(real.resolve())
+    # Go's build cache depends on the path of the modules, so a link would make it compile them all again.
+    os.environ.setdefault("GOPATH", str(Path.home() / "go"))
     os.environ.update(prepare_offline_home(home), AWS_EC2_METADATA_DISABLED="true")
 
 
@@ -166,7 +171,8 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, A
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if hasattr(config, "workerinput"):
-        items.sort(key=lambda item: item.path)  # xdist needs the same order from all workers
+        # xdist needs the same order from all workers.
+        items.sort(key=lambda item: (item.path.name not in STARTED_FIRST, item.path))
 
 
 def pytest_collection_finish() -> None:

@@ -12,7 +12,7 @@ from unittest import mock
 from ray._private.node import Node
 from ray.scripts.scripts import main
 
-from etcray.runtime.ray_settings import without_helpers
+from tests.cluster.ray_nodes import lean_ray
 
 LEAN = {
     # Actors on a joined Ray have a runtime environment, so they cannot use a prestarted worker.
@@ -27,5 +27,5 @@ if __name__ == "__main__":
     if "--include-dashboard=true" in sys.argv:
         sys.exit(main())
     os.environ.update(LEAN)
-    with without_helpers(), mock.patch.object(Node, "start_ray_client_server"):
+    with lean_ray(), mock.patch.object(Node, "start_ray_client_server"):
         sys.exit(main())
