@@ -16,12 +16,12 @@ from etcray import Cluster
 from etcray.cli.main import app
 from etcray.cli.options import Running
 from etcray.config.option_table import LaunchOptions
-from etcray.config.options import in_force
+from etcray.config.options import applied, in_force
 from etcray.errors import ClusterRunningError, NodeError, OptionsError
 from etcray.launching import deciding, environments, gathering, probing, survivors
 from etcray.launching.facts import Running as StillRunning
 from etcray.launching.launch import accepted, checked
-from etcray.protocol.spec import NodePin, Placement
+from etcray.protocol.spec import NodePin, Settings
 from etcray.runtime import ray_connection, ray_runtime, run_file
 from etcray.support import release
 from etcray.support.job_paths import persistent_path, to_read
@@ -121,7 +121,8 @@ class Nodes:
         monkeypatch.setattr(ray_runtime, "outcomes", lambda tasks, seconds: dict(tasks))
 
     def prepare(self, **chosen):
-        return environments.prepare(LaunchOptions(**chosen), Placement(), self.told.append)
+        options = LaunchOptions(**chosen)
+        return environments.prepare(options, applied(Settings(), options).placement, self.told.append)
 
 
 def test_nothing_is_shipped_to_nodes_that_have_etcray(monkeypatch):

@@ -15,10 +15,10 @@ import pytest
 from etcray import Cluster
 from etcray.config.client_auth import ClientAuthOptions
 from etcray.config.gateways import check_ports, compose_gateways
-from etcray.config.options import LaunchOptions, check_against_stored, check_options, placement_of
+from etcray.config.options import LaunchOptions, applied, check_against_stored, check_options
 from etcray.errors import ClusterRunningError, OptionsError, PortInUseError, RayError, naming_parameters
 from etcray.launching.launch import checked, launch
-from etcray.protocol.spec import ClusterSpec, NodePin, Placement, compose_members, derive_cluster_id
+from etcray.protocol.spec import ClusterSpec, NodePin, Placement, Settings, compose_members, derive_cluster_id
 from etcray.runtime import run_file, state_file
 from etcray.runtime.run_file import RunRecord
 from etcray.supervisor.placement.matching import (
@@ -430,9 +430,10 @@ def test_members_are_spread_over_zones_first_so_that_a_lost_zone_leaves_a_majori
 )
 def test_members_live_where_a_person_says(words: str, hosts: list[int]) -> None:
     nodes = [described(1, etcd=0.0), described(2, "a"), described(3, etcd=1.0)]
-    placement = placement_of(Placement(members_on=("before",)), LaunchOptions(members_on=words))
+    stored = Settings(placement=Placement(members_on=("before",)))
+    placement = applied(stored, LaunchOptions(members_on=words)).placement
     assert [each["NodeID"] for each in suited(nodes, placement.members_on)] == [str(host) for host in hosts]
-    assert placement_of(placement, LaunchOptions()) == placement
+    assert applied(Settings(placement=placement), LaunchOptions()).placement == placement
     if not hosts:
         with pytest.raises(LookupError, match="disk=hdd"):
             choose_homes(nodes, [], 1, placement)

@@ -9,17 +9,16 @@ import pytest
 
 from etcray.cli.cluster.up_options import launch_options
 from etcray.config.client_auth import ClientAuthOptions, check, notes
-from etcray.config.option_table import BLANK_SPEC, LaunchOptions
-from etcray.config.options import with_settings
+from etcray.config.option_table import LaunchOptions
+from etcray.config.options import applied
 from etcray.errors import OptionsError
-from etcray.protocol.spec import DEFAULT_AUTH, ClientAuth, ClusterSpec
-from etcray.support.quantities import with_fields
+from etcray.protocol.spec import DEFAULT_AUTH, ClientAuth, ClusterSpec, Settings
 from etcray_storage.types import ClusterId
 from tests.cli import parsing
 
 
 def chosen(stored: ClientAuth, options: ClientAuthOptions) -> ClientAuth:
-    spec = with_settings(with_fields(BLANK_SPEC, client_auth=stored), LaunchOptions(client_auth=options))
+    spec = applied(Settings(client_auth=stored), LaunchOptions(client_auth=options))
     check(spec.client_auth)
     return spec.client_auth
 

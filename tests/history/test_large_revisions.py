@@ -9,8 +9,9 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
+from etcray.config.option_table import LaunchOptions
 from etcray.history import fetcher
-from etcray.launching.restoring import BackupMoment, RestoreOptions
+from etcray.launching.restoring import BackupMoment
 from etcray.member.feeds import row_feed
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.history import merge, parts
@@ -78,7 +79,7 @@ def test_one_revision_deletes_all_keys(tmp_path, monkeypatch, count, key_bytes):
         pass
     assert rows_of(ask(store, "SELECT key FROM history")) == [(b"a",)]
     store.close()
-    _, told = restore(BackupMoment(str(tmp_path / "backups")), tmp_path / "restored", RestoreOptions())
+    _, told = restore(BackupMoment(str(tmp_path / "backups")), tmp_path / "restored", LaunchOptions())
     assert f"restored revision {last:,}" in told
 
 

@@ -15,8 +15,9 @@ import duckdb
 import pytest
 
 from etcray.client import AccessDeniedError, Client, HistoryChangedError, HistoryGapError, SqlError
+from etcray.config.option_table import LaunchOptions
 from etcray.errors import CommandFailedError
-from etcray.launching.restoring import BackupMoment, RestoreOptions
+from etcray.launching.restoring import BackupMoment
 from etcray.operations.migration.migrator import Migration
 from etcray.protocol.erasing import EraseRequest
 from tests.gateway.serving import ServingGateway
@@ -121,7 +122,7 @@ class World:
         self.stack.close()
         self.restores += 1
         target = self.directory / f"restored{self.restores}"
-        spec, _ = restore(BackupMoment(str(self.backups)), target, RestoreOptions(), cluster_id=self.restores)
+        spec, _ = restore(BackupMoment(str(self.backups)), target, LaunchOptions(), cluster_id=self.restores)
         self.served = self.stack.enter_context(serving(target, spec=spec))
         self.changes = [change for change in self.changes if change[0] <= self.backed_up]
         self.complete_after, self.known_from = self.complete_in_backup, len(self.moments)

@@ -18,7 +18,7 @@ from etcray.history import cluster_reads, fetcher, service
 from etcray.history.maintenance import control, current_values
 from etcray.history.maintenance.erasing import erase_directory
 from etcray.history.service import HistoryService
-from etcray.launching.restoring import BackupMoment, RestoreOptions
+from etcray.launching.restoring import BackupMoment
 from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.spec import NO_UPKEEP, HistorySpec, Upkeep
 from etcray_storage.backup.manifests import read_backups
@@ -58,7 +58,7 @@ def back_up(served, directory, keep=None):
 @contextmanager
 def restored(backups, directory, revision=None, **options):
     """Yields the keys of the restored member, its history, and what the user was told."""
-    spec, told = restore(BackupMoment(str(backups), revision=revision), directory, RestoreOptions(**options))
+    spec, told = restore(BackupMoment(str(backups), revision=revision), directory, LaunchOptions(**options))
     with (
         LocalCluster(directory, spec=spec) as cluster,
         serving_history(cluster, directory / "history") as sql,
@@ -129,7 +129,7 @@ def test_a_restore_says_which_values_are_gone_and_does_not_bring_erased_ones_bac
         assert keys == {b"/s/a": NEW, b"/public": b"3"}
         assert "revisions before 5 are compacted" in told
     with pytest.raises(DataDirectoryError, match=r"'/s/a' had then were erased .* --accept-data-loss"):
-        restore(BackupMoment(str(backups), revision=3), tmp_path / "refused", RestoreOptions())
+        restore(BackupMoment(str(backups), revision=3), tmp_path / "refused", LaunchOptions())
     with restored(backups, tmp_path / "without", revision=3, accept_data_loss=True) as (keys, sql, told):
         assert keys == {b"/public": b"1"}
         assert "These keys are deleted at revision 4" in told
@@ -184,7 +184,7 @@ def test_redacted_values_are_in_no_table_and_no_history_file_but_the_newest_back
         assert "the history redacts /s/, /s/many/" in told
         assert "only from the options. The original cluster had --quota-backend-bytes=off" in told
     with pytest.raises(DataDirectoryError, match="erased or redacted"):
-        restore(BackupMoment(str(tmp_path / "all"), revision=lost), tmp_path / "refused", RestoreOptions())
+        restore(BackupMoment(str(tmp_path / "all"), revision=lost), tmp_path / "refused", LaunchOptions())
     (backups / "parts" / read_backups(backups)[0][-1].current_values.name).unlink()
     assert "is missing" in CliRunner().invoke(app, ["backup", "--check", str(backups)]).output
 

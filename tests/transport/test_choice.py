@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import msgspec
 import pytest
 
@@ -15,7 +13,6 @@ from etcray.protocol.spec import ClientTls, Transport, decode_spec
 from tests.transport.stream_cluster import make_stream_spec
 
 TLS = ClientTls(cert_file="cert", key_file="key")
-JOINED, OWN = SimpleNamespace(is_own=False), SimpleNamespace(is_own=True)
 
 
 def test_a_new_cluster_uses_ray_and_a_stored_one_keeps_its_transport(tmp_path):
@@ -31,18 +28,20 @@ def test_a_new_cluster_uses_ray_and_a_stored_one_keeps_its_transport(tmp_path):
 
 @pytest.fixture
 def launch(tmp_path, monkeypatch):
-    def transport(*, tls=TLS, session=JOINED, node="10.0.0.2", ray_tls="0", said=None):
+    def transport(*, tls=TLS, is_joined=True, node="10.0.0.2", ray_tls="0", said=None):
         monkeypatch.setenv("RAY_USE_TLS", ray_tls)
         nodes = [{"NodeManagerAddress": address} for address in ("127.0.0.1", node)]
-        monkeypatch.setattr(transports.ray_runtime, "living_nodes", lambda: nodes)
         spec = msgspec.structs.replace(make_stream_spec(tmp_path), transport=Transport.RAY, client_tls=tls)
+        spec = msgspec.structs.replace(spec, is_ray_readable=transports.is_readable(nodes * is_joined))
         warnings = []
-        return transports.kept_private(spec, said, session, warnings.append).transport, warnings
+        return transports.kept_private(spec, said, warnings.append).transport, warnings
 
     return transport
 
 
-@pytest.mark.parametrize("safe", [{"tls": None}, {"session": OWN}, {"node": "127.0.0.1"}, {"ray_tls": "1"}])
+@pytest.mark.parametrize(
+    "safe", [{"tls": None}, {"is_joined": False}, {"node": "127.0.0.1"}, {"ray_tls": "1"}]
+)
 def test_ray_carries_the_data_where_that_exposes_nothing(launch, safe):
     assert launch(**safe) == (Transport.RAY, [])
 

@@ -9,8 +9,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
-
 from etcray.config.option_table import ClientTlsOptions
 from etcray.errors import OptionsError
 from etcray.gateway.tls.context import (
@@ -21,7 +19,7 @@ from etcray.gateway.tls.context import (
     read_files,
     server_context,
 )
-from etcray.protocol.spec import Authority, ClientTls, ClusterSpec, GatewayPlan, GatewaySpec
+from etcray.protocol.spec import Authority, ClientTls, ClusterSpec
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import authority
 from etcray.support.quantities import OFF, with_fields
@@ -127,16 +125,6 @@ def check_listen(listen: str | None, tls: ClientTls | None) -> None:
 
 
 # --- derived settings -------------------------------------------------------------------------
-
-
-def secured(
-    gateways: tuple[GatewaySpec, ...], plan: GatewayPlan | None, tls: ClientTls | None
-) -> tuple[tuple[GatewaySpec, ...], GatewayPlan | None]:
-    """The same gateways and plan, advertising https:// if TLS is on."""
-    if tls is None:
-        return gateways, plan
-    closed = tuple(msgspec.structs.replace(gateway, is_secure=True) for gateway in gateways)
-    return closed, None if plan is None else msgspec.structs.replace(plan, is_secure=True)
 
 
 def authority_for(spec: ClusterSpec) -> Authority | None:

@@ -168,13 +168,13 @@ def plan_gateways(
     return gateways_on(plan, machines, ()), plan
 
 
-def replanned(
-    before: ClusterSpec, spec: ClusterSpec, here: NodePin | None, machines: Sequence[NodePin]
+def with_gateways(
+    spec: ClusterSpec, here: NodePin | None, machines: Sequence[NodePin], *, planned_for: ClusterSpec | None
 ) -> ClusterSpec:
-    """Adapt the gateways of `spec`, which were planned for `before`, to the settings of `spec`. Raises
-    OptionsError."""
+    """The spec with the gateways that its settings ask for. They keep their addresses if they were
+    `planned_for` a spec that asks for the same. Raises OptionsError."""
     gateways, plan, api = spec.gateways, spec.gateway_plan, spec.client_api
-    if _PLANNED_BY(before) != _PLANNED_BY(spec):
+    if planned_for is None or _PLANNED_BY(planned_for) != _PLANNED_BY(spec):
         host, port = parse_listen(api.listen or None, api.gateways or 1)
         urls = parse_client_urls(api.advertise_client_urls)
         gateways, plan = plan_gateways(api.gateways, host, port, urls, here, machines)

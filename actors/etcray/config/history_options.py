@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
 from etcray.config.option_table import OPTIONS, BackupOptions, LaunchOptions
 from etcray.config.option_types import PREFIXES
 from etcray.errors import OptionsError
-from etcray.protocol.spec import HISTORY_NAME, BackupPlan, ClusterSpec, stored_history
+from etcray.protocol.spec import BackupPlan, ClusterSpec, HistorySpec, Settings, stored_history
 from etcray.support.job_paths import persistent_location
 from etcray.support.quantities import OFF, show_bytes, with_fields
+from etcray_storage.control import ErasureRecord
 
 AUDIT_BYTES_MIN: Final = 1 << 20
 EVERY_SECONDS_MIN: Final = 10
@@ -67,25 +67,29 @@ def notes(spec: ClusterSpec) -> Iterator[str]:
             yield f"warning: the prefix '{shown}' hides only values of keys that begin with {prefix!r}"
 
 
-def with_history(spec: ClusterSpec, backups: BackupOptions, directory: Path) -> ClusterSpec:
-    """Applies the backup options, and turns the history on or off as `has_history` says."""
-    stored = stored_history(spec)
-    if not spec.has_history:
-        return msgspec.structs.replace(spec, history=None, history_before=stored)
-    plan = _plan(backups, stored.backups)
-    history = msgspec.structs.replace(stored, directory=str(directory / HISTORY_NAME), backups=plan)
-    return msgspec.structs.replace(spec, history=history)
-
-
-def _plan(chosen: BackupOptions, stored: BackupPlan | None) -> BackupPlan | None:
-    if chosen.directory == OFF or (stored is None and chosen == AS_STORED):
-        return None
-    if stored is None and not chosen.directory:
+def with_backups(settings: Settings, chosen: BackupOptions) -> HistorySpec:
+    """The history's settings with the backup options applied. Raises OptionsError."""
+    history = settings.history
+    if not settings.has_history or chosen == AS_STORED:
+        return history
+    if chosen.directory == OFF:
+        return replace(history, backups=None)
+    if history.backups is None and not chosen.directory:
         raise OptionsError("--backup-continuous, --backup-every and --backup-keep need --backup-dir")
-    return with_fields(
-        stored or BackupPlan(directory="", every_seconds=EVERY_SECONDS, keep=KEEP),
+    plan = with_fields(
+        history.backups or BackupPlan(directory="", every_seconds=EVERY_SECONDS, keep=KEEP),
         directory=persistent_location(chosen.directory) if chosen.directory else None,
         every_seconds=chosen.every_seconds,
         keep=chosen.keep,
         is_continuous=chosen.is_continuous,
     )
+    return replace(history, backups=plan)
+
+
+def redacting(spec: ClusterSpec, erasures: Iterable[ErasureRecord], words: Sequence[str] = ()) -> ClusterSpec:
+    """Adds the redactions that are in force among `erasures`, and then applies `--history-redact` words."""
+    history, in_force = spec.settings.history, [one.key.decode() for one in erasures if one.is_in_force]
+    redact = tuple(sorted({*history.redact, *in_force}))
+    history = replace(history, redact=PREFIXES.merge(redact, words) if words else redact)
+    with_history = spec.with_settings(replace(spec.settings, history=history))
+    return replace(with_history, has_history=spec.has_history)  # a start adds a history to older clusters

@@ -31,7 +31,7 @@ from etcray.protocol.tuning import KNOBS
 from etcray.support.older_pickles import loads_older_pickles, was_named_tuple
 from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
 from etcray_storage import versions
-from etcray_storage.limits import HISTORY_UNREAD_BYTES_MAX, HISTORY_UNREAD_SECONDS_MAX, KIB, MIB
+from etcray_storage.limits import GATEWAYS_MAX, HISTORY_UNREAD_BYTES_MAX, HISTORY_UNREAD_SECONDS_MAX, KIB, MIB
 from etcray_storage.query_limits import SECONDS_MAX
 from etcray_storage.types import ClusterId
 
@@ -241,6 +241,7 @@ class LaunchOptions:
         "Number of gateways, on consecutive ports. In a joined Ray cluster, the maximum number of machines "
         "that get one. auto: 1, or one per machine.",
         setting="client_api.gateways",
+        within=(1, GATEWAYS_MAX),
     )
     gateway_idle_timeout: float | str | None = option(
         dataclasses.replace(types.SECONDS_OR_NEVER, reset=AUTO),
@@ -488,6 +489,7 @@ class LaunchOptions:
         "When restoring, add N to the revision, so that clients never see it decrease. Requires "
         "--mark-compacted.",
         unset=0,
+        within=(0, 10**18),
     )
     mark_compacted: bool = option(
         SWITCH,

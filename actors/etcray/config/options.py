@@ -4,18 +4,17 @@ The options themselves are declared in `option_table`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
-from etcray.config import client_auth, client_tls, compaction, history_options
+from etcray.config import client_auth, client_tls, compaction, history_options, restore_options
 from etcray.config.gateways import extra_addresses, parse_client_urls, parse_listen
-from etcray.config.option_table import BLANK_SPEC, OPTIONS, value_of
+from etcray.config.option_table import OPTIONS, value_of
 from etcray.config.option_table import LaunchOptions as LaunchOptions
-from etcray.config.restore_options import BackupMoment, RestoreOptions
 from etcray.config.tuning_options import tuned, unused_choices
 from etcray.errors import OptionsError
 from etcray.protocol.spec import (
@@ -24,17 +23,15 @@ from etcray.protocol.spec import (
     NAME,
     VOTERS,
     ClusterSpec,
-    Placement,
+    Settings,
     SourceSpec,
     Timing,
     Transport,
-    stored_history,
 )
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.support.job_paths import persistent_path
 from etcray.support.quantities import OFF, with_fields
 from etcray_storage import versions
-from etcray_storage.limits import GATEWAYS_MAX
 from etcray_storage.machine.members import REPLICAS_MAX
 
 HEARTBEAT_MS_MIN: Final = 10
@@ -54,18 +51,8 @@ def check_options(options: LaunchOptions) -> None:
         row.check(value_of(options, row))
     if options.nodes is not None and options.nodes not in VOTERS:
         raise OptionsError(f"--nodes must be one of {', '.join(map(str, VOTERS))}, not {options.nodes}")
-    if options.replace_after is not None and not 0 <= options.replace_after < float("inf"):
-        raise OptionsError(f"--replace-after must be a duration, or 0 for never, not {options.replace_after}")
     if options.replicas is not None and not 0 <= options.replicas <= REPLICAS_MAX:
         raise OptionsError(f"--replicas must be from 0 to {REPLICAS_MAX}, not {options.replicas}")
-    gateways = options.gateways if isinstance(options.gateways, int) else 1
-    if not 1 <= gateways <= GATEWAYS_MAX:
-        raise OptionsError(f"--gateways must be from 1 to {GATEWAYS_MAX}, not {options.gateways}")
-    if options.has_past and (options.must_exist or options.cluster_id is not None):
-        raise OptionsError(
-            "a restore creates a cluster, which --must-exist and --cluster-id forbid. "
-            "--must-exist=false overrides a configuration file"
-        )
     if options.follow is not None and not options.follow:
         raise OptionsError(
             "--follow needs endpoints. A copy cannot be made writable; restore its backup instead"
@@ -74,65 +61,38 @@ def check_options(options: LaunchOptions) -> None:
         raise OptionsError("--follow copies the keys itself: leave --from-snapshot out")
     if options.follow and options.bump_revision:
         raise OptionsError("a copy has the revisions of its source: leave --bump-revision out")
-    restore_source(options)
-    restore_options(options).check(has_source=options.has_past, is_automatic=options.auto_restore)
+    restore_options.check(options)
     history_options.check(options, has_history=options.history is not False)
     tuned(DEFAULT_TUNING, options.durability, options.tune)
     unused_choices(options.gateways_in, options.tune)
     parse_client_urls(options.advertise_client_urls)
-    parse_listen(options.listen, gateways)
-    with_settings(BLANK_SPEC, options)
+    parse_listen(options.listen, applied(Settings(), options).client_api.gateways or 1)
     if options.auto_compaction_mode is not None:  # otherwise the stored mode decides what is valid
         compaction.with_compaction(
             DEFAULT_UPKEEP, options.auto_compaction_mode, options.auto_compaction_retention
         )
 
 
-def restore_source(options: LaunchOptions) -> str | BackupMoment | None:
-    """The snapshot file or the backup that a new cluster is restored from. Raises OptionsError."""
-    if options.from_backup is None:
-        if options.at is not None or options.at_revision is not None:
-            raise OptionsError("--at and --at-revision need --from-backup")
-        return options.from_snapshot
-    if options.from_snapshot is not None:
-        raise OptionsError("--from-snapshot and --from-backup cannot be combined")
-    moment = (
-        BackupMoment(options.from_backup) if isinstance(options.from_backup, str) else options.from_backup
-    )
-    if options.at is not None or options.at_revision is not None:
-        moment = moment._replace(at=options.at, revision=options.at_revision)
-    moment.check()
-    return moment
-
-
-def restore_options(options: LaunchOptions) -> RestoreOptions:
-    has_history = options.history is not False
-    return RestoreOptions(
-        options.bump_revision,
-        options.mark_compacted,
-        options.accept_data_loss,
-        has_history,
-        options.history_redact,
-    )
-
-
 def merged(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
     """The spec with the given options applied; all other settings stay. `up`, `config set` and `config show`
     all use this merge. It reads no certificate or key, so it works on any machine. Raises OptionsError."""
-    spec = with_settings(spec, options)
-    history_options.check(options, has_history=spec.has_history)
-    _check_source(spec)
-    tls = client_tls.chosen(spec.client_tls, options.client_tls, directory)
+    # A new cluster's spec has no history yet, so only its flag says whether it gets one.
+    settings = applied(msgspec.structs.replace(spec.settings, has_history=spec.has_history), options)
+    history_options.check(options, has_history=settings.has_history)
+    _check_source(settings)
+    tls = client_tls.chosen(settings.client_tls, options.client_tls, directory)
     client_tls.check_listen(options.listen, tls)
     mode, retention = options.auto_compaction_mode, options.auto_compaction_retention
-    return msgspec.structs.replace(
-        history_options.with_history(spec, options.backups, directory),
-        extra_addresses=extra_addresses(spec.client_api),
+    settings = msgspec.structs.replace(
+        settings,
+        history=history_options.with_backups(settings, options.backups),
+        extra_addresses=extra_addresses(settings.client_api),
         client_tls=tls,
-        tuning=tuned(spec.tuning, options.durability, options.tune),
-        timing=timed(options, spec.timing),
-        upkeep=compaction.with_compaction(spec.upkeep, mode, retention),
+        tuning=tuned(settings.tuning, options.durability, options.tune),
+        timing=timed(options, settings.timing),
+        upkeep=compaction.with_compaction(settings.upkeep, mode, retention),
     )
+    return spec.with_settings(settings)
 
 
 def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:
@@ -145,29 +105,23 @@ def in_force(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> Clus
     return msgspec.structs.replace(spec, history=history)
 
 
-def placement_of(stored: Placement, options: LaunchOptions) -> Placement:
-    """Merges only the placement, which a launch needs before it has read the other nodes' disks."""
-    return with_settings(msgspec.structs.replace(BLANK_SPEC, placement=stored), options).placement
-
-
-def with_settings(spec: ClusterSpec, options: LaunchOptions) -> ClusterSpec:
-    """Applies the options that have a `setting` in the table. The result has the history's settings in
-    `history` even if the history is off. Raises OptionsError."""
-    spec = msgspec.structs.replace(spec, history=stored_history(spec))
+def applied(settings: Settings, options: LaunchOptions) -> Settings:
+    """Applies the options that have a `setting` in the table. Raises OptionsError."""
     if options.cluster_version is not None:
-        spec = _with_field(spec, ("upkeep", "is_version_held"), options.cluster_version < versions.NEWEST)
-    if options.listen is not None and options.listen != spec.client_api.listen:
-        spec = _with_field(spec, ("client_api", "advertise_client_urls"), OFF)  # they named the old address
+        is_held = options.cluster_version < versions.NEWEST
+        settings = _with_field(settings, "upkeep.is_version_held", is_held)
+    if options.listen is not None and options.listen != settings.client_api.listen:
+        settings = _with_field(settings, "client_api.advertise_client_urls", OFF)  # they named the old one
     for row in OPTIONS.values():
         if row.setting and (given := value_of(options, row)) is not None:
-            value = row.type.merge(attrgetter(row.setting)(spec), row.read(given))
-            spec = _with_field(spec, row.setting.split("."), OFF if value == row.type.reset else value)
-    return spec
+            value = row.type.merge(attrgetter(row.setting)(settings), row.read(given))
+            settings = _with_field(settings, row.setting, OFF if value == row.type.reset else value)
+    return settings
 
 
-def _with_field(struct: Any, path: Sequence[str], value: object) -> Any:
-    inner = _with_field(getattr(struct, path[0]), path[1:], value) if path[1:] else value
-    return with_fields(struct, **{path[0]: inner})
+def _with_field(struct: Any, path: str, value: object) -> Any:
+    name, _, rest = path.partition(".")
+    return with_fields(struct, **{name: _with_field(getattr(struct, name), rest, value) if rest else value})
 
 
 def notes(spec: ClusterSpec, options: LaunchOptions) -> Iterator[str]:
@@ -222,38 +176,36 @@ def timed(options: LaunchOptions, stored: Timing) -> Timing:
 def check_against_stored(options: LaunchOptions, stored: ClusterSpec) -> None:
     """Raises OptionsError if the options contradict the stored cluster."""
     check_cluster_version(options, stored)
+    cluster = f"cluster {stored.name!r} in {persistent_path(options.data_dir)}"
     if options.has_past:
         kind = "backup" if options.from_backup is not None else "snapshot"
         raise OptionsError(
-            f"there is a cluster {stored.name!r} in {persistent_path(options.data_dir)} already, and a "
-            f"{kind} would create a new one. Leave --from-{kind} out to start the stored cluster; or choose "
-            "another --data-dir or --name"
+            f"there is a {cluster} already, and a {kind} would create a new one. Leave --from-{kind} out to "
+            "start the stored cluster; or choose another --data-dir or --name"
         )
     if options.follow and not stored.source.endpoints:
         raise OptionsError(
-            f"the cluster {stored.name!r} in {persistent_path(options.data_dir)} has data of its own, "
+            f"the {cluster} has data of its own, "
             "which --follow would overwrite. Choose another --data-dir or --name"
         )
-    if with_settings(stored, options).source.drop_values != stored.source.drop_values:
+    if applied(stored.settings, options).source.drop_values != stored.source.drop_values:
         dropped = OPTIONS["follow-drop-values"].show(stored.source.drop_values) or "no values"
         raise OptionsError(
-            f"--follow-drop-values cannot be changed: the cluster {stored.name!r} in "
-            f"{persistent_path(options.data_dir)} drops {dropped}, and has stored all others. Choose another "
-            "--data-dir or --name for a new copy"
+            f"--follow-drop-values cannot be changed: the {cluster} drops {dropped}, and has stored all "
+            "others. Choose another --data-dir or --name for a new copy"
         )
     if options.nodes is not None and options.nodes != stored.nodes:
         raise OptionsError(
-            f"the cluster {stored.name!r} in {persistent_path(options.data_dir)} has {stored.nodes} "
-            f"members, --nodes {options.nodes} asks for {options.nodes}. Leave --nodes out, and use "
-            f"`etcray resize {options.nodes}` once it runs; or choose another --data-dir or --name for a new "
-            "cluster"
+            f"the {cluster} has {stored.nodes} members, --nodes {options.nodes} asks for {options.nodes}. "
+            f"Leave --nodes out, and use `etcray resize {options.nodes}` once it runs; or choose another "
+            "--data-dir or --name for a new cluster"
         )
 
 
-def _check_source(spec: ClusterSpec) -> None:
+def _check_source(settings: Settings) -> None:
     """Check the options of `--follow`; raises OptionsError. Its files are not read here: they are needed on
     the history's nodes."""
-    source = spec.source
+    source = settings.source
     if source == SourceSpec():
         return
     if not source.endpoints:
@@ -268,7 +220,7 @@ def _check_source(spec: ClusterSpec) -> None:
         raise OptionsError("--follow-cert and --follow-key must be given together")
     if bool(source.user) != bool(source.password_file):
         raise OptionsError("--follow-user and --follow-password-file must be given together")
-    if not spec.has_history:
+    if not settings.has_history:
         raise OptionsError("--follow needs the history: leave --no-history out")
-    if spec.upkeep.cluster_version < versions.SOURCE_CHANGES:
+    if settings.upkeep.cluster_version < versions.SOURCE_CHANGES:
         raise OptionsError(f"--follow needs --cluster-version {versions.SOURCE_CHANGES} or higher")

@@ -96,7 +96,7 @@ def with_launch(logged: ClusterSpec, launched: Launch, *, is_complete: bool) -> 
     changes are computed against it. Otherwise they stay as the start computed them against `cluster.json`.
     Raises OptionsError."""
     options = options_from(decode_changes(launched.launch_options))
-    spec = transports.private(_merged(logged, options), options.transport)
+    spec = transports.kept_private(_merged(logged, options), options.transport)
     return msgspec.structs.replace(
         spec.settings,
         authority=client_tls.authority_for(spec),

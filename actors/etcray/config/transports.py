@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Iterable
+from typing import Any, Final
 
 import msgspec
 
 from etcray.errors import OptionsError
 from etcray.protocol.spec import ClusterSpec, Transport
-from etcray.runtime import ray_runtime
-from etcray.runtime.ray_connection import RaySession
 from etcray.support.own_address import is_loopback
 
 NOT_ENCRYPTED: Final = (
@@ -21,19 +19,11 @@ NOT_ENCRYPTED: Final = (
 
 
 def kept_private(
-    spec: ClusterSpec, said: str | None, session: RaySession | None, warn: Callable[[str], None]
+    spec: ClusterSpec, said: str | None, warn: Callable[[str], None] = lambda _line: None
 ) -> ClusterSpec:
     """If clients use TLS, traffic between machines must be encrypted too. So if Ray does not encrypt, this
     withholds the secrets from it and switches to `direct`. Raises OptionsError if the user asked for `ray`.
     """
-    is_open = session is not None and is_readable(session)
-    return private(msgspec.structs.replace(spec, is_ray_readable=is_open), said, warn)
-
-
-def private(
-    spec: ClusterSpec, said: str | None, warn: Callable[[str], None] = lambda _line: None
-) -> ClusterSpec:
-    """Like `kept_private`, for a spec that says whether Ray encrypts."""
     is_exposed = spec.client_tls is not None and spec.is_ray_readable
     spec = msgspec.structs.replace(spec, withholds_secrets=is_exposed)
     if spec.transport is Transport.DIRECT or not is_exposed:
@@ -44,9 +34,9 @@ def private(
     return msgspec.structs.replace(spec, transport=Transport.DIRECT)
 
 
-def is_readable(session: RaySession) -> bool:
-    """Whether Ray's traffic may cross a network unencrypted. This process's TLS setting must be the same as
-    Ray's, or it could not have connected."""
-    if session.is_own or os.environ.get("RAY_USE_TLS", "0").lower() in ("1", "true"):
+def is_readable(nodes: Iterable[dict[str, Any]]) -> bool:
+    """Whether traffic between these nodes of a joined Ray may cross a network unencrypted. This process's TLS
+    setting must be the same as Ray's, or it could not have connected."""
+    if os.environ.get("RAY_USE_TLS", "0").lower() in ("1", "true"):
         return False
-    return not all(is_loopback(node["NodeManagerAddress"]) for node in ray_runtime.living_nodes())
+    return not all(is_loopback(node["NodeManagerAddress"]) for node in nodes)

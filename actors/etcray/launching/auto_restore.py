@@ -10,6 +10,7 @@ Storage modules are imported inside the functions, because they load DuckDB and 
 
 from __future__ import annotations
 
+import dataclasses
 import tempfile
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -18,7 +19,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from etcray.config.restore_options import BackupMoment, RestoreOptions
+from etcray.config.option_table import OPTIONS, LaunchOptions, without
+from etcray.config.restore_options import BackupMoment
 from etcray.launching import restoring
 from etcray.launching.gathering import location_of
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
@@ -53,7 +55,7 @@ def restore(
     spec: ClusterSpec,
     directory: Path,
     nodes: Sequence[dict[str, Any]],
-    options: RestoreOptions,
+    options: LaunchOptions,
     report: Reporter,
 ) -> ClusterSpec:
     """Create the cluster by restoring the newest backup into the first member's directory, which may be on
@@ -63,13 +65,15 @@ def restore(
     if not nodes or home == pin_of(nodes[0]):
         return _restore_here(spec, directory, options, report)
     node = next(one["NodeID"] for one in nodes if pin_of(one) == home)
+    # The other options may hold credentials, which must not travel through Ray.
+    options = without(options, OPTIONS.keys() - {"accept-data-loss", "history", "history-redact"})
     with spec_secrets.offering(spec):
         call = partial(_restore_here, spec, directory, options)
         return run_reporting(node, f"the restore on the node of {spec.members[0].name}", call, report)
 
 
 def _restore_here(
-    spec: ClusterSpec, directory: Path, options: RestoreOptions, report: Reporter
+    spec: ClusterSpec, directory: Path, options: LaunchOptions, report: Reporter
 ) -> ClusterSpec:
     from etcray_storage.backup.choosing import find
     from etcray_storage.backup.directories import open_directory
@@ -84,7 +88,7 @@ def _restore_here(
         report(f"verifying the newest backup in {generations.root}")
         found = find(generations.root, Point(), show_time, accept_data_loss=options.accept_data_loss)
         bump = 0 if spec.source.endpoints else generations.next_revision() - found.revision
-        options = options._replace(bump_revision=bump, mark_compacted=bump > 0)
+        options = dataclasses.replace(options, bump_revision=bump)
         spec = restoring.restore(BackupMoment(location), spec, directory, report, options, found)
         spec = _take_over(generations, spec, staging / HISTORY_NAME, found)
         later = [

@@ -15,17 +15,17 @@ import shlex
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from msgspec.structs import replace
-
 from etcray.config.gateways import parse_listen
+from etcray.config.history_options import redacting
 from etcray.config.option_table import BLANK_SPEC, OPTIONS, RESTORING, UNSET, LaunchOptions, without
-from etcray.config.options import check_against_stored, merged, restore_source
+from etcray.config.options import check_against_stored, merged
+from etcray.config.restore_options import restore_source
 from etcray.config.settings import announced, settings_of
 from etcray.config.weakening import weakened
 from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
 from etcray.launching.facts import Action, Decision, Facts, Refuse, Start, Wait
 from etcray.protocol.logged_settings import is_complete, shown_in
-from etcray.protocol.spec import ClusterSpec, cluster_directory, stored_history
+from etcray.protocol.spec import ClusterSpec, HistorySpec, Settings, cluster_directory
 from etcray.runtime import identity
 from etcray.runtime.identity import Reason
 from etcray.support.quantities import show_time
@@ -258,10 +258,10 @@ def _restoring(facts: Facts, source: Overview | None, reason: str) -> Start:
     """The new cluster inherits the settings that protect the data from the newest backup."""
     new, newest = facts.new, source.newest if source else None
     if newest is not None:
-        old = shown_in(BLANK_SPEC, newest.settings) if newest.settings else BLANK_SPEC
-        redact = tuple(sorted({one.key.decode() for one in newest.erasures if one.is_in_force}))
-        history = replace(stored_history(new), redact=redact, audit_bytes=stored_history(old).audit_bytes)
-        new = replace(new, client_tls=old.client_tls, client_auth=old.client_auth, history=history)
+        old = shown_in(BLANK_SPEC, newest.settings).settings if newest.settings else Settings()
+        history = HistorySpec(directory="", audit_bytes=old.history.audit_bytes)
+        inherited = Settings(client_tls=old.client_tls, client_auth=old.client_auth, history=history)
+        new = redacting(new.with_settings(inherited), newest.erasures)
     spec = merged(new, facts.options, facts.directory)
     notes = [f"warning: because of --{name}, {loss}" for name, loss in weakened(new, spec).items()]
     if newest is not None and not (newest.settings and is_complete(newest.settings)):

@@ -23,7 +23,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from etcray.config.option_table import LaunchOptions
-from etcray.config.options import placement_of
 from etcray.errors import NodeError, OptionsError
 from etcray.protocol.spec import Placement
 from etcray.runtime import ray_runtime
@@ -103,13 +102,13 @@ def refuse_in_own_ray(options: LaunchOptions) -> None:
         )
 
 
-def prepare(options: LaunchOptions, stored: Placement, report: Callable[[str], None]) -> Environment:
+def prepare(options: LaunchOptions, placement: Placement, report: Callable[[str], None]) -> Environment:
     """The environment in which the connected Ray's nodes can run the cluster; empty if they need none.
 
     Raises NodeError if this node, or a node that may get a member, cannot run etcray. Other nodes only cause
     a warning."""
     mode, added = parse(options.runtime_env)
-    placement, nodes = placement_of(stored, options), ray_runtime.nodes_from_here()
+    nodes = ray_runtime.nodes_from_here()
     needed = [nodes[0], *suited(nodes[1:], placement.members_on)]
     others = [node for node in suited(nodes, placement.gateways_on) if node not in needed]
     survey = _Survey([*needed, *others], report)

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from etcray.config.option_table import NODES_DEFAULT, LaunchOptions
-from etcray.config.options import merged, restore_source
-from etcray.config.restore_options import DRILLS, BackupMoment
+from etcray.config.options import merged
+from etcray.config.restore_options import DRILLS, BackupMoment, restore_source
 from etcray.errors import OptionsError
 from etcray.launching import deciding
 from etcray.launching.facts import Decision, Disks, Facts, Neighbour, Running, Wait
@@ -124,10 +124,7 @@ def _load(cluster: identity.Found, facts: Facts, nodes: Nodes) -> ClusterSpec:
     if not copies:
         raise DataDirectoryError(f"only replaced members in {facts.directory} have a {state_file.FILE_NAME}")
     node, path = max(copies, key=lambda one: one.record.age if one.record else ())[:2]
-    if node == HERE:
-        return state_file.load_copy(facts.directory, path, facts.options.name)
-    task = ray_runtime.run_on(node, state_file.load_copy, facts.directory, path, facts.options.name)
-    answer = ray_runtime.outcomes({node: task}, inventory.ANSWER_SECONDS).get(node, TimeoutError())
+    answer = inventory.run(state_file.load_copy, {node: (facts.directory, path, facts.options.name)})[node]
     if not isinstance(answer, ClusterSpec):
         problem = ray_runtime.problem_of(answer)
         raise DataDirectoryError(f"cannot read the newest {state_file.FILE_NAME} on {nodes[node]}: {problem}")
@@ -135,9 +132,8 @@ def _load(cluster: identity.Found, facts: Facts, nodes: Nodes) -> ClusterSpec:
 
 
 def _neighbours(data: Path, nodes: Nodes) -> tuple[Neighbour, ...]:
-    tasks = {node: ray_runtime.run_on(node, _clusters_in, data) for node in nodes if node != HERE}
-    answers = ray_runtime.outcomes(tasks, inventory.ANSWER_SECONDS).values() if tasks else ()
-    found = [one for answer in (_clusters_in(data), *answers) if isinstance(answer, list) for one in answer]
+    answers = inventory.run(_clusters_in, dict.fromkeys(nodes, (data,))).values()
+    found = [one for answer in answers if isinstance(answer, list) for one in answer]
     has_ray = ray_connection.is_connected()
     running = {one.name for one in found if one.is_running or (has_ray and find_supervisor(one.name))}
     return tuple(one._replace(is_running=one.name in running) for one in found)

@@ -16,24 +16,10 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from etcray.config import client_auth, client_tls, transports
-from etcray.config.gateways import (
-    check_extra_addresses,
-    check_ports,
-    parse_client_urls,
-    parse_listen,
-    plan_gateways,
-)
-from etcray.config.gateways import notes as gateway_notes
+from etcray.config import client_auth, client_tls, gateways, transports
 from etcray.config.option_table import LaunchOptions
-from etcray.config.options import (
-    check_options,
-    in_force,
-    notes,
-    placement_of,
-    restore_options,
-    restore_source,
-)
+from etcray.config.options import applied, check_options, in_force, notes
+from etcray.config.restore_options import restore_source
 from etcray.config.settings import changes, for_launch
 from etcray.errors import NotReadyError, OptionsError, RayError
 from etcray.launching import auto_restore, deciding, environments, gathering, restoring
@@ -312,7 +298,8 @@ def _gather(
             return facts, session, False
     if nodes := _nodes(session):
         spec = facts.disks.stored or facts.new
-        least, words = options.wait_for_nodes, placement_of(spec.placement, options).members_on
+        placement = applied(spec.settings, options).placement
+        least, words = options.wait_for_nodes, placement.members_on
         if not ray_runtime.actor_names(member_actor_name(options.name, "")):
             facts = gathering.with_survivors(facts)
         missing = max(0, (least or 0) - len(suited(nodes, words)))
@@ -320,7 +307,7 @@ def _gather(
             return facts._replace(missing_nodes=missing), session, False
         if not is_dry_run:
             are_requested = held.enter_context(awaited_nodes(options.name, least, spec.nodes, words, report))
-        held.enter_context(ray_runtime.using(environments.prepare(options, spec.placement, report)))
+        held.enter_context(ray_runtime.using(environments.prepare(options, placement, report)))
         facts = gathering.with_supervisor(facts) if find_supervisor(options.name) else facts
     else:
         environments.refuse_in_own_ray(options)
@@ -362,11 +349,10 @@ def _placed(facts: Facts, start: Start, session: RaySession | None, report: Repo
             "with --cert-file off and --auth-token simple"
         ) from error
     spec = restoring.founded_by_first(spec) if start.action is Action.RESTORE else spec
-    spec = transports.kept_private(spec, options.transport, session, report)
-    # Gateways that have outlived their supervisor hold their ports, and are taken over.
-    are_running = bool(nodes and ray_runtime.actor_names(gateway_actor_name(spec.name, "")))
+    spec = msgspec.structs.replace(spec, is_ray_readable=transports.is_readable(nodes))
+    spec = transports.kept_private(spec, options.transport, report)
     spec = msgspec.structs.replace(
-        _with_gateways(spec, nodes, options.placed_gateways, are_running=are_running),
+        _with_gateways(spec, nodes, options.placed_gateways),
         authority=client_tls.authority_for(spec),
         founders=spec.first_members,
         version=spec.version + 1,
@@ -390,7 +376,7 @@ def _prepare(
     spec = _placed(facts, start, session, report)
     arrange(facts, inventory.machines(_nodes(session)))
     if options.has_past:
-        spec = restoring.restore(restore_source(options), spec, directory, report, restore_options(options))
+        spec = restoring.restore(restore_source(options), spec, directory, report, options)
     if session is None:
         for line in (*ray_directory.warnings(), "starting Ray on this machine"):
             report(line)
@@ -404,22 +390,22 @@ def _prepare(
     if options.has_past:
         restoring.move_in(spec, directory)
     elif start.action is Action.RESTORE:
-        spec = auto_restore.restore(spec, directory, _nodes(session), restore_options(options), report)
+        spec = auto_restore.restore(spec, directory, _nodes(session), options, report)
         summary = f"restored the newest backup; this cluster supersedes {spec.ancestors[-1].cluster_id}"
     elif start.action is Action.CREATE and options.auto_restore:
         spec, summary = auto_restore.create(spec), "created a new cluster: there is no data and no backup"
     state_file.save(directory, spec)
     members = f"{len(spec.members)} member{'s' * (len(spec.members) != 1)}"
-    gateways = f"{len(spec.gateways)} gateway{'s' * (len(spec.gateways) != 1)}"
+    served = f"{len(spec.gateways)} gateway{'s' * (len(spec.gateways) != 1)}"
     for line in (
         *[f"auto-restore: {summary}"] * options.auto_restore,
         *[WRITTEN_WARNING] * (spec.tuning.durability is Durability.WRITTEN),
         *notes(spec, options),
-        *gateway_notes(spec),
+        *gateways.notes(spec),
         *client_tls.notes(spec, options.client_tls),
         *client_auth.notes(spec),
         *ray_protection.notes(session, has_client_tls=spec.client_tls is not None),
-        f"starting {members}, {gateways}{', and the history' * (spec.history is not None)}",
+        f"starting {members}, {served}{', and the history' * (spec.history is not None)}",
     ):
         report(line)
     is_history_new = stored is not None and spec.has_history and not stored.has_history
@@ -427,28 +413,19 @@ def _prepare(
 
 
 def _with_gateways(
-    spec: ClusterSpec,
-    nodes: list[dict[str, Any]],
-    placed: tuple[GatewaySpec, ...] = (),
-    *,
-    are_running: bool = False,
+    spec: ClusterSpec, nodes: list[dict[str, Any]], placed: tuple[GatewaySpec, ...] = ()
 ) -> ClusterSpec:
     """Plans the gateways and checks this machine's ports. `nodes` are the nodes of a joined Ray, this one
     first. Raises OptionsError or PortInUseError."""
-    api = spec.client_api
-    host, port = parse_listen(api.listen or None, api.gateways or 1)
-    machines = [pin_of(node) for node in suited(nodes, spec.placement.gateways_on)]
     here = pin_of(nodes[0]) if nodes else None
-    urls = parse_client_urls(api.advertise_client_urls)
-    gateways, plan = (
-        (placed, None) if placed else plan_gateways(api.gateways, host, port, urls, here, machines)
-    )
-    gateways, plan = client_tls.secured(gateways, plan, spec.client_tls)
-    spec = msgspec.structs.replace(spec, gateways=gateways, gateway_plan=plan)
-    local = [one for one in gateways if here is None or (one.pin and one.pin.address == here.address)]
-    if not are_running:
-        check_ports(local)
-        check_extra_addresses(spec, local)
+    machines = [pin_of(node) for node in suited(nodes, spec.placement.gateways_on)]
+    spec = msgspec.structs.replace(spec, gateways=placed, gateway_plan=None)
+    spec = gateways.with_gateways(spec, here, machines, planned_for=spec if placed else None)
+    # Gateways that have outlived their supervisor hold their ports, and are taken over.
+    if not (nodes and ray_runtime.actor_names(gateway_actor_name(spec.name, ""))):
+        local = [one for one in spec.gateways if not here or (one.pin and one.pin.address == here.address)]
+        gateways.check_ports(local)
+        gateways.check_extra_addresses(spec, local)
     return spec
 
 

@@ -16,12 +16,13 @@ from typing import Any, cast
 import msgspec
 
 from etcray.config.option_table import LaunchOptions
+from etcray.config.options import applied
 from etcray.errors import OptionsError, RayError
 from etcray.launching import environments, launch
 from etcray.launching.facts import Action, Decision
 from etcray.launching.finding import find_supervisor
 from etcray.launching.gathering import previous_launch
-from etcray.protocol.spec import Placement
+from etcray.protocol.spec import Settings
 from etcray.runtime import ray_connection, ray_runtime, run_file, state_file
 from etcray.runtime.reporting_tasks import run_reporting
 from etcray_storage import urls
@@ -93,7 +94,7 @@ def _join(options: LaunchOptions, undo: ExitStack, report: launch.Reporter) -> r
 
 def _on_head(step: Any, options: LaunchOptions, report: launch.Reporter, then: Callable[[Any], None]) -> Any:
     call = partial(_at_home, step, dataclasses.replace(options, address="auto", runtime_env="off"))
-    with ray_runtime.using(environments.prepare(options, Placement(), report)):
+    with ray_runtime.using(environments.prepare(options, applied(Settings(), options).placement, report)):
         return run_reporting(ray_runtime.own_node(), "the launch on the Ray head", call, report, then)
 
 

@@ -16,16 +16,16 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from etcray.config.option_table import BLANK_SPEC
-from etcray.config.option_types import PREFIXES
-from etcray.config.restore_options import BackupMoment, RestoreOptions
+from etcray.config.history_options import redacting
+from etcray.config.option_table import BLANK_SPEC, UNSET, LaunchOptions
+from etcray.config.restore_options import BackupMoment
 from etcray.config.settings import settings_of
 from etcray.errors import OptionsError
 from etcray.protocol.logged_settings import shown_in
@@ -35,7 +35,6 @@ from etcray.support.job_paths import is_object_url, location_to_read, to_read
 from etcray.support.quantities import show_time
 from etcray.support.tick_clock import wall_ms
 from etcray_storage import urls
-from etcray_storage.control import ErasureRecord
 from etcray_storage.errors import DataDirectoryError, ForeignFileError, StorageCorruptError, StorageFullError
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.lineage import NO_TIME_MS, Lineage
@@ -90,15 +89,12 @@ def _move_history(directory: Path) -> None:
         state_file.sync(directory)
 
 
-_DEFAULTS: Final = RestoreOptions()
-
-
 def restore(
     source: str | BackupMoment | None,
     new: ClusterSpec,
     directory: Path,
     report: Callable[[str], None],
-    options: RestoreOptions = _DEFAULTS,
+    options: LaunchOptions = UNSET,
     found: Found | None = None,
 ) -> ClusterSpec:
     """Stage the first member's directory, and the history of a backup. The cluster exists after `move_in`.
@@ -141,7 +137,7 @@ def restore(
 
 
 def _fill_from_snapshot(
-    file: str, new: ClusterSpec, member: Path, options: RestoreOptions, report: Callable[[int], None]
+    file: str, new: ClusterSpec, member: Path, options: LaunchOptions, report: Callable[[int], None]
 ) -> tuple[ClusterSpec, list[str]]:
     from etcray_storage.backup.restoring import inherit_erasures
     from etcray_storage.bbolt import restore as storage  # imports DuckDB and Arrow
@@ -162,7 +158,7 @@ def _fill_from_snapshot(
         notes += ["authentication is enabled, with the snapshot's users and roles; clients must log in again"]
     if erasures := restored.erasures:
         inherit_erasures(member.with_name(HISTORY_NAME), f"{new.cluster_id:x}", erasures, restored.revision)
-        new = _redacting(new, erasures, options)
+        new = redacting(new, erasures, options.history_redact)
         redacted = ", ".join(stored_history(new).redact) or "nothing"
         notes += [f"the history repeats the snapshot's erasures, and redacts {redacted}"]
     lacks = "TLS or audit settings" if erasures else "redactions, TLS or audit settings"
@@ -190,7 +186,7 @@ def _fill_from_backup(
     moment: BackupMoment,
     new: ClusterSpec,
     member: Path,
-    options: RestoreOptions,
+    options: LaunchOptions,
     report: Callable[[int], None],
     found: Found | None,
 ) -> tuple[ClusterSpec, list[str]]:
@@ -203,22 +199,16 @@ def _fill_from_backup(
         found = choosing.find(directory, moment.check(), show_time, accept_data_loss=options.accept_data_loss)
     tables, history = member / "tables", member.with_name(HISTORY_NAME)
     leases = restoring.restore_backup(found, tables, _listed(new), now, report, bump_revision=bump)
-    if options.history:
+    if options.history is not False:
         cluster_id = f"{new.cluster_id:x}"
         restoring.restore_history(found, history, cluster_id, now, report, bump_revision=bump)
     ancestors = found.backup.lineage.restored(found.revision, found.time_ms, now, bump)
-    new = _redacting(msgspec.structs.replace(new, ancestors=ancestors), found.erasures, options)
+    new = redacting(msgspec.structs.replace(new, ancestors=ancestors), found.erasures, options.history_redact)
     return new, list(_notes_of_backup(found, leases, new, options))
 
 
-def _redacting(new: ClusterSpec, erasures: Iterable[ErasureRecord], options: RestoreOptions) -> ClusterSpec:
-    in_force = tuple(one.key.decode() for one in erasures if one.is_in_force)
-    kept = msgspec.structs.replace(stored_history(new), redact=PREFIXES.merge(in_force, options.redact))
-    return msgspec.structs.replace(new, history=new.history and kept, history_before=kept)
-
-
 def _notes_of_backup(
-    found: Found, leases: RestoredLeases, new: ClusterSpec, options: RestoreOptions
+    found: Found, leases: RestoredLeases, new: ClusterSpec, options: LaunchOptions
 ) -> Iterator[str]:
     from etcray_storage.backup import restoring
 
@@ -249,7 +239,7 @@ def _notes_of_backup(
             f"warning: the original cluster reached revision {found.newest.revision:,}. If its clients will "
             "connect to this one, restore with --bump-revision and --mark-compacted to go beyond that"
         )
-    if not options.history:
+    if options.history is False:
         yield "the SQL history in the backup is not restored, because of --no-history"
     users = f"users and roles are those of the newest backup, {found.newest.number}"
     if found.newest.users.is_enabled:
@@ -265,7 +255,7 @@ def _notes_of_backup(
         )
 
 
-def _bump_note(revision: int, options: RestoreOptions) -> Iterator[str]:
+def _bump_note(revision: int, options: LaunchOptions) -> Iterator[str]:
     if options.bump_revision:
         yield f"bumped the revision to {revision + options.bump_revision:,} and marked it compacted"
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from etcray.config.history_options import redacting
 from etcray.config.option_table import LaunchOptions
 from etcray.errors import OptionsError
 from etcray.launching import gathering
@@ -30,7 +31,6 @@ from etcray.protocol.spec import (
     MemberSpec,
     NodePin,
     derive_cluster_id,
-    stored_history,
 )
 from etcray.runtime import state_file
 from etcray.runtime.state_file import copy_directories
@@ -127,7 +127,7 @@ class Recovery:
         known = {one.identity for one in chosen.control.erasures}
         erasures = tuple({one.identity: one for one in found if one.identity not in known}.values())
         loss = recover.loss_of(chosen, list(survivors))
-        return RecoveryPlan(_redacting(spec, erasures), survivors, chosen, loss, warnings, erasures)
+        return RecoveryPlan(redacting(spec, erasures), survivors, chosen, loss, warnings, erasures)
 
     def carry_out(self, plan: RecoveryPlan) -> ClusterSpec:
         """Make the chosen survivor the only member, and set the other members' directories aside. Returns the
@@ -265,14 +265,6 @@ def _with_newer(spec: ClusterSpec, other: Control | Backup) -> ClusterSpec:
     if other.settings_version > spec.settings_version:
         return logged
     return msgspec.structs.replace(logged, upkeep=spec.overrides.applied_to(logged.upkeep))
-
-
-def _redacting(spec: ClusterSpec, erasures: tuple[ErasureRecord, ...]) -> ClusterSpec:
-    history = stored_history(spec)
-    if not (added := {one.key.decode() for one in erasures if one.is_in_force} - set(history.redact)):
-        return spec
-    history = msgspec.structs.replace(history, redact=tuple(sorted({*history.redact, *added})))
-    return msgspec.structs.replace(spec, history=spec.history and history, history_before=history)
 
 
 def _erasures_in(copy: Path) -> tuple[ErasureRecord, ...]:

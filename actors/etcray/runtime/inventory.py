@@ -69,7 +69,7 @@ def machines(nodes: Sequence[Mapping[str, Any]]) -> dict[str, str]:
 
 def take(directory: Path, nodes: Iterable[str]) -> Inventory:
     found = Inventory([], {})
-    for node, answer in _run(scanner(), {node: (str(directory),) for node in nodes}).items():
+    for node, answer in run(scanner(), {node: (str(directory),) for node in nodes}).items():
         if isinstance(answer, Exception):
             found.unanswered[node] = _problem(answer)
             continue
@@ -128,7 +128,7 @@ def delete_remains(directory: Path, nodes: Nodes) -> None:
             with contextlib.suppress(OSError):
                 path.rmdir()
 
-    _check(_run(sweep, {node: (str(directory),) for node in nodes}), nodes)
+    _check(run(sweep, {node: (str(directory),) for node in nodes}), nodes)
 
 
 def describe(directory: Path, clusters: Sequence[Found], nodes: Nodes) -> list[str]:
@@ -138,7 +138,7 @@ def describe(directory: Path, clusters: Sequence[Found], nodes: Nodes) -> list[s
         paths: dict[str, list[str]] = {}
         for entry in cluster.entries:
             paths.setdefault(entry.node, []).append(str(directory / entry.path))
-        answers = _run(_revision_reader(), {node: (one,) for node, one in paths.items()}).values()
+        answers = run(_revision_reader(), {node: (one,) for node, one in paths.items()}).values()
         revision = max((one for one in answers if isinstance(one, int)), default=0)
         facts = [
             f"cluster {cluster.cluster_id} on {', '.join(nodes[node] for node in paths)}",
@@ -151,7 +151,7 @@ def describe(directory: Path, clusters: Sequence[Found], nodes: Nodes) -> list[s
     return lines
 
 
-def _run(function: Callable[..., Any], arguments: Mapping[str, tuple[Any, ...]]) -> dict[str, Any]:
+def run(function: Callable[..., Any], arguments: Mapping[str, tuple[Any, ...]]) -> dict[str, Any]:
     """The result or the exception of each node."""
     tasks = {
         node: ray_runtime.run_on(node, function, *one) for node, one in arguments.items() if node != HERE
@@ -181,10 +181,10 @@ def _change(directory: Path, moves: Sequence[tuple[Entry, str | None]], nodes: N
     # Entries with a record go last, so that an interrupted change leaves the cluster recognisable.
     for entry, target in sorted(moves, key=lambda move: move[0].record is not None):
         by_node.setdefault(entry.node, []).append((entry.path, target))
-    _check(_run(_mover(), {node: (str(directory), own, True) for node, own in by_node.items()}), nodes)
+    _check(run(_mover(), {node: (str(directory), own, True) for node, own in by_node.items()}), nodes)
     kept = []
     for node, own in by_node.items():
-        _check(answers := _run(_mover(), {node: (str(directory), own, False)}), nodes)
+        _check(answers := run(_mover(), {node: (str(directory), own, False)}), nodes)
         kept += [f"{path} on {nodes[node]}" for path in answers[node]]
     return kept
 

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from etcray.config.gateway_plan import gateways_on
-from etcray.config.gateways import replanned
+from etcray.config.gateways import with_gateways
 from etcray.protocol.logged_settings import PROGRESS, taking
 from etcray.protocol.spec import (
     ClusterSpec,
@@ -109,7 +109,8 @@ class SpecStore:
         if any(getattr(settings, name) != getattr(self.settings, name) for name in _OF_GATEWAYS):
             nodes = self._runtime.live_nodes() if any(one.pin for one in spec.gateways) else []
             here = next((pin_of(one) for one in nodes if one["NodeID"] == self._runtime.own_node), None)
-            spec = replanned(self.spec, spec, here, pins_of(suited(nodes, settings.placement.gateways_on)))
+            machines = pins_of(suited(nodes, settings.placement.gateways_on))
+            spec = with_gateways(spec, here, machines, planned_for=self.spec)
         self._store(spec)
 
     def find_gateways(self) -> None:

@@ -17,14 +17,15 @@ from etcray.config.client_tls import (
     ClientTlsOptions,
     authority_for,
     check_listen,
-    secured,
     settings,
 )
-from etcray.config.gateways import compose_gateways
+from etcray.config.gateways import compose_gateways, with_gateways
+from etcray.config.option_table import BLANK_SPEC
 from etcray.errors import OptionsError
 from etcray.protocol.spec import ClientTls, ClusterSpec, client_urls
 from etcray.runtime import ray_private, ray_protection
 from etcray.runtime.ray_connection import RaySession
+from etcray.support.quantities import with_fields
 from etcray_storage.types import ClusterId
 from tests.cli.parsing import parse
 from tests.gateway.serving import ServingGateway
@@ -108,7 +109,8 @@ def test_advertised_urls_use_https(server: Identity) -> None:
     tls = ClientTls(cert_file=server.cert, key_file=server.key)
     plain = compose_gateways(2, "127.0.0.1", 2379, urls=["https://proxy.example:443", "b.example:1"])
     assert client_urls(plain) == ("https://proxy.example:443", "http://b.example:1")
-    closed, _ = secured(plain, None, tls)
+    spec = with_fields(BLANK_SPEC, gateways=plain, client_tls=tls)
+    closed = with_gateways(spec, None, [], planned_for=spec).gateways
     assert client_urls(closed) == ("https://proxy.example:443", "https://b.example:1")
     assert [gateway.endpoint for gateway in closed] == list(client_urls(closed))
 

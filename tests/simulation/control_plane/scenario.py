@@ -13,8 +13,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from etcray.config.client_tls import authority_for, secured
-from etcray.config.gateways import parse_client_urls, parse_listen, plan_gateways
+from etcray.config.client_tls import authority_for
+from etcray.config.gateways import with_gateways
 from etcray.config.option_table import LaunchOptions, options_from
 from etcray.config.options import merged
 from etcray.config.settings import for_launch
@@ -115,12 +115,9 @@ class Scenario:
         world = self.world
         world.note("up starts", token=spec.token, version=spec.version, host=host.name)
         spec = self._with_options(spec)
-        api, pins = spec.client_api, pins_of(world.live_nodes())
-        listen, urls = parse_listen(api.listen or None, 1), parse_client_urls(api.advertise_client_urls)
-        gateways, plan = secured(*plan_gateways(api.gateways, *listen, urls, pins[0], pins), spec.client_tls)
-        spec = replace(
-            spec, gateways=gateways, gateway_plan=plan, founders=spec.first_members, version=spec.version + 1
-        )
+        pins = pins_of(world.live_nodes())
+        spec = with_gateways(spec, pins[0], pins, planned_for=None)
+        spec = replace(spec, founders=spec.first_members, version=spec.version + 1)
         host.disk.spec = self.first_spec = spec
         self._is_restarted = False
         world.own_node, self.cluster_id = host.node, self.cluster_id or spec.cluster_id

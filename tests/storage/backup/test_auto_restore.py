@@ -7,9 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from etcray.config.option_table import options_from
+from etcray.config.option_table import LaunchOptions, options_from
 from etcray.config.options import check_options, in_force
-from etcray.config.restore_options import RestoreOptions
 from etcray.errors import OptionsError
 from etcray.launching import auto_restore, gathering, restoring
 from etcray.launching.facts import Action
@@ -45,7 +44,7 @@ def new_spec(tmp_path: Path) -> ClusterSpec:
 
 def restore(tmp_path: Path) -> ClusterSpec:
     return auto_restore.restore(
-        new_spec(tmp_path), tmp_path / "data" / "jobs", [], RestoreOptions(), lambda line: None
+        new_spec(tmp_path), tmp_path / "data" / "jobs", [], LaunchOptions(), lambda line: None
     )
 
 
@@ -109,7 +108,7 @@ def test_the_first_backup_of_a_restored_cluster_is_complete(model: Model, tmp_pa
     assert find(tmp_path / "b", Point(), str).newest.users.revision == 7
     assert restore(tmp_path).history.redact == ("/secret",)
     for words, kept in ((["/other"], ("/other", "/secret")), (["/secret=off"], ())):
-        options = RestoreOptions(redact=words)
+        options = LaunchOptions(history_redact=words)
         spec = auto_restore.restore(new_spec(tmp_path), tmp_path / "data" / "jobs", [], options, str)
         assert spec.history.redact == kept
 

@@ -16,7 +16,7 @@ from etcray.config.options import LaunchOptions, check_options
 from etcray.errors import OptionsError
 from etcray.launching import restoring
 from etcray.launching.launch import launch
-from etcray.launching.restoring import BackupMoment, RestoreOptions
+from etcray.launching.restoring import BackupMoment
 from etcray.protocol.spec import ClusterSpec, Timing
 from etcray.runtime import state_file
 from etcray_storage.backup import Point
@@ -36,12 +36,12 @@ from tests.storage.backup.test_backups import back_up, pairs_at
 from tests.storage.bbolt.states import Stored, state_of
 from tests.storage.bbolt.test_restore import pair, write
 
-BUMP = RestoreOptions(bump_revision=10**12, mark_compacted=True)
-PLAIN = RestoreOptions()
+BUMP = LaunchOptions(bump_revision=10**12, mark_compacted=True)
+PLAIN = LaunchOptions()
 
 
 def stage(
-    source: str | BackupMoment, directory: Path, options: RestoreOptions, **fields
+    source: str | BackupMoment, directory: Path, options: LaunchOptions, **fields
 ) -> tuple[ClusterSpec, str]:
     """The new cluster, and what the user is told."""
     directory.mkdir()
@@ -54,7 +54,7 @@ def stage(
 
 
 def restore(
-    source: str | BackupMoment, directory: Path, options: RestoreOptions, **fields
+    source: str | BackupMoment, directory: Path, options: LaunchOptions, **fields
 ) -> tuple[ClusterSpec, str]:
     new, told = stage(source, directory, options, **fields)
     restoring.move_in(new, directory)
@@ -171,7 +171,7 @@ def test_users_come_from_the_newest_backup(store, model, tmp_path, is_enabled) -
 
 def test_without_a_history_none_is_restored(store: HistoryStore, tmp_path: Path) -> None:
     back_up(store, tmp_path / "b", 5_000)
-    _, told = restore(BackupMoment(str(tmp_path / "b")), tmp_path / "here", RestoreOptions(history=False))
+    _, told = restore(BackupMoment(str(tmp_path / "b")), tmp_path / "here", LaunchOptions(history=False))
     assert "SQL history in the backup is not restored" in told
     assert [path.name for path in (tmp_path / "here").iterdir()] == ["member1"]
 

@@ -28,9 +28,8 @@ from unittest import mock
 
 import pyarrow.parquet as parquet
 
-from etcray.config.option_table import options_from
+from etcray.config.option_table import LaunchOptions, options_from
 from etcray.config.options import in_force
-from etcray.config.restore_options import RestoreOptions
 from etcray.errors import OptionsError
 from etcray.history.maintenance import backup_schedule
 from etcray.history.maintenance import backups as backups_module
@@ -370,7 +369,7 @@ class Scenario:
         try:
             if after_silence(facts).action is Action.RESTORE:
                 spec = auto_restore.restore(
-                    spec, directory, [], RestoreOptions(accept_data_loss=self.rng.random() < 0.5), told.append
+                    spec, directory, [], LaunchOptions(accept_data_loss=self.rng.random() < 0.5), told.append
                 )
             else:
                 spec = auto_restore.create(spec)
