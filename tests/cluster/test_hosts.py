@@ -208,11 +208,8 @@ def test_an_unsteady_host_and_the_loss_of_the_head_cost_no_acknowledged_write(
     assert f"{standby['name']}: " in message
 
     # 3. The other hosts return with new addresses and names. A new Ray finds two of three disks, a majority.
-    # Without the third, only the operator can tell that they are not clones.
     for number in (2, 3):
         hosts.restart(number)
-        for identity in hosts.disk(number).glob("**/jobs/member*/identity.json"):
-            identity.with_name(f"not-a-clone-{json.loads(identity.read_text())['incarnation']}").touch()
     ray = hosts.start_ray(2, 3, head=2)
     endpoint = f"{hosts.addresses[2]}:2379"
     changed = ("--transport", "direct", "--listen", endpoint, "--leader-on", hosts.addresses[3])

@@ -171,12 +171,6 @@ class Pods:
         self.hosts.running.append(program)
         return Observer(program)
 
-    def confirm_disk(self, observer: Observer, number: int) -> None:
-        """Follow the advice that the status gives for this worker's member."""
-        advice = re.compile(rf"is now on \S+ \({self.hosts.addresses[number]}\).*?`(touch .*?)`")
-        found = wait_for(lambda: advice.search(str(observer.status()["members"])), "the advice")
-        self.hosts.run(number, "sh", "-c", found[1])
-
     def wait_for_members(self, observer: Observer, *numbers: int) -> dict[str, Any]:
         """Until each of these workers has a member that is ready, and passes its readiness probe; and the
         history's two copies are on workers."""
@@ -235,24 +229,16 @@ def test_every_pod_restarts_with_a_new_address_and_nothing_is_lost(pods):
         pods.wait_for_members(observer, *WORKERS)
     print("after the workers:", written.status())
 
-    # 2. The head is deleted, which ends Ray on all workers. Two confirmed disks are enough for a start.
+    # 2. The head is deleted, which ends Ray on all workers. Two of them are enough for the next start.
     for number in (HEAD, *WORKERS):
         hosts.restart(number)
     pods.start(HEAD, *WORKERS[1:])
     observer = pods.observer()
-    for number in WORKERS[1:]:
-        pods.confirm_disk(observer, number)
     pods.wait_for_members(observer, *WORKERS[1:])
     count = written.status()["count"]
     wait_for(lambda: written.status()["count"] > count, "writes with the new head")
     pods.start(WORKERS[0])
-    pods.wait_for_members(observer, *WORKERS)
-
-    # 3. If all disks return, none needs a confirmation.
-    for number in (HEAD, *WORKERS):
-        hosts.restart(number)
-    pods.start(HEAD, *WORKERS)
-    last = pods.wait_for_members(pods.observer(), *WORKERS)
+    last = pods.wait_for_members(observer, *WORKERS)
 
     assert last["cluster_id"] == first["cluster_id"]
     assert {one["id"] for one in last["members"]} == {one["id"] for one in first["members"]}

@@ -241,18 +241,19 @@ def test_a_drained_member_that_never_opened_is_not_waited_for(ray):
     assert (member.is_drained, member.gone_since) == (False, 1)
 
 
-def test_a_moved_directory_is_confirmed_for_one_start(ray, tmp_path):
-    ray.members[0].has_opened = False
-    ray.join("a")
-    ray.write("a", starts=2)
-    (tmp_path / "a" / "m1" / "not-a-clone-1").touch()
-    with pytest.raises(SearchingError):
+def test_a_moved_member_waits_for_absent_voters_from_when_its_directory_is_found(ray):
+    member = ray.members[0]
+    member.has_opened = False
+    with pytest.raises(LookupError, match="no live Ray node"):
         ray.locate()
-    with pytest.raises(LookupError, match=r"waits for m2, m3\. .*`touch /\S+/m1/not-a-clone-2`"):
+    ray.join("a")
+    ray.write("a")
+    with pytest.raises(SearchingError):
         ray.locate(now=600)
-    assert ray.members[0].gone_since is None, "it is not replaced while it waits"
-    (tmp_path / "a" / "m1" / "not-a-clone-2").touch()
-    assert ray.locate(now=600 + disks.REPEAT_SECONDS_MIN) == "a"
+    with pytest.raises(LookupError, match="waits up to 60 s for m2, m3"):
+        ray.locate(now=659)
+    assert member.gone_since is None, "it is not replaced while it waits"
+    assert ray.locate(now=660) == "a"
 
 
 def test_a_move_is_learned_from_the_cluster_file_of_another_member(ray, tmp_path):

@@ -11,10 +11,11 @@ from typing import Any, Final
 
 import msgspec
 
-from etcray.config import client_auth, client_tls, compaction, history_options, restore_options
+from etcray.config import client_auth, client_tls, compaction, history_options
 from etcray.config.gateways import extra_addresses, parse_client_urls, parse_listen
 from etcray.config.option_table import OPTIONS, value_of
 from etcray.config.option_table import LaunchOptions as LaunchOptions
+from etcray.config.restore_options import BackupMoment
 from etcray.config.tuning_options import tuned, unused_choices
 from etcray.errors import OptionsError
 from etcray.protocol.spec import (
@@ -61,7 +62,7 @@ def check_options(options: LaunchOptions) -> None:
         raise OptionsError("--follow copies the keys itself: leave --from-snapshot out")
     if options.follow and options.bump_revision:
         raise OptionsError("a copy has the revisions of its source: leave --bump-revision out")
-    restore_options.check(options)
+    _check_restore(options)
     history_options.check(options, has_history=options.history is not False)
     tuned(DEFAULT_TUNING, options.durability, options.tune)
     unused_choices(options.gateways_in, options.tune)
@@ -71,6 +72,39 @@ def check_options(options: LaunchOptions) -> None:
         compaction.with_compaction(
             DEFAULT_UPKEEP, options.auto_compaction_mode, options.auto_compaction_retention
         )
+
+
+def _check_restore(options: LaunchOptions) -> None:
+    """Raises OptionsError. As in etcdutl, `--bump-revision` and `--mark-compacted` require each other."""
+    if options.has_past and (options.must_exist or options.cluster_id is not None):
+        raise OptionsError(
+            "a restore creates a cluster, which --must-exist and --cluster-id forbid. "
+            "--must-exist=false overrides a configuration file"
+        )
+    restore_source(options)
+    for name in ("bump_revision", "mark_compacted", *(() if options.auto_restore else ("accept_data_loss",))):
+        if getattr(options, name) and not options.has_past:
+            raise OptionsError(f"--{name.replace('_', '-')} needs --from-snapshot or --from-backup")
+    if options.bump_revision and not options.mark_compacted:
+        raise OptionsError("--mark-compacted is required if --bump-revision is above 0")
+    if options.mark_compacted and not options.bump_revision:
+        raise OptionsError("--mark-compacted needs a --bump-revision above 0")
+
+
+def restore_source(options: LaunchOptions) -> str | BackupMoment | None:
+    """The snapshot file or the backup that a new cluster is restored from. Raises OptionsError."""
+    backup, has_point = options.from_backup, options.at is not None or options.at_revision is not None
+    if backup is None:
+        if has_point:
+            raise OptionsError("--at and --at-revision need --from-backup")
+        return options.from_snapshot
+    if options.from_snapshot is not None:
+        raise OptionsError("--from-snapshot and --from-backup cannot be combined")
+    moment = BackupMoment(backup) if isinstance(backup, str) else backup
+    if has_point:
+        moment = moment._replace(at=options.at, revision=options.at_revision)
+    moment.check()
+    return moment
 
 
 def merged(spec: ClusterSpec, options: LaunchOptions, directory: Path) -> ClusterSpec:

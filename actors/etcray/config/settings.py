@@ -106,8 +106,7 @@ def with_launch(logged: ClusterSpec, launched: Launch, *, is_complete: bool) -> 
 
 
 def announced(before: ClusterSpec, now: ClusterSpec) -> tuple[str, ...]:
-    warnings = (f"warning: because of --{name}, {loss}" for name, loss in weakened(before, now).items())
-    return (*changes(before, now), *warnings)
+    return (*changes(before, now), *weakened(before, now).values())
 
 
 def decode_changes(encoded: str) -> dict[str, Any]:

@@ -8,8 +8,9 @@ from etcray.protocol.spec import ClientTls, ClusterSpec, stored_history
 
 
 def weakened(before: ClusterSpec, now: ClusterSpec) -> dict[str, str]:
-    """Describe each protection that is lost, keyed by the name of the option that removes it."""
-    return {name: loss for name, is_lost, loss in _protections(before, now) if is_lost}
+    """A warning for each protection that is lost, keyed by the name of the option that removes it."""
+    losses = _protections(before, now)
+    return {name: f"warning: because of --{name}, {loss}" for name, is_lost, loss in losses if is_lost}
 
 
 def _protections(before: ClusterSpec, now: ClusterSpec) -> Iterator[tuple[str, object, str]]:

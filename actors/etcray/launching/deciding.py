@@ -18,8 +18,7 @@ from typing import TYPE_CHECKING, Final
 from etcray.config.gateways import parse_listen
 from etcray.config.history_options import redacting
 from etcray.config.option_table import BLANK_SPEC, OPTIONS, RESTORING, UNSET, LaunchOptions, without
-from etcray.config.options import check_against_stored, merged
-from etcray.config.restore_options import restore_source
+from etcray.config.options import check_against_stored, merged, restore_source
 from etcray.config.settings import announced, settings_of
 from etcray.config.weakening import weakened
 from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
@@ -263,7 +262,7 @@ def _restoring(facts: Facts, source: Overview | None, reason: str) -> Start:
         inherited = Settings(client_tls=old.client_tls, client_auth=old.client_auth, history=history)
         new = redacting(new.with_settings(inherited), newest.erasures)
     spec = merged(new, facts.options, facts.directory)
-    notes = [f"warning: because of --{name}, {loss}" for name, loss in weakened(new, spec).items()]
+    notes = list(weakened(new, spec).values())
     if newest is not None and not (newest.settings and is_complete(newest.settings)):
         notes += ["this backup does not record TLS or audit settings: only those in the options apply"]
     elif new.client_tls is not None and spec.client_tls is not None:

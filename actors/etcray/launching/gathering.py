@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from etcray.config.option_table import NODES_DEFAULT, LaunchOptions
-from etcray.config.options import merged
-from etcray.config.restore_options import DRILLS, BackupMoment, restore_source
+from etcray.config.options import merged, restore_source
+from etcray.config.restore_options import DRILLS, BackupMoment
 from etcray.errors import OptionsError
 from etcray.launching import deciding
 from etcray.launching.facts import Decision, Disks, Facts, Neighbour, Running, Wait

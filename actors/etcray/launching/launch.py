@@ -18,8 +18,7 @@ import msgspec
 
 from etcray.config import client_auth, client_tls, gateways, transports
 from etcray.config.option_table import LaunchOptions
-from etcray.config.options import applied, check_options, in_force, notes
-from etcray.config.restore_options import restore_source
+from etcray.config.options import applied, check_options, in_force, notes, restore_source
 from etcray.config.settings import changes, for_launch
 from etcray.errors import NotReadyError, OptionsError, RayError
 from etcray.launching import auto_restore, deciding, environments, gathering, restoring

@@ -233,7 +233,7 @@ class Lifecycle:
         self._restart_sick(now, has_head=head_silent_seconds < SILENT_SECONDS)
         self._restart_outdated()
         self._create_due(now)
-        self._end_misplaced()
+        self._follow_placement()
         for record in self.records.values():
             if record.locate_again_at <= now:
                 self._locate(record)
@@ -292,8 +292,11 @@ class Lifecycle:
             record.state.died("", self.clock())
             record.forget_process()
 
-    def _end_misplaced(self) -> None:
+    def _follow_placement(self) -> None:
         for member in members_of(self.records):
+            if member.warning:
+                self._note("trouble", reason=member.warning)
+                member.warning = ""
             if member.is_misplaced:
                 self._on_death(member, "it was stopped because it has since run on another machine")
 

@@ -190,6 +190,8 @@ class MemberRecord(ActorRecord):
         """The spec lets the member start empty, but it may have opened; see `SpecStore.possible_voters`."""
         self.moved_copy: Copy | None = None
         """The directory on another machine from which the member waits to start; see `placement.moved`."""
+        self.warning = ""
+        """A risk that its placement has taken, until that is logged."""
         self.is_misplaced = False
         """The actor runs on a machine that the member has left, according to another member's disk."""
 

@@ -19,7 +19,6 @@ What is simulated
     starts again before its disks are back. An operator resizes the cluster, changes its settings and
     redactions, also by a start's options, and erases keys. Some clusters begin at an earlier cluster version.
     A start changes any of the `stored_options` while a host is away, and the next start finds only that host.
-    If a moved member waits for a disk that is lost, the operator confirms its directory, but never a clone.
 
 What is checked
     One cluster for each name: no launch opens one cluster while another's writes are visible, unless the
@@ -30,5 +29,7 @@ What is checked
     acknowledged setting, redaction or erasure is undone, in the log or in an actor (`promises`).
 
 Out of scope
-    Raft itself (`tests.simulation`), partitions between live nodes, the autoscaler, and real files.
+    Raft itself (`tests.simulation`), partitions between live nodes, the autoscaler, and real files. A host
+    that returns does so within `moved.ABSENT_SECONDS`; `test_moved_disks` shows the loss that is possible
+    with a clone after that time.
 """

@@ -82,8 +82,6 @@ class Directory:
     spec: ClusterSpec | None = None
     is_damaged: bool = False
     erasures: tuple[Erasure, ...] = ()
-    confirmed: int | None = None
-    """The incarnation for which the operator has confirmed that this is not a clone."""
 
 
 @dataclass

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import re
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -45,8 +44,6 @@ from tests.simulation.control_plane.world import REPLACE_AFTER, Host, Supervisor
 NAME, DATA, DIRECTORY = "c", Path("/data"), "/data/c"
 HEALING_SECONDS = UNFIT_SECONDS + 300
 """After the last fault."""
-PATIENCE_SECONDS = 60
-"""How long the operator lets a moved member wait for a disk that is lost."""
 
 
 class Scenario:
@@ -280,23 +277,7 @@ class Scenario:
                 self._restart()
             if self._was_resized and self.loop is not None and self.world.is_quiet:
                 self.pursue(Resize(self.voters), 10.0)  # the operator repeats an interrupted command
-            if self.world.time > deadline - HEALING_SECONDS + PATIENCE_SECONDS and self._lacks_a_disk():
-                self.confirm_moved_disks()
             self.run(2)
-
-    def _lacks_a_disk(self) -> bool:
-        """Whether some member's directory cannot come back, because it is lost or was never created."""
-        members, left = self.loop.spec_store.spec.members if self.loop else (), self.world.directories()
-        return any(self.world.last_used.get(one.id) not in left for one in members)
-
-    def confirm_moved_disks(self) -> None:
-        """The operator follows the advice in the status, but only for the disk that a member last used."""
-        for member in self.loop.status().members if self.loop else ():
-            if advice := re.search(r"now on (\w+) .*`touch \S+-(\d+)`", member.problem):
-                host = next(one for one in self.world.hosts if one.name == advice[1])
-                if (directory := host.disk.directories[member.name]) is self.world.last_used[member.id]:
-                    self.counts["confirmed disks"] += directory.confirmed != int(advice[2])
-                    directory.confirmed = int(advice[2])
 
     # --- faults -------------------------------------------------------------------------------
 

@@ -47,7 +47,7 @@ def test_a_recent_clone_waits_until_a_disk_with_the_last_writes_returns(returnin
     scenario, current, lagging, original, clone = with_recent_clone()
     scenario.start_on([lagging, clone], {})
     assert not serves_soon(scenario)
-    assert "outdated clone, so it waits for member1." in scenario.loop.status().members[2].problem
+    assert "outdated clone, so it waits up to 60 s for member1" in scenario.loop.status().members[2].problem
     scenario.world.boot(original if returning == "the original" else current)
     assert serves_soon(scenario)
 
@@ -99,13 +99,24 @@ def test_writes_are_lost_without_a_rule(monkeypatch, module, rule, broken, story
         story()
 
 
-def test_a_moved_majority_serves_once_the_operator_has_confirmed_its_disks() -> None:
+def test_a_moved_majority_serves_by_itself_after_the_wait() -> None:
     scenario = started()
     rename(*(left := scenario.world.hosts[:2]))
     scenario.start_on(left, {})
     assert not serves_soon(scenario)
-    scenario.confirm_moved_disks()
+    scenario.run(moved.ABSENT_SECONDS - 15)
     assert serves_soon(scenario)
+
+
+def test_the_documented_limit_a_clone_that_outlasts_the_wait_loses_writes_with_a_warning() -> None:
+    scenario, _, lagging, _, clone = with_recent_clone()
+    scenario.start_on([lagging, clone], {})
+    scenario.run(moved.ABSENT_SECONDS)
+    with pytest.raises(ViolationError, match="acknowledged writes are lost"):
+        scenario.run(15)
+    assert (
+        sum("member3 starts after waiting in vain for member1" in one for one in scenario.world.events) == 1
+    )
 
 
 def test_a_member_that_the_supervisor_has_watched_does_not_wait_for_an_absent_one() -> None:

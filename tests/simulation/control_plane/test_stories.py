@@ -175,7 +175,7 @@ def test_a_clone_that_is_newer_than_the_stored_minimum_does_not_help_to_elect_a_
 
 
 def test_a_supervisor_that_relies_on_the_stored_minimum_alone_is_found(monkeypatch) -> None:
-    monkeypatch.setattr(locating, "_awaited_by_moved", lambda *_: "")
+    monkeypatch.setattr(locating, "_waits_of_moved", lambda *_: {})
     with pytest.raises(AssertionError, match="acknowledged writes are lost"):
         test_a_clone_that_is_newer_than_the_stored_minimum_does_not_help_to_elect_a_leader()
 

@@ -86,8 +86,6 @@ class World:
         """By cluster ID."""
         self.intents: Callable[[], Sequence[Intent]] = tuple
         """Those that the supervisor has now."""
-        self.last_used: dict[int, Directory] = {}
-        """By member ID."""
         self._booted: dict[str, Host] = {}
         self._calls: list[_Call] = []
         self._timers: list[tuple[float, Callable[[], object]]] = []
@@ -169,7 +167,7 @@ class World:
     def _run_consensus(self) -> None:
         members: list[Member] = self.running(Member)
         for member in members:
-            self._ran_at[member.id], self.last_used[member.id] = self.time, member.directory
+            self._ran_at[member.id] = self.time
             member.peers = [
                 one
                 for one in members
@@ -357,8 +355,7 @@ class World:
                 return None
             owner = (f"{found.cluster:x}", f"{found.member:x}") if found.member else ("", "")
             members = msgspec.json.encode(found.spec.members if found.spec else ()).decode()
-            is_confirmed = found.confirmed == found.incarnation
-            return found.inode, int(found.written_at), owner, found.incarnation, is_confirmed, members
+            return found.inode, int(found.written_at), owner, found.incarnation, members
 
         return self._task(node, inspect)
 

@@ -25,8 +25,6 @@ directory is always asked at the shortest interval."""
 TASKS_MAX: Final = 64
 """The most tasks of one search that are awaited at once."""
 
-CONFIRMATION: Final = "not-a-clone-{incarnation}"
-"""The operator creates this file in a moved directory to let its member start. It holds for one start."""
 
 Inspect = Callable[[str, str], Future[Any]]
 """Runs `inspector` for a node and a directory."""
@@ -41,7 +39,6 @@ class Copy(NamedTuple):
     owner: tuple[str, str] = ("", "")
     """A member's cluster ID and member ID in hexadecimal; empty without a readable `identity.json`."""
     incarnation: int = 0
-    is_confirmed: bool = False
     members: str = "[]"
     """The members in its copy of the spec, as JSON."""
 
@@ -57,7 +54,6 @@ class Search(NamedTuple):
 def inspector() -> Callable[[str], tuple[Any, ...] | None]:
     """A function that gives the fields of a `Copy`, or None for a missing or empty directory. Ray sends it by
     value, so a node needs to import nothing for it."""
-    confirmation = CONFIRMATION
 
     def inspect(directory: str) -> tuple[Any, ...] | None:
         import contextlib
@@ -82,10 +78,10 @@ def inspector() -> Callable[[str], tuple[Any, ...] | None]:
             owner, incarnation = (identity["cluster_id"], identity["member_id"]), int(identity["incarnation"])
         except unreadable:
             return found
-        is_confirmed, members = (path / confirmation.format(incarnation=incarnation)).exists(), []
+        members = []
         with contextlib.suppress(*unreadable):
             members = json.loads((path / "cluster.json").read_bytes())["cluster"]["members"]
-        return *found, owner, incarnation, is_confirmed, json.dumps(members)
+        return *found, owner, incarnation, json.dumps(members)
 
     return inspect
 
@@ -127,7 +123,8 @@ class DiskSearch:
         self.repeats = True
         """Whether nodes are asked again after their first answer."""
         self.chosen: str | None = None
-        """The node whose copy is to be used. It is asked at the shortest interval, for a confirmation."""
+        self.chosen_at = now
+        """The node whose copy is to be used, and since when."""
         self._directory = directory
         self._inspect = inspect
         self._probes: dict[str, _Probe] = {}
@@ -140,7 +137,7 @@ class DiskSearch:
         probes = self._probes = {node: probe for node, probe in self._probes.items() if node in nodes}
         awaited = sum(self._is_awaited(probe, now) for probe in probes.values())
         for node in nodes:
-            if awaited < TASKS_MAX and self._is_due(probes.get(node), now, node in (*home, self.chosen)):
+            if awaited < TASKS_MAX and self._is_due(probes.get(node), now, node in home):
                 self._ask(node, probes.setdefault(node, _Probe(now)), now)
                 awaited += 1
         for probe in probes.values():
@@ -149,6 +146,10 @@ class DiskSearch:
                 probe.task, probe.has_answered, probe.copy = None, True, Copy(*found) if found else None
         copies = {node: probe.copy for node, probe in probes.items() if probe.copy is not None}
         return Search(copies, all(self.has_covered(node, now) for node in nodes))
+
+    def choose(self, node: str | None, now: float) -> None:
+        if node != self.chosen:
+            self.chosen, self.chosen_at = node, now
 
     def copy_on(self, node: str) -> Copy | None:
         return self._probes[node].copy

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Any, Final
@@ -13,12 +12,12 @@ from etcray.protocol.spec import ClusterSpec, MemberSpec, MinimumState, NodePin
 from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.minimum_state import is_heard
 from etcray.supervisor.placement import moved
-from etcray.supervisor.placement.disks import CONFIRMATION, Copy, DiskSearch, Inspect, choose_copy
+from etcray.supervisor.placement.disks import Copy, DiskSearch, Inspect, choose_copy
 from etcray.supervisor.placement.matching import choose_node, nodes_at, pin_of, suited
 from etcray.supervisor.records import ActorRecord, MemberRecord
 
 QUIET_SECONDS: Final = 10.0
-"""A moved member's wait is reported once its search has lasted this long. An ordinary start is shorter."""
+"""A moved member's wait is reported once it has lasted this long. An ordinary start is shorter."""
 
 
 class SearchingError(LookupError):
@@ -82,9 +81,10 @@ def _find(
     refused = search.refusals(now)
     members = [one for one in others if isinstance(one, MemberRecord) and one is not record]
     preferred = _by_preference(nodes, members, cluster)
-    chosen = search.chosen = choose_copy(
+    chosen = choose_copy(
         copies, home=home, neighbours=record.neighbours, refused=refused, preferred=preferred
     )
+    search.choose(chosen, now)
     # The copy at home needs no comparison if the spec says which incarnation was the last.
     is_certain = isinstance(record, MemberRecord) and record.minimum.incarnation > 0 and home == [chosen]
     if not found.is_complete and not is_certain:
@@ -137,19 +137,22 @@ def _admit(
     _learn_homes(record, copy, members)
     if any(one.is_misplaced for one in members):
         raise SearchingError
-    if pin == record.home or copy.is_confirmed or record.spec.is_replica:
+    if pin == record.home or record.spec.is_replica:
         return
     record.moved_copy = copy
-    if not (awaited := _awaited_by_moved(record, members, now)):
-        record.moved_copy = None
-        return
-    if now < search.since + QUIET_SECONDS:
+    waits, waited = _waits_of_moved(record, members, now), now - search.chosen_at
+    doubt = f"its data is now on {pin.hostname} ({pin.name}), and could be an outdated clone"
+    if waits and waited < QUIET_SECONDS:
         raise SearchingError
-    file = f"{record.directory}/{CONFIRMATION.format(incarnation=copy.incarnation)}"
-    raise LookupError(
-        f"its data is now on {pin.hostname} ({pin.name}), and could be an outdated clone, so it waits for "
-        f"{awaited}. If this is the disk that it last used, run `touch {shlex.quote(file)}` there"
-    )
+    for awaited, seconds in waits.items():
+        if waited < seconds:
+            raise LookupError(f"{doubt}, so it waits up to {seconds:.0f} s for {awaited}")
+    record.moved_copy = None
+    if waits:
+        record.warning = (
+            f"{record.name} starts after waiting in vain for {' and '.join(waits)}: {doubt}. "
+            "If it is one, the writes since it was taken may be lost"
+        )
 
 
 def _learn_homes(record: MemberRecord, copy: Copy, members: Collection[MemberRecord]) -> None:
@@ -174,12 +177,12 @@ def _learn_homes(record: MemberRecord, copy: Copy, members: Collection[MemberRec
                 member.placed_on, member.has_opened, member.is_misplaced = "", False, member.state.is_alive
 
 
-def _awaited_by_moved(record: MemberRecord, members: Collection[MemberRecord], now: float) -> str:
-    """What a moved member waits for, by the rules of `moved`; empty if it may start."""
+def _waits_of_moved(record: MemberRecord, members: Collection[MemberRecord], now: float) -> dict[str, float]:
+    """What a moved member waits for by the rules of `moved`, each with its limit in seconds."""
     running = {one.spec.id: one.status for one in members if _is_running(one, now)}
     statuses = [status for status in running.values() if status is not None]
     if any(moved.has_quorum_without(record.spec.id, status) for status in statuses):
-        return ""
+        return {}
     newest = max(statuses, key=lambda status: status.commit_index, default=None)
     voters = newest.membership.voters if newest else [m.spec.id for m in members if not m.spec.is_replica]
     waiting = {one.spec.id: one.moved_copy.changed_ns for one in members if one.moved_copy is not None}
@@ -187,10 +190,12 @@ def _awaited_by_moved(record: MemberRecord, members: Collection[MemberRecord], n
     empty = {one.spec.id for one in members if one.is_quarantined or not one.has_had_directory}
     names = {one.spec.id: one.name for one in members}
     absent = [names.get(one, f"{one:x}") for one in voters if one not in {*running, *waiting, *empty}]
+    waits = {}
     if absent and not record.has_opened:
-        return ", ".join(sorted(absent))
-    is_needed = record.spec.id in moved.completing_quorum(voters, running, waiting)
-    return "" if is_needed else "the other members to elect a leader"
+        waits[", ".join(sorted(absent))] = moved.ABSENT_SECONDS
+    if record.spec.id not in moved.completing_quorum(voters, running, waiting):
+        waits["the other members to elect a leader"] = moved.ELECTION_SECONDS
+    return waits
 
 
 def _is_running(member: MemberRecord, now: float) -> bool:

@@ -14,16 +14,23 @@ found. Then only as many moved members start as a quorum needs, those with the l
 needs all of their votes, so it has the most complete log.
 
 Absent voters are not waited for if this supervisor has watched the member run, because its minimum state is
-then current. The operator can also end the wait, with the file that `disks.CONFIRMATION` names.
+then current. Otherwise they get `ABSENT_SECONDS`: a majority of intact disks must heal without an operator,
+and cannot be told from the case above. After that time the member starts, and a warning is logged.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from typing import Final
 
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.spec import MinimumState
 from etcray_storage.types import MemberId
+
+ABSENT_SECONDS: Final = 60.0
+"""How long a moved member waits for absent voters. A launch gives up after twice as long without progress."""
+ELECTION_SECONDS: Final = 2 * ABSENT_SECONDS
+"""How long it waits at most for the others' election, which a partition between them may prevent."""
 
 
 def has_quorum_without(member: MemberId, status: MemberStatus) -> bool:
