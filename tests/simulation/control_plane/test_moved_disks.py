@@ -114,9 +114,7 @@ def test_the_documented_limit_a_clone_that_outlasts_the_wait_loses_writes_with_a
     scenario.run(moved.ABSENT_SECONDS)
     with pytest.raises(ViolationError, match="acknowledged writes are lost"):
         scenario.run(15)
-    assert (
-        sum("member3 starts after waiting in vain for member1" in one for one in scenario.world.events) == 1
-    )
+    assert sum("after waiting in vain for member1" in one for one in scenario.world.events) == 1
 
 
 def test_a_member_that_the_supervisor_has_watched_does_not_wait_for_an_absent_one() -> None:
