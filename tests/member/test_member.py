@@ -291,6 +291,23 @@ def test_a_batch_that_is_resent_on_its_way_enters_the_log_once(tmp_path):
         assert sum(b"resent" in entry.data for entry in log.entries(1, log.last_index, 10**6)) == 1
 
 
+def test_large_batches_wait_their_turn_and_small_ones_pass(tmp_path):
+    with LocalCluster(tmp_path, 1) as cluster:
+        cluster.open_session(SESSION)
+        opened = cluster.leader()._require_open()
+        batches = [
+            Batch(SESSION, sequence, 0, one.kinds, one.requests)
+            for sequence, size in [(1, 10**6), (2, 10**6), (2, 10**6), (3, 1)]
+            for one in [put_batch(SESSION, sequence, {b"turn": bytes(size)})]
+        ]
+        calls = [opened.calls.propose(encode_batch(batch)) for batch in batches]
+        waits = [next(call) for call in calls]
+        assert all(waits[place].waiter.wait(30) for place in (0, 3))
+        assert [run(call).answer.revisions for call in calls] == [[2], [4], [4], [3]]
+        log = opened.storage.log
+        assert sum(b"turn" in entry.data for entry in log.entries(1, log.last_index, 10**7)) == 3
+
+
 @pytest.mark.slow
 def test_a_leader_whose_log_hangs_gives_way_reports_it_and_catches_up(tmp_path, monkeypatch):
     with LocalCluster(tmp_path) as cluster, ThreadPoolExecutor(1) as pool:

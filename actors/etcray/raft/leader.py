@@ -277,13 +277,9 @@ def _heartbeat_at(state: State, leading: Leadership, progress: Progress) -> floa
 def _step_down_at(state: State, leading: Leadership) -> float:
     """Return when the leader steps down unless a quorum responds.
 
-    An idle leader sends its heartbeat later, so the deadline moves by the same delay. A leader with more to
-    replicate than a window holds allows another election timeout, because its heartbeats wait behind the
-    entries."""
+    An idle leader sends its heartbeat later, so the deadline moves by the same delay."""
     heard_at = state.quorum_heard_at()
-    is_backlogged = leading.uncommitted_bytes > state.config.appends_in_flight_bytes_max
-    delay = state.config.election_s if is_backlogged else _idle_delay(state, leading, heard_at)
-    return heard_at + state.silence_s() + delay
+    return heard_at + state.silence_s() + _idle_delay(state, leading, heard_at)
 
 
 def tick(state: State, leading: Leadership) -> None:

@@ -1,7 +1,7 @@
 """The path of a put through a member, and the Raft plumbing around it.
 
 A gateway's batch is one log entry, so consensus costs the same for one request as for a thousand. Under load,
-the batches of several gateways share one (`group_commit`).
+the batches of several gateways share one (`group_commit`), and large batches wait their turn (`admission`).
 
 1. `calls.Calls.propose` checks the batch, registers for its answers, and calls the driver.
 2. `driver.Driver.propose` has the Raft core append an entry. It queues a record for the log writer, and

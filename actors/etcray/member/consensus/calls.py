@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 from typing import Final, cast
 
 from etcray.member.consensus import refusals
+from etcray.member.consensus.admission import LARGE_BYTES, TURN_SECONDS_MAX, Admission
 from etcray.member.consensus.applier import Applier, BatchId, BatchWaiter
 from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.fence import Fence
@@ -182,6 +183,7 @@ class Calls:
         self._has_group_commit = has_group_commit
         self._proposals = GroupCommit(clock, lambda group: self._append([call.request for call in group]))
         self._rounds = GroupCommit(clock, self._confirm_group)
+        self._admission = Admission(clock, election_seconds)
         self._applier = applier
         self._driver = driver
         self._leases = leases
@@ -220,6 +222,8 @@ class Calls:
                 yield from self._proposals.join(
                     proposal, len(encoded_batch), proposal.waiter, ANSWER_TIMEOUT_SECONDS
                 )
+            elif not is_change and len(encoded_batch) >= LARGE_BYTES and not proposal.waiter.is_in_log:
+                yield from self._append_in_turn(proposal)
             else:
                 self._append([proposal], EntryKind.MEMBERSHIP if is_change else EntryKind.COMMANDS)
                 yield Wait(proposal.waiter, ANSWER_TIMEOUT_SECONDS)
@@ -286,6 +290,19 @@ class Calls:
         for proposal in new:
             proposal.waiter.is_in_log, proposal.logged = True, logged
         self._driver.write_and_apply(self._write_seconds_max)
+
+    def _append_in_turn(self, proposal: _Proposal) -> Steps[None]:
+        turn, is_answered = self._admission.enter(len(proposal.encoded)), False
+        try:
+            if not turn.is_resolved:
+                yield Wait(turn, TURN_SECONDS_MAX)
+            # Meanwhile the leadership may have ended, or an earlier attempt may have been answered.
+            if turn.is_resolved and not proposal.waiter.is_resolved:
+                self._append([proposal])
+                yield Wait(proposal.waiter, ANSWER_TIMEOUT_SECONDS)
+                is_answered = proposal.waiter.value is not None
+        finally:
+            self._admission.leave(turn, is_answered=is_answered)
 
     def _reply(self, proposal: _Proposal, used_bytes: int = 0) -> Steps[ProposeReply]:
         """`used_bytes` is the size of the other batches' bodies in the same reply."""
