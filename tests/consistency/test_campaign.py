@@ -16,16 +16,16 @@ pytestmark = pytest.mark.cluster
 @pytest.mark.parametrize(
     ("transport", "gateways", "own_faults"),
     [
-        pytest.param("ray", 2, ("stuck-thread", "broken-disk"), id="ray"),
+        pytest.param("ray", 2, ("pause", "stuck-thread", "broken-disk"), id="ray"),
         pytest.param("direct", 2, ("pause", "broken-disk"), id="direct"),
-        pytest.param("ray", RELAY_ABOVE_GATEWAYS + 1, ("pause", "hung-writes"), id="relays"),
+        pytest.param("ray", RELAY_ABOVE_GATEWAYS + 1, ("pause", "hung-writes", "broken-disk"), id="relays"),
     ],
 )
 def test_a_history_under_faults_is_strictly_serializable(
-    tmp_path: Path, is_long: bool, transport: str, gateways: int, own_faults: tuple[str, str]
+    tmp_path: Path, is_long: bool, transport: str, gateways: int, own_faults: tuple[str, ...]
 ) -> None:
-    of_process, of_disk = own_faults
-    faults = ("kill", of_process, "cut", "gateway", "gateway-cut", "deposed", of_disk, "compaction")
+    first, *others = own_faults
+    faults = ("kill", first, "cut", "gateway", "gateway-cut", "deposed", *others, "compaction")
     plan = campaign.Plan(
         seed=1,
         operations=20_000 if is_long else 8_000,
