@@ -177,7 +177,7 @@ def test_a_deadline_that_comes_closer_wakes_the_timer() -> None:
     bench = Bench(ME, OTHER, MemberId(3), election_s=3_600.0)
     driver = bench.driver
     driver.step([append(1, 1)])
-    driver.start_timer(pause_max=3_600.0)
+    driver.start_timer(pause_max=3_600.0, on_pause=lambda seconds: None)
     try:
         wait_for(lambda: driver._timer_due > 0 or None, "a sleeping timer")
         driver.peer_unreachable(OTHER)

@@ -172,7 +172,7 @@ def _hung_leader_stays(replacements: Replacements) -> None:
 
 
 def _stalled_leader_stays(replacements: Replacements) -> None:
-    replacements.set(Driver, "give_way", lambda self, why, unfit: None)
+    replacements.set(Driver, "give_way", lambda self, why, fit: False)
 
 
 MUTANTS: dict[str, Planted] = {

@@ -305,6 +305,10 @@ class Time:
         return the.process.monotonic()
 
     @staticmethod
+    def process_time() -> float:
+        return 0.0
+
+    @staticmethod
     def time_ns() -> int:
         return int(the.process.wall_seconds() * 1e9)  # type: ignore[attr-defined]
 

@@ -21,6 +21,7 @@ WHO = ("leader", "follower", "relay", "learner")
 WHAT = (
     *("hung_writes", "hung_reads", "slow_disk", "stuck_thread", "stopped", "tenth_of_a_core"),
     *("cannot_send", "cannot_receive", "cut_from_one", "cut_from_gateways", "all_disks_slow"),
+    *("all_short_of_cpu", "quota_too_small"),
 )
 THREADS = ("call", "call", "applier", "raft-timer", "log-writer", "leases", "flusher", "link", "relay")
 TTL_SECONDS = 5
@@ -123,8 +124,12 @@ class Sickness:
         for host in self._others:
             status = self._call(host, lambda member: member.status())
             assert not status.stall, f"{host.name} is well, and reports {status.stall}"
-            if self._who != "leader" or self._what == "all_disks_slow":
+            if self._what == "quota_too_small":
+                assert status.term <= self._term + 1, "the leadership is passed around"
+            elif self._who != "leader" or self._what.startswith("all_"):
                 assert status.term == self._term, f"{self._who}, {self._what}: a needless election"
+        if self._what == "tenth_of_a_core":
+            assert self._host not in self._simulation.leaders(), "a starved member leads"
         disk = self._host.disk
         if disk.hung_since < self._world.now - 1.0:
             cause = Activity.LOG if self._what == "hung_writes" else Activity.TABLES
@@ -167,9 +172,27 @@ class Sickness:
         self._host.process.pause()
 
     def tenth_of_a_core(self):
+        self._starve(self._host)
+
+    def all_short_of_cpu(self):
+        for host in (self._host, *self._others):
+            self._starve(host)
+
+    def quota_too_small(self):
+        """Whichever member leads runs out of CPU."""
+
+        def throttle():
+            for host in self._simulation.leaders():
+                host.process.pause()
+                self._world.after(0.09, host.process.resume)
+
         for period in range(int(10 * (self._until - self._world.now)) - 1):
-            self._world.after(period / 10, self._host.process.pause)
-            self._world.after(period / 10 + 0.09, self._host.process.resume)
+            self._world.after(period / 10, throttle)
+
+    def _starve(self, host):
+        for period in range(int(10 * (self._until - self._world.now)) - 1):
+            self._world.after(period / 10, host.process.pause)
+            self._world.after(period / 10 + 0.09, host.process.resume)
 
     def _block(self, others, sending=True, receiving=True):
         for other in others:

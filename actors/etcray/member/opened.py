@@ -134,7 +134,7 @@ class OpenMember:
         self.flusher.start()
         self.maintainer.start()
         self.driver.begin()
-        self.driver.start_timer(self.clock.tick_seconds / 2)
+        self.driver.start_timer(self.clock.tick_seconds / 2, self.watchdog.timer_ran)
         self.leases.start()
         self._catch_up()
         self._last_status = self._current_status()
@@ -281,7 +281,13 @@ class OpenMember:
         backups = self.directory.path / "backups"
         self.backups = Backups(member, storage, driver, founders_of(cluster), backups, self.clock)
         self.watchdog: Watchdog = Watchdog(
-            driver, self._works, self.calls.working.__len__, cluster.timing.election_seconds, self._stalled
+            driver,
+            self._works,
+            self.calls.working.__len__,
+            cluster.timing.election_seconds,
+            cluster.tuning.starved_leader_percent / 100,
+            self._stalled,
+            self._notes.starved,
         )
 
     def _catch_up(self) -> None:
@@ -331,7 +337,13 @@ class OpenMember:
             self.peers.remove(member)
 
     def _works(self) -> list[Work]:
-        loops = (self.applier.work, self.leases.work, self.flusher.work, self.maintainer.work)
+        loops = (
+            self.applier.work,
+            self.leases.work,
+            self.flusher.work,
+            self.maintainer.work,
+            *self.relay.works,
+        )
         return [self.driver.writing, self.driver.ticking, *loops, *self.applier.values.reads.copy()]
 
     def _stalled(self, activity: Activity) -> None:
@@ -339,8 +351,9 @@ class OpenMember:
         self.applier.events.end_polls()
 
     def _self_report(self) -> SelfReport:
-        is_stalled, is_sought = self.watchdog.stall is not None, self.watchdog.is_leader_sought
-        return SelfReport(*self.hashes.newest, self.storage.free_bytes, is_stalled, is_sought)
+        watchdog, now = self.watchdog, time.monotonic()
+        health = watchdog.is_unfit, watchdog.is_leader_sought, watchdog.starvation.longest_delay_seconds(now)
+        return SelfReport(*self.hashes.newest, self.storage.free_bytes, *health, now)
 
     def _record_report(self, envelope: Envelope) -> None:
         self.watchdog.record(envelope)
@@ -521,7 +534,7 @@ class OpenMember:
             settings_version=control.settings_version,
             settings=control.settings,
             write_seconds=self.writer.write_seconds,
-            cpu_delay_seconds=self.watchdog.cpu_delay_seconds,
+            cpu_delay_seconds=self.watchdog.starvation.usual_delay_seconds(),
             supported_version=versions.NEWEST,
             host=os.uname().nodename,
             is_auth_disabled=machine.is_open,

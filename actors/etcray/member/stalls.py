@@ -23,8 +23,14 @@ STALL_SECONDS_MIN: Final = 0.5
 """The lowest timeout for a stall. A short election timeout does not mean that the disk is fast."""
 SAMPLES_PER_TIMEOUT: Final = 4
 
-BACKGROUND_TIMEOUTS: Final = {Activity.FLUSH: 50.0, Activity.MAINTENANCE: 100.0, Activity.LONG_JOB: inf}
-"""No request waits for these activities, and they sync large files, so they get more election timeouts."""
+BACKGROUND_TIMEOUTS: Final = {
+    Activity.RELAY: 25.0,
+    Activity.FLUSH: 50.0,
+    Activity.MAINTENANCE: 100.0,
+    Activity.LONG_JOB: inf,
+}
+"""These activities sync large files or wait for the leader, so they get more election timeouts. No request
+waits for them: gateways avoid a slow relay by themselves."""
 
 BUSY_CPU_SHARE: Final = 0.01
 BUSY_BYTES: Final = 32 * 1024

@@ -20,6 +20,7 @@ class Activity(Enum):
     REQUEST = "a request"
     LEASES = "its lease thread"
     RECEIVE = "receiving the calls of gateways"
+    RELAY = "its relay thread"
     FLUSH = "its flusher thread"
     MAINTENANCE = "the maintenance of its tables"
     LONG_JOB = "a long job"

@@ -6,6 +6,7 @@ index, state hash and free disk space. Heartbeats travel in envelopes, so the le
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 import msgspec
@@ -36,9 +37,14 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A reply sets this if the caller was permanently removed from the cluster."""
     version: int = versions.FIRST
     """The newest cluster version that the sender supports."""
-    is_stalled: bool = False
+    is_unfit: bool = False
+    """The sender should not lead, because it has stalled or is short of CPU."""
     is_leader_sought: bool = False
     """A gateway has just polled the sender because the leader does not answer it. See `member.watchdog`."""
+    cpu_delay_seconds: float = inf
+    """The longest time for which the sender has lately waited for the CPU. See `member.starvation`."""
+    sent_at: float = 0.0
+    """A reading of the sender's monotonic clock."""
 
 
 class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -16,7 +16,7 @@ from math import inf
 from etcray.raft.messages import TimeoutNow
 from etcray.raft.ready import Cause
 from etcray.raft.state import Leadership, State
-from etcray_storage.types import NOBODY, Index
+from etcray_storage.types import NOBODY, Index, MemberId
 
 
 def watch(state: State, leading: Leadership) -> None:
@@ -27,12 +27,13 @@ def watch(state: State, leading: Leadership) -> None:
             leading.disk_deadline = state.now + state.silence_s() + leading.commit_s
 
 
-def step_down(state: State, leading: Leadership, why: str) -> None:
-    """Tell the follower with the longest log to campaign. If that fails, the election timeout applies."""
+def step_down(state: State, leading: Leadership, why: str, to: MemberId = NOBODY) -> None:
+    """Tell `to`, or else the follower with the longest log, to campaign. If that fails, the election timeout
+    applies."""
     successors = [
         (progress.next_index, progress.match_index, peer)
         for peer, progress in leading.progress.items()
-        if peer in state.membership.voters and progress.match_index >= state.commit
+        if peer in state.membership.voters and (peer == to if to else progress.match_index >= state.commit)
     ]
     if successors and not state.log.changes:
         next_index, _, successor = max(successors)

@@ -212,23 +212,28 @@ class Raft:
         """
         transfer.begin(self.state, self._leading(now), to)
 
-    def give_way(self, why: str, unfit: Collection[MemberId], now: float) -> None:
-        """If this member leads, hand over to a voter that responds and is not `unfit`, if there is one."""
+    def give_way(self, why: str, fit: Collection[MemberId], now: float) -> bool:
+        """If this member leads, begin to hand over to a `fit` voter that responds. Returns whether it has."""
         state, leading = self.state, self.state.leading
         state.advance_clock(now)
         if leading is None or leading.transfer is not None:
-            return
+            return False
         successors = [
-            (progress.match_index, progress.heard_at, peer)
+            (progress.next_index, progress.match_index, peer)
             for peer, progress in leading.progress.items()
-            if peer in state.membership.voters and peer not in unfit
+            if peer in state.membership.voters and peer in fit
             if progress.state is ProgressState.REPLICATE
             and state.now < progress.heard_at + state.config.election_s
         ]
-        if successors and state.log.changes:  # a transfer would wait until this member has applied them
-            own_disk.step_down(state, leading, why)
-        elif successors:
-            transfer.begin(state, leading, max(successors)[2])
+        if not successors:
+            return False
+        next_index, _, successor = max(successors)
+        # A transfer needs more round trips, and waits until this member has applied a membership change.
+        if next_index > state.log.last_index or state.log.changes:
+            own_disk.step_down(state, leading, why, successor)
+        else:
+            transfer.begin(state, leading, successor)
+        return True
 
     def _leading(self, now: float) -> Leadership:
         """The leader state, if this member accepts new work. Raises NotLeaderError."""

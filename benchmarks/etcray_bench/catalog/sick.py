@@ -30,7 +30,12 @@ from etcray_bench.systems.system import HEAL_SECONDS_MAX, System
 LEASES_PER_ENDPOINT: Final = 3
 LOOK_SECONDS: Final = 0.5
 EFFECT_SECONDS_MAX: Final = 10.0
-LATE_STATUS: Final = (("history", "hung-writes"), ("history", "stuck-thread"), ("supervisor", "stuck-thread"))
+LATE_STATUS: Final = (
+    ("history", "hung-writes"),
+    ("history", "stuck-thread"),
+    ("supervisor", "stuck-thread"),
+    ("relay", "stuck-thread"),
+)
 LATE_STATUS_SECONDS_MAX: Final = 35.0
 """The status waits 10 to 30 s before it reports these faults, so they are kept until it does."""
 STATUS: Final = "status"

@@ -43,7 +43,7 @@ A leader is accepted only in a term at least as high as the last one seen. That 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -202,6 +202,7 @@ class BatchRouter:
         self._probing_since: float | None = None
         self._silence_seconds = SILENCE_SECONDS
         self.resend_count = 0
+        self.on_new_leader: Callable[[], None] = lambda: None
         self.applied_at = NEVER
         """When the leader was last seen to apply entries while it had a batch of this gateway."""
         self._applied_index = 0
@@ -514,6 +515,7 @@ class BatchRouter:
         if leader != self.leader:
             self.leader, self.quorum = leader, ()
             self._redirect()
+            self.on_new_leader()
 
     def _redirect(self) -> None:
         """Resend to a new leader the batches that are in flight to another member."""

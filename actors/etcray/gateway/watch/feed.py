@@ -40,13 +40,12 @@ from etcray_storage.limits import WATCH_POLL_SECONDS
 from etcray_storage.types import NOBODY, ClusterId, MemberId
 
 POLL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 1.0
-FIRST_POLL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 0.45
+FIRST_POLL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 0.5
 """The timeout while no member has failed lately. After a failure, all members may just be slow."""
 HISTORY_TIMEOUT_SECONDS: Final = 10.0
 HISTORY_TIMEOUT_DOUBLINGS_MAX: Final = 5
 """The timeout doubles with each read of the past that misses it, until one succeeds. A revision is read
 whole, and may have a gigabyte."""
-LEADER_CHECK_SECONDS: Final = 0.25
 AVOID_SECONDS: Final = 5.0
 """A member that failed is not asked for so long, if another one answers."""
 LAG_SECONDS_MAX: Final = 3 * WATCH_POLL_SECONDS
@@ -73,7 +72,10 @@ class WatchFeed:
         self._timer: asyncio.TimerHandle | None = None
         self._polling = False
         self._poll_member = NOBODY
-        self._leader_check_timer: asyncio.TimerHandle
+        self._poll_leader = NOBODY
+        """The leader when the poll in flight began."""
+        dispatcher.router.on_new_leader = self._follow_leader
+        self._deadline_timer: asyncio.TimerHandle
         """The timer that checks the poll in flight."""
         self._poll_timeout: asyncio.Timeout | None = None
         """Ends the poll in flight."""
@@ -243,30 +245,31 @@ class WatchFeed:
             async with asyncio.timeout(None) as self._poll_timeout:
                 has_failures = any(map(self._is_avoided, self._failed_at))
                 seconds = POLL_TIMEOUT_SECONDS if has_failures else FIRST_POLL_TIMEOUT_SECONDS
-                deadline = self._dispatcher.clock() + seconds
-                self._check_leader(member, self._dispatcher.router.leader, deadline)
+                self._poll_leader = self._dispatcher.router.leader
+                self._check_deadline(self._dispatcher.clock() + seconds)
                 return api.decode_watch_events(await link.call(Kind.WATCH, poll))
         except (MemberUnreachableError, TimeoutError):
             return None
         finally:
             self._poll_timeout = None
-            self._leader_check_timer.cancel()
+            self._deadline_timer.cancel()
 
     def _end_poll(self) -> None:
         timeout, self._poll_timeout = self._poll_timeout, None
         if timeout is not None:
             timeout.reschedule(self._loop.time())
 
-    def _check_leader(self, member: MemberId, leader: MemberId, deadline: float) -> None:
-        """End the poll if it has timed out or another member leads. Otherwise check again later."""
+    def _follow_leader(self) -> None:
         router = self._dispatcher.router
-        is_elsewhere = router.leader not in (NOBODY, leader, member) and not router.relays.is_used
-        if is_elsewhere or self._dispatcher.clock() >= deadline:
+        if router.leader not in (self._poll_leader, self._poll_member) and not router.relays.is_used:
             self._end_poll()
-            return
-        self._leader_check_timer = self._loop.call_later(
-            LEADER_CHECK_SECONDS, self._check_leader, member, leader, deadline
-        )
+
+    def _check_deadline(self, deadline: float) -> None:
+        """The deadline is on the dispatcher's clock, which may fall behind the loop's."""
+        if (left := deadline - self._dispatcher.clock()) > 0:
+            self._deadline_timer = self._loop.call_later(left, self._check_deadline, deadline)
+        else:
+            self._end_poll()
 
     # --- the past -----------------------------------------------------------------------------
 

@@ -136,6 +136,7 @@ class Driver:
         self._closed = False
         self._timer = threading.Thread(target=self._run_timer, name="raft-timer", daemon=True)
         self._timer_pause_max = math.inf
+        self._on_pause: Callable[[float], None]
         self._timer_due = -math.inf
         """When the timer wakes up next; minus infinity if there is no timer to wake."""
         self._wake_timer = threading.Event()
@@ -147,9 +148,10 @@ class Driver:
         with self._mutex:
             self._perform()
 
-    def start_timer(self, pause_max: float) -> None:
-        """Start the timer thread, which reads the clock at least every `pause_max` seconds."""
-        self._timer_pause_max = pause_max
+    def start_timer(self, pause_max: float, on_pause: Callable[[float], None]) -> None:
+        """Start the timer thread, which reads the clock at least every `pause_max` seconds. It calls
+        `on_pause` with the length of each pause, outside the mutex."""
+        self._timer_pause_max, self._on_pause = pause_max, on_pause
         self._timer.start()
 
     def retire(self) -> None:
@@ -300,16 +302,18 @@ class Driver:
             self._perform()
         return waiter
 
-    def give_way(self, why: str, unfit: Collection[MemberId]) -> None:
+    def give_way(self, why: str, fit: Collection[MemberId]) -> bool:
         """As `Raft.give_way`. Does nothing if the mutex is stuck: this member then sends nothing, and the
         others elect a leader."""
-        if self._mutex.acquire(MUTEX_WAIT_SECONDS):
-            try:
-                if not self._retired:
-                    self._raft.give_way(why, unfit, self._clock())
-                    self._perform()
-            finally:
-                self._mutex.release()
+        if not self._mutex.acquire(MUTEX_WAIT_SECONDS):
+            return False
+        try:
+            has_begun = not self._retired and self._raft.give_way(why, fit, self._clock())
+            if has_begun:
+                self._perform()
+            return has_begun
+        finally:
+            self._mutex.release()
 
     def next_transition(self, since: SoftState) -> Waiter[bool]:
         """A waiter that is resolved once leader, term or role differ from `since`; with None if the member
@@ -400,6 +404,7 @@ class Driver:
                     pause_max = TIMER_BUSY_SECONDS if was_woken else self._timer_pause_max
                     pause = min(max(self._tick(), TIMER_STEP_SECONDS), pause_max)
                     self._timer_due = self._clock() + pause
+                self._on_pause(pause)
                 self.ticking.end(pause)
                 was_woken = self._wake_timer.wait(pause)
                 self._wake_timer.clear()  # before the tick, so that no wake-up is lost

@@ -23,8 +23,10 @@ class SelfReport(NamedTuple):
     applied: Index
     state_hash: int
     free_bytes: int
-    is_stalled: bool = False
+    is_unfit: bool = False
     is_leader_sought: bool = False
+    cpu_delay_seconds: float = 0.0
+    sent_at: float = 0.0
 
 
 class Fence:
@@ -88,7 +90,9 @@ class Fence:
                 report.free_bytes,
                 removed,
                 versions.NEWEST,
-                report.is_stalled,
+                report.is_unfit,
                 report.is_leader_sought,
+                report.cpu_delay_seconds,
+                report.sent_at,
             )
         )

@@ -65,6 +65,10 @@ class MergeQueue:
     def is_in_flight(self) -> bool:
         return self._in_flight is not None
 
+    @property
+    def has_calls(self) -> bool:
+        return bool(self._waiting or self._in_flight)
+
     def add(self, now: float, call: GatewayCall) -> bool:
         """Queue a call. Returns False if too many wait."""
         self._drop_expired(now)

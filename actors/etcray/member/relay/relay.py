@@ -15,6 +15,7 @@ from etcray.member.consensus.driver import Driver
 from etcray.member.consensus.fence import Fence
 from etcray.member.consensus.merging import GatewayCall, Merged, MergeQueue
 from etcray.member.consensus.peers import Peers
+from etcray.member.work import Activity, Work
 from etcray.protocol import member as api
 from etcray.protocol.member import KeepAliveReply, KeepAliveRequest, Outcome, ProposeReply, ReadReply
 from etcray.protocol.methods import Kind
@@ -38,13 +39,14 @@ Finish = Callable[[], None]
 class _Forwarder:
     """One kind of call: its queue, and the threads that send it."""
 
-    def __init__(self, forward: Callable[[MemberId, Merged], Finish | None]) -> None:
+    def __init__(self, forward: Callable[[MemberId, Merged], Finish | None], driver: Driver) -> None:
         self.forward = forward
         """Calls the leader. Returns None if it refuses; raises MemberUnreachableError."""
         self.changed = threading.Condition()
         """Guards the other attributes. No other lock is taken while it is held."""
         self.queue = MergeQueue()
         self.has_threads = False
+        self.work = Work(Activity.RELAY, lambda: self.queue.has_calls and driver.soft_state.leader != NOBODY)
 
 
 class Relay:
@@ -70,9 +72,10 @@ class Relay:
         self._clock = clock
         self._on_request_failed = on_request_failed
         self._wait_seconds = max(WAIT_SECONDS_MIN, WAIT_ELECTION_TIMEOUTS * election_seconds)
-        self._proposals = _Forwarder(self._forward_proposals)
-        self._reads = _Forwarder(self._forward_reads)
-        self._renewals = _Forwarder(self._forward_renewals)
+        self._proposals = _Forwarder(self._forward_proposals, driver)
+        self._reads = _Forwarder(self._forward_reads, driver)
+        self._renewals = _Forwarder(self._forward_renewals, driver)
+        self.works = self._proposals.work, self._reads.work, self._renewals.work
         self._load: api.LeaderLoad | None = None
         """From the leader's last answer for reads."""
         self._is_closed = False
@@ -154,6 +157,7 @@ class Relay:
 
     def _run(self, forwarder: _Forwarder) -> None:
         while (due := self._next(forwarder)) is not None:
+            forwarder.work.end(self._wait_seconds)
             try:
                 self._send(forwarder, *due)
             except Exception as error:  # a relay changes no state, so only these calls fail
