@@ -154,10 +154,10 @@ class Sickness:
         for host in (self._host, *self._others):
             host.disk.write_seconds = 0.2
 
-    def stuck_thread(self):
+    def stuck_thread(self, names=THREADS):
         """It stops at any call of a primitive, and keeps the locks that it holds there."""
         world, process = self._world, self._host.process
-        name, calls = world.pick(THREADS), iter(range(world.rng.randrange(30), -1, -1))
+        name, calls = world.pick(names), iter(range(world.rng.randrange(30), -1, -1))
         self._what += f" {name}"
 
         def stick(task):
@@ -167,6 +167,12 @@ class Sickness:
                 world.sleep(self._until - world.now)
 
         world.on_primitive = stick
+
+    def stuck_relay(self):
+        """This is not in WHAT, because it takes 20 s to be named."""
+        self.stuck_thread(("relay",))
+        self._world.run(until=self._until - 1)
+        assert self._call(self._host, lambda member: member.status()).stall == Activity.RELAY.value
 
     def stopped(self):
         self._host.process.pause()

@@ -352,8 +352,16 @@ class OpenMember:
 
     def _self_report(self) -> SelfReport:
         watchdog, now = self.watchdog, time.monotonic()
-        health = watchdog.is_unfit, watchdog.is_leader_sought, watchdog.starvation.longest_delay_seconds(now)
-        return SelfReport(*self.hashes.newest, self.storage.free_bytes, *health, now)
+        applied, state_hash = self.hashes.newest
+        return SelfReport(
+            applied,
+            state_hash,
+            self.storage.free_bytes,
+            watchdog.is_unfit,
+            watchdog.is_leader_sought,
+            watchdog.starvation.longest_delay_seconds(now),
+            now,
+        )
 
     def _record_report(self, envelope: Envelope) -> None:
         self.watchdog.record(envelope)
