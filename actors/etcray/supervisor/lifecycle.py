@@ -24,7 +24,7 @@ from math import inf
 from typing import Any, Final, TypeVar
 
 from etcray.protocol.logged_settings import decode_fixed, fixed_in
-from etcray.protocol.spec import ClusterSpec, GatewaySpec, NodePin, Transport
+from etcray.protocol.spec import ClusterSpec, GatewaySpec, NodePin, Transport, member_actor_name
 from etcray.protocol.tuning import Durability
 from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
 from etcray.supervisor import calls
@@ -98,6 +98,8 @@ class Lifecycle:
         """Fetched at most once in a turn."""
         self._pins_at_take_over: dict[str, NodePin] = {}
         """The pins by Ray node ID. Every actor that is taken over runs on one of these nodes."""
+        self._strays: dict[str, Any] = {}
+        """The handles of members that ran at the take-over, but were not in the spec, by Ray name."""
         self._results: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         """Handlers of finished calls. Every kind of call limits how many of it are in flight."""
         for record in self.records.values():
@@ -121,8 +123,19 @@ class Lifecycle:
         self.node_name = own.name if (own := self._pins_at_take_over.get(self.node)) else ""
         for record in self.records.values():
             self._take_over(record)
+        running = self._runtime.actor_names(member_actor_name(self._cluster().name, ""))
+        known = {record.ray_name for record in self.records.values()}
+        self._strays = {name: self._runtime.find_actor(name) for name in running if name not in known}
+
+    def end_strays(self) -> None:
+        """Call this once all listed members are supervised. Any others were removed by an earlier supervisor,
+        which was lost before it had stopped them."""
+        while self._strays:
+            if (handle := self._strays.popitem()[1]) is not None:
+                self._runtime.kill_actor(handle)
 
     def _take_over(self, record: ActorRecord) -> None:
+        self._strays.pop(record.ray_name, None)
         handle = self._runtime.find_actor(record.ray_name)
         if handle is not None:
             record.handle = handle

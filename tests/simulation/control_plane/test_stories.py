@@ -238,6 +238,31 @@ def test_a_new_supervisor_learns_where_the_last_one_found_a_directory(seconds: i
     assert "renamed" in {member.pin.hostname for member in scenario.loop.spec_store.spec.members}
 
 
+def test_a_renamed_machine_that_awaits_its_volume_gets_no_additional_member() -> None:
+    scenario = started()
+    host = a_worker(scenario).host
+    host.name = "renamed"
+    reboot_without_volume(scenario, host)
+    scenario.pursue(Resize(5))
+    scenario.run(10)
+    assert "may yet mount the volume" in scenario.loop.status().membership
+    host.bare, scenario.voters = None, 5
+    scenario.pursue(Resize(5), 90)
+    scenario.heal()
+
+
+def test_a_new_supervisor_ends_a_removed_member_that_its_spec_lacks(monkeypatch) -> None:
+    scenario = started()
+    old = a_worker(scenario)
+    monkeypatch.setattr(scenario.loop.lifecycle, "stop", lambda *_: None)
+    scenario.pursue(Replace(old.id, "fresh"))
+    scenario.run(25)
+    assert old.is_alive
+    scenario.crash_supervisor(scenario.head)
+    scenario.run(5)
+    assert not old.is_alive
+
+
 def test_member_replace_uses_the_machine_whose_volume_is_lost() -> None:
     scenario = started()
     member = a_worker(scenario)

@@ -175,6 +175,8 @@ class MembershipController:
         decided = plan(facts, pending.goal if pending is not None else None)
         for step in decided.actors:
             self._act(step)
+        if facts.leader != NOBODY and not decided.actors:
+            self._lifecycle.end_strays()
         in_flight = self._in_flight
         if in_flight is not None:
             if facts.leader not in (NOBODY, in_flight.leader):
@@ -385,11 +387,24 @@ class MembershipController:
         if facts is None or facts.nodes is None or (member := facts.member(member_id)) is None:
             return None
         chosen = spread.node_for(facts, member)
+        if chosen is not None and member.is_learner and not member.predecessor:
+            self._check_not_renamed(chosen.id, facts)
         for node in self._machines.living:
             if chosen is not None and node["NodeID"] == chosen.id:
                 return node
         words = " or ".join(self._spec_store.settings.placement.members_on)
         raise LookupError(f"no live Ray node matches {words}" if words else "no Ray node is available")
+
+    def _check_not_renamed(self, node: str, facts: Facts) -> None:
+        """Raises LookupError if the node may be a missing member's machine, back under another name and still
+        without its volume. Replacements are more urgent, and do not wait for that."""
+        members, pending = members_of(self._lifecycle.records), self._first_pending()
+        if any(one.placed_on == node for one in members) or (pending and isinstance(pending.goal, Replace)):
+            return
+        for one in members:
+            is_awaited = one.gone_since is not None and facts.now - one.gone_since < facts.replace_after
+            if is_awaited and not one.is_drained and one.state.last_answer <= self._joined_at[node]:
+                raise LookupError(f"the best node is new, and may yet mount the volume of {one.name}")
 
     def _stop(self, name: str) -> None:
         record = self._lifecycle.records[name]
