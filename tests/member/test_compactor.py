@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from etcray.member.maintenance.compactor import Compactor
+from etcray.member.maintenance.duties import LeaderDuties
 from etcray.protocol.spec import Upkeep
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for
@@ -71,3 +75,18 @@ def test_a_cluster_compacts_by_itself(tmp_path: Path) -> None:
         wait_for(lambda: cluster.leader().status().compact_revision == newest or None, "a compaction")
         assert cluster.get(b"key") == b"5"
         assert cluster.leader().status().compaction_due == newest
+
+
+def test_a_leader_does_not_compact_until_it_has_applied_the_newest_settings(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path, 1, upkeep=Upkeep(keep_revisions=1)) as cluster:
+        spec, commands = cluster.store_settings(cluster.spec), Mock()
+        cluster.open_session(7)
+        cluster.put(7, 1, b"key", b"")
+        applier = cluster.leader()._require_open().applier
+        duties = LeaderDuties(spec.members[0].id, applier, commands, Mock(), spec, count(0, HOUR).__next__)
+        duties.set_overrides(replace(spec.overrides, settings_version=spec.settings_version + 1), spec)
+        duties.poll()
+        commands.propose.assert_not_called()
+        cluster.store_settings(spec)
+        duties.poll()
+        assert commands.propose.call_args.args[0] == "compaction"
