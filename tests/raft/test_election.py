@@ -483,3 +483,13 @@ def test_a_refused_candidate_leaves_the_rival_that_has_won_in_peace() -> None:
     cluster.arrive(vote(1, False, sender=2))
     cluster.arrive(append(1, (0, 0), sender=2))
     assert cluster[1].raft.next_deadline() >= cluster.now + ELECTION_S
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_leader_that_cannot_receive_is_replaced_within_two_election_timeouts(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Cluster(seed=seed)
+    monkeypatch.setattr(cluster.elect(1).raft, "step", lambda message, now: None)
+    cluster.wait(ELECTION_S + 5 * HEARTBEAT_S)
+    assert cluster[2].raft.status().leader in (2, 3)

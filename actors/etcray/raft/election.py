@@ -63,7 +63,7 @@ def campaign_if_wanted(state: State) -> None:
         _become_candidate(state, transfer=True)
 
 
-def leader_suspected(state: State) -> None:
+def leader_suspected(state: State, first_turn: int = 0) -> None:
     """The leader is probably dead: campaign before the timeout, and grant other members' votes. The next
     message from the leader cancels this.
 
@@ -74,7 +74,7 @@ def leader_suspected(state: State) -> None:
     survivors = [voter for voter in state.membership.voters if voter != state.leader]
     state.leader = NOBODY
     if state.member in survivors:
-        turn = survivors.index(state.member) + state.rng.random() / 10
+        turn = first_turn + survivors.index(state.member) + state.rng.random() / 10
         soon = state.now + turn * state.config.heartbeat_s
         state.election_deadline = min(state.election_deadline, soon)
 

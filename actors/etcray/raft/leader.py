@@ -289,6 +289,9 @@ def tick(state: State, leading: Leadership) -> None:
             f"no response from a quorum for {1000 * (state.now - state.quorum_heard_at()):.0f} ms"
         )
         state.become_follower(state.term, NOBODY)
+        # Followers that have received its heartbeats until now would wait for up to two more timeouts. Its
+        # pre-vote tells them that it has stepped down.
+        state.election_deadline = state.now + state.config.heartbeat_s
         return
     if state.now >= leading.disk_deadline:
         own_disk.step_down(

@@ -78,7 +78,8 @@ class Raft:
             is_from_leader = message.sender == state.leader and message.term == state.term
             if is_from_leader and isinstance(message, PreVoteRequest):
                 # The pre-vote that elected it had an older term.
-                state.leader, state.cause = NOBODY, Cause("leader has stepped down")
+                state.cause = Cause("leader has stepped down")
+                election.leader_suspected(state, first_turn=1)  # if it can hear the replies, it wins first
             wanted_by_leader = isinstance(message, VoteRequest) and message.transfer
             if not wanted_by_leader and state.protects_leader():
                 return  # The leader is alive, so ignore even the request's term (section 6).
