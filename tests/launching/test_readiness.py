@@ -239,6 +239,16 @@ def test_the_wait_for_a_source_ends_with_a_warning(
 
 
 def test_the_hints_for_a_copy_only_read() -> None:
-    _, etcdctl, python, _ = screen.how_to_connect(copy_in(""))
+    _, etcdctl, _, python = screen.how_to_connect(copy_in(""))
     assert ' get "" --prefix' in etcdctl
     assert ".get_prefix(" in python
+    assert python.startswith("  in Python: from etcray import")
+
+
+def test_a_history_without_a_process_is_described_in_plain_lines() -> None:
+    status = copy_in("")
+    assert status.history is not None
+    opening = msgspec.structs.replace(status.history, phase="opening", process_id=0)
+    lines = screen.describe(msgspec.structs.replace(status, history=opening), "")
+    assert "history is opening: Ray is starting its process" in lines
+    assert "the history has no retention limit" in lines

@@ -45,7 +45,7 @@ def test_what_would_be_refused_is_said_before() -> None:
 def test_what_would_wait_says_for_what() -> None:
     model = Model.of(3)
     model.change(model.named("member3"), serves=False)
-    assert forecast_for(model.facts(), Resize(3)).steps == ("Then the change waits: waiting for member3.",)
+    assert forecast_for(model.facts(), Resize(3)).steps == ("Then the change waits: member3 is not serving.",)
 
 
 @settings(max_examples=100, deadline=None)

@@ -415,7 +415,7 @@ def test_the_leader_lives_where_it_is_wanted_while_a_voter_there_serves() -> Non
     assert model.settle() == Plan()
     assert model.leader == id_of("member3")
     lose_node(model, "member3")
-    assert model.step().doing == "waiting for member3"
+    assert model.step().doing == "member3 is not serving"
     assert model.leader == id_of("member1")
 
 

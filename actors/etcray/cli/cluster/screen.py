@@ -205,11 +205,10 @@ def how_to_connect(status: ClusterStatus) -> list[str]:
     lines = [
         f"endpoint {','.join(status.endpoints)}",
         f"  etcdctl --endpoints={endpoints}{files} {command}",
-        f'  python  from etcray import Client; Client("{endpoints}"{arguments}).{call}',
     ]
     if status.history is not None:
-        lines.append(f'  etcray  sql --endpoints={endpoints}{files} "SELECT * FROM history"')
-    return lines
+        lines.append(f'  etcray sql --endpoints={endpoints}{files} "SELECT * FROM history"')
+    return [*lines, f'  in Python: from etcray import Client; Client("{endpoints}"{arguments}).{call}']
 
 
 def files_to_show(tls: ClientTls | None) -> tuple[str, str]:
@@ -231,7 +230,8 @@ def is_spread(status: ClusterStatus) -> bool:
 
 def process_of(status: ClusterStatus, actor: ActorReport | SupervisorReport) -> str:
     """The actor's node and process ID."""
-    return (f"node {actor.node}, " if is_spread(status) else "") + f"pid {actor.process_id or '-'}"
+    process = f"pid {actor.process_id}" if actor.process_id else "no process"
+    return f"node {actor.node}, {process}" if is_spread(status) else process
 
 
 def member_cells(member: MemberReport) -> list[str]:
@@ -271,16 +271,18 @@ def history_lines(status: ClusterStatus) -> list[str]:
     """One line for each history copy."""
     lines = []
     for copy in status.histories:
+        if copy.phase != "serving":
+            where = f" on {copy.node}" if is_spread(status) and copy.node else ""
+            where += f" (pid {copy.process_id})" if copy.process_id else ""
+            state = f"is down{where}, {copy.phase}" if copy.problem else f"is {copy.phase}{where}"
+            lines.append(f"{copy.name} {state}" + (f": {copy.explanation}" if copy.explanation else ""))
+            continue
         name, held, behind, revision = history_cells(copy)
         holds = f"at revision {revision}, {_with_role(status, copy, behind)}, {held}"
-        if copy.phase != "serving":
-            holds = "is down" if copy.problem else "is not ready yet"
-        elif copy.gaps != status.histories[0].gaps:
+        if copy.gaps != status.histories[0].gaps:
             holds += f", lacks revisions {', '.join(f'{a} to {b}' for a, b in copy.gaps) or 'none'}"
-        note = f"; {copy.note}" if copy.note and copy.phase == "serving" and not copy.is_usable else ""
-        lines.append(
-            f"{name} {holds}, {retention_of(copy)}, {process_of(status, copy)}, {state_of(copy)}{note}"
-        )
+        note = f"; {copy.note}" if copy.note and not copy.is_usable else ""
+        lines.append(f"{name} {holds}, {process_of(status, copy)}, {state_of(copy)}{note}")
     return lines + [
         f"{copy.name} on {copy.node} was replaced, and one copy is removed if it returns: {state_of(copy)}"
         for copy in status.lost_histories
@@ -368,7 +370,8 @@ def describe(status: ClusterStatus, data_directory: str) -> list[str]:
         for gateway in status.gateways
     ]
     if status.history is not None:
-        lines += filter(None, [*history_lines(status), backups_of(status.history)])
+        retention = f"the history {retention_of(status.history)}"
+        lines += filter(None, [*history_lines(status), retention, backups_of(status.history)])
         if status.history.follow is not None:
             lines.append(status.history.follow.text)
     lines.append(f"supervisor, {process_of(status, status.supervisor)}")

@@ -171,7 +171,7 @@ def _intent_from_url(facts: Facts) -> Change | None:
 
 def _unsettled(facts: Facts) -> str:
     waiting = [member.name or f"{member.id:x}" for member in facts.members if not member.serves]
-    return f"waiting for {', '.join(waiting)}" if waiting else ""
+    return f"{', '.join(waiting)} {'are' if len(waiting) > 1 else 'is'} not serving" if waiting else ""
 
 
 # --- replacement ------------------------------------------------------------------------------
