@@ -14,6 +14,7 @@ from rich.console import Console
 BETTER: Final = "better"
 WORSE: Final = "worse"
 FAILED: Final = "FAILED"
+NO_INTERVAL: Final = "none"
 WIDTH_WITHOUT_TERMINAL: Final = 160
 
 
@@ -26,7 +27,9 @@ class Table:
     """The number of text columns on the left; the others hold numbers."""
 
     def without_empty_columns(self) -> Table:
-        kept = [at for at in range(len(self.headings)) if any(row[at] for row in self.rows)]
+        """A column of confidence intervals also counts as empty if no row has an interval."""
+        columns = enumerate(map(set, zip(*self.rows, strict=True)))
+        kept = [at for at, cells in columns if cells - ({""} if at < self.words else {"", NO_INTERVAL})]
         rows = [[row[at] for at in kept] for row in self.rows]
         return Table(
             self.title, [self.headings[at] for at in kept], rows, sum(at < self.words for at in kept)

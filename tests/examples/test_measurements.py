@@ -52,7 +52,9 @@ def test_chosen_rows_of_the_table(machine):
 
 def test_the_experiment_of_the_readme(machine):
     (machine.home / ".venv").symlink_to(sys.prefix)
-    assert "6 of 6 points done" in machine.run(example("/README.md", "experiment sweep"), seconds=HOURS)
+    printed = machine.run(example("/README.md", "experiment sweep"), seconds=HOURS)
+    assert "6 of 6 points done" in printed
+    assert printed.count(" verified") == 6
     assert "<svg" in (machine.home / "etcray-results.html").read_text()
 
 

@@ -79,9 +79,7 @@ def measure_load(
             step()
 
     def on_progress(progress: Progress) -> None:
-        rate = f", {progress.operations_per_second:,.0f}/s" if progress.operations_per_second else ""
-        of_seconds = f" {progress.seconds:.0f} of {progress.of_seconds:.0f} s" if progress.of_seconds else ""
-        report(f"{progress.phase}{of_seconds}{rate}")
+        report(phase_text(progress))
 
     with RaftWatcher(system, polls=has_faults or load.tolerate_failures) as raft:
         if own is None:
@@ -113,6 +111,12 @@ def measure_load(
         figures={**_figures_of(result, parts), **machines.conditions(*readings)},
         conditions=conditions,
     )
+
+
+def phase_text(progress: Progress) -> str:
+    rate = f", {progress.operations_per_second:,.0f}/s" if progress.operations_per_second else ""
+    of_seconds = f" {progress.seconds:.1f} of {progress.of_seconds:g} s" if progress.of_seconds else ""
+    return f"{progress.phase}{of_seconds}{rate}"
 
 
 def _figures_of(result: LoadResult, parts: Sequence[Part]) -> dict[str, float]:
@@ -214,4 +218,5 @@ def sample_of(system: str, result: LoadResult) -> Sample:
         generator_cpu_seconds=result.generator_cpu_seconds,
         histogram=base64.b64decode(latency.histogram) if latency.count else None,
         series=slices,
+        verified_keys=result.checked.keys,
     )

@@ -85,6 +85,8 @@ def describe(sample: Sample) -> str:
         f"{share} {sample.latency_ms[share]:.2f} ms" for share in ("p50", "p99") if share in sample.latency_ms
     ]
     parts += [f"{name} {value:,.4g}" for name, value in sample.figures.items() if not name.startswith(PREFIX)]
+    if count := sample.verified_keys:
+        parts.append(f"{count:,} key{'s' * (count > 1)} verified")
     if sample.failures:
         parts.append(f"{sample.failures} FAILED ({sample.first_failure})")
     return ", ".join(parts)

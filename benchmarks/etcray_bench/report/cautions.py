@@ -120,7 +120,7 @@ def _failed_requests(run: Run) -> Caution | None:
 def _repetitions(run: Run) -> Caution | None:
     fewest = min((len(point.samples) for point in run.points if point.samples), default=0)
     consequence = {
-        1: "one repetition, which gives no confidence interval and cannot show a difference",
+        1: "one repetition, which gives no confidence interval to tell a difference from noise",
         2: "two repetitions, which give very wide confidence intervals",
     }.get(fewest)
     if consequence is None:

@@ -134,7 +134,7 @@ def ratios_of(charts: Sequence[Chart]) -> Table:
         for words, one in found.items()
     ]
     headings = ("measure", "with", "from", "to", "first", "second", "ratio", "95 % CI", "verdict")
-    return Table("Ratios, with their 95 % confidence intervals", headings, rows, 4)
+    return Table("Ratios", headings, rows, 4)
 
 
 def figure_tables(run: Run) -> list[Table]:

@@ -1,4 +1,7 @@
-"""What a plot shows, in sentences. A difference is stated only if its confidence interval supports it."""
+"""What a plot shows, in sentences. A difference is stated only if its confidence interval supports it.
+
+Without an interval, a sentence only reports the figures, in the past tense. `cautions` warns of that once.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +76,7 @@ def describe_change(quantity: Quantity, found: Contrast, before: str, after: str
     again = number(found.after) if " " in quantity.unit else quantity.amount(found.after)
     first, second = f"{quantity.amount(found.before)} {before}", f"{again} {after}"
     if found.verdict == UNKNOWN:
-        return f"{quantity.subject} was {first} and {second}; one repetition cannot show a difference"
+        return f"{quantity.subject} was {first} and {second}"
     if found.verdict == UNCLEAR:
         what = "ratio" if found.is_ratio else "difference"
         return (
@@ -168,13 +171,12 @@ def extreme(panel: Panel, plot: Plot, *, lowest: bool = False) -> Finding:
         text = f"there is no clear difference in {quantity.subject} between the best point and the other"
         return Finding([sentence(f"{text} {len(verdicts)}", panel.common)])
     where = settings({name: value for name, value in best.variables.items() if name not in panel.common})
-    text = f"{quantity.subject} is {'lowest' if lowest else 'highest'} with {where}, at "
+    verb = "was" if UNKNOWN in verdicts else "is"
+    text = f"{quantity.subject} {verb} {'lowest' if lowest else 'highest'} with {where}, at "
     text += quantity.amount(best.middle)
     if plot.kind == "tradeoff" and (latencies := values(best.samples, P50)):
         text += f" and a median latency of {number(estimate(latencies).value)} ms"
-    if UNKNOWN in verdicts:
-        text += "; one repetition cannot show a difference"
-    elif UNCLEAR in verdicts:
+    if UNCLEAR in verdicts:
         text += (
             f"; there is no clear difference to {verdicts.count(UNCLEAR)} of the other {len(verdicts)} points"
         )

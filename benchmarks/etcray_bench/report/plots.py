@@ -119,6 +119,12 @@ def _bounds(panel: Panel) -> list[float]:
     return [bound for mark in panel.marks for bound in mark.estimate.interval or ()]
 
 
+def _key(panel: Panel, *, has_ideal: bool = False) -> str:
+    """The end of a caption, which explains only the marks that are drawn."""
+    marks = [WHISKERS] * bool(_bounds(panel)) + ["dotted: ideal"] * has_ideal
+    return f" ({'; '.join(marks)})" if marks else ""
+
+
 def _name_columns(axes: Axes, xs: Sequence[Value], plot: Plot) -> None:
     labels = [shown(x) for x in xs]
     is_crowded = max(map(len, labels)) * len(labels) > LABEL_CHARACTERS_MAX
@@ -157,8 +163,7 @@ def scaling(axes: Axes, panel: Panel, plot: Plot) -> str:
     axes.minorticks_off()
     axes.set_xlabel(plot.x_label)
     _scale_y(axes, plot.y_label, _data(panel), beyond)
-    marks = f"{WHISKERS}; dotted: ideal" if has_ideal else WHISKERS
-    return f"the plot shows {Quantity.of(plot.y).subject} by {plot.x_label} ({marks})"
+    return f"the plot shows {Quantity.of(plot.y).subject} by {plot.x_label}{_key(panel, has_ideal=has_ideal)}"
 
 
 def bars(axes: Axes, panel: Panel, plot: Plot) -> str:
@@ -175,7 +180,7 @@ def bars(axes: Axes, panel: Panel, plot: Plot) -> str:
     margin = max(0.6, 2 - len(panel.xs) * len(panel.lines) / 2)
     axes.set_xlim(-margin, len(panel.xs) - 1 + margin)
     _scale_y(axes, plot.y_label, _data(panel), _bounds(panel))
-    return f"the plot shows {Quantity.of(plot.y).subject}{plot.x and ' by '}{plot.x_label} ({WHISKERS})"
+    return f"the plot shows {Quantity.of(plot.y).subject}{plot.x and ' by '}{plot.x_label}{_key(panel)}"
 
 
 def _draw_bars(
@@ -213,7 +218,8 @@ def ratios(axes: Axes, panel: Panel, plot: Plot) -> str:
     every = [one for changes in found for one in changes.values()]
     bounds = [bound for one in every for bound in one.interval or ()]
     _scale_y(axes, f"ratio to {first.name}", [1.0, *(one.value for one in every)], bounds)
-    return f"the plot shows {Quantity.of(plot.y).subject} as a ratio to {first.name} (whiskers: 95 % CI)"
+    key = " (whiskers: 95 % CI)" if bounds else ""
+    return f"the plot shows {Quantity.of(plot.y).subject} as a ratio to {first.name}{key}"
 
 
 def heatmap(axes: Axes, panel: Panel, plot: Plot) -> str:
@@ -223,7 +229,7 @@ def heatmap(axes: Axes, panel: Panel, plot: Plot) -> str:
     middles = [mark.middle for mark in panel.marks]
     low, high = min(0.0, *middles), max(0.0, *middles)
     faintest, strongest = HEAT_OPACITY
-    has_intervals = len(panel.xs) <= HEAT_COLUMNS_WITH_INTERVALS
+    has_intervals = bool(_bounds(panel)) and len(panel.xs) <= HEAT_COLUMNS_WITH_INTERVALS
     for row, line in enumerate(panel.lines):
         marks = {mark.x: mark for mark in line.marks}
         for column, x in enumerate(panel.xs):

@@ -11,7 +11,7 @@ from etcray_bench.report.lines import predicted_value, varied_in
 from etcray_bench.report.measures import P50, THROUGHPUT, Quantity, title_of, values
 from etcray_bench.report.wording import counted, interval, number, sentence
 from etcray_bench.results.records import Prediction, Run
-from etcray_bench.tables import Table
+from etcray_bench.tables import NO_INTERVAL, Table
 
 TARGETS: Final = {THROUGHPUT: 0.20, P50: 0.15}
 """The error that the model aims to stay within."""
@@ -76,5 +76,5 @@ def _error_cells(predicted: float, measured: Estimate) -> tuple[str, str, str, s
     def error(value: float) -> str:
         return f"{100 * (predicted / value - 1):+,.0f}"
 
-    bounds = " to ".join(map(error, reversed(measured.interval))) if measured.interval else "none"
+    bounds = " to ".join(map(error, reversed(measured.interval))) if measured.interval else NO_INTERVAL
     return number(measured.value), interval(measured), error(measured.value), bounds

@@ -8,14 +8,14 @@ COLOURS: Final = """
   --paper: #ffffff; --ink: #1c2024; --faint: #5f6b76; --grid: #d9dee3; --panel: #f6f8fa; --mark: #c2185b;
   --good: #1a7f37; --bad: #c62828; --warning: #fff4d6; --warning-edge: #b7791f;
   --series-0: #0072b2; --series-1: #d55e00; --series-2: #009e73; --series-3: #9c4f96;
-  --series-4: #8a6d00; --series-5: #3e7cb1; --series-6: #7a3b2e; --series-7: #5b616a;
+  --series-4: #8a7d00; --series-5: #111111; --series-6: #8a2020; --series-7: #8c9196;
 }
 @media (prefers-color-scheme: dark) {
   :root {
     --paper: #14181c; --ink: #e6eaee; --faint: #9aa6b2; --grid: #3a434c; --panel: #1c2227; --mark: #ff6f9f;
     --good: #57c46f; --bad: #ff7b72; --warning: #33290f; --warning-edge: #e8b341;
-    --series-0: #56b4e9; --series-1: #ff9e57; --series-2: #3ddbaa; --series-3: #d79bd2;
-    --series-4: #e8cf5b; --series-5: #8fc1ea; --series-6: #d69a8c; --series-7: #aab4be;
+    --series-0: #56b4e9; --series-1: #ff9e57; --series-2: #3ddbaa; --series-3: #c585f0;
+    --series-4: #e8e04b; --series-5: #f5f5f5; --series-6: #e5534b; --series-7: #858c94;
   }
 }
 """

@@ -16,7 +16,7 @@ from etcray_bench.results.records import Point, Run
 from etcray_bench.tables import Table
 
 HEADLINES_MAX: Final = 12
-HEADINGS: Final = {THROUGHPUT: "requests/s (95 % CI)", P50: "p50 ms", P99: "p99 ms"}
+HEADINGS: Final = {THROUGHPUT: "requests/s", P50: "p50 ms", P99: "p99 ms"}
 
 
 def table_of(run: Run) -> Table:
@@ -32,7 +32,10 @@ def table_of(run: Run) -> Table:
         [*(shown(one.variables.get(name, "")) for name in variables), *(_cell(one, name) for name in names)]
         for one in points
     ]
-    return Table("", [*variables, *(HEADINGS.get(name, name) for name in names)], rows, len(variables))
+    headings = dict(HEADINGS)
+    if any(len(values(one.samples, THROUGHPUT)) > 1 for one in points):
+        headings[THROUGHPUT] += " (95 % CI)"
+    return Table("", [*variables, *(headings.get(name, name) for name in names)], rows, len(variables))
 
 
 def _cell(point: Point, name: str) -> str:

@@ -19,19 +19,21 @@ Of = Callable[[Sample], float | None]
 
 
 def tables_of(run: Run) -> list[Table]:
+    is_repeated = any(len(point.samples) > 1 for point in run.points)
+    title = "Side by side" + ", geometric means of the repetitions (lowest-highest)" * is_repeated
     speed = (
         "load",
         "system",
         "etcd /s",
         "etcray /s",
-        "ratio (95 % CI)",
+        "ratio (95 % CI)" if is_repeated else "ratio",
         "p50 ms etcd / etcray",
         "p99 ms",
         "",
     )
     cost = ("load", "system", *ROLES, "generator", "requests per entry")
     found = [
-        Table("Side by side, geometric means of the repetitions (lowest-highest)", speed, speed_rows(run), 2),
+        Table(title, speed, speed_rows(run), 2),
         Table("CPU per request in us; per log entry in ms in brackets", cost, cost_rows(run), 2),
     ]
     return [table for table in found if table.rows]
@@ -72,7 +74,9 @@ def _compared(both: Iterable[Sequence[Sample]], of: Of) -> tuple[str, str, str]:
     ratio = ""
     if ours and theirs:
         found = contrast(theirs, ours)
-        ratio = "{} ({})".format(*change_cells(found)) + ("" if found.is_clear else f", {found.verdict}")
+        ratio, bounds = change_cells(found)
+        ratio += f" ({bounds})" if found.change.interval else ""
+        ratio += "" if found.is_clear else f", {found.verdict}"
     return _spread(theirs), _spread(ours), ratio
 
 

@@ -8,6 +8,7 @@ from typing import Final
 from etcray_bench.experiments.experiment import shown
 from etcray_bench.report.intervals import Contrast, Estimate
 from etcray_bench.results.records import Value, Variables
+from etcray_bench.tables import NO_INTERVAL
 
 COUNTS: Final = frozenset(
     ("members", "gateways", "learners", "clients", "writers", "watchers", "keys", "changes", "megabytes")
@@ -32,7 +33,7 @@ def interval(estimate: Estimate) -> str:
     """The confidence interval as text, for a column that is headed `95 % CI`."""
     if estimate.is_too_wide:
         return TOO_WIDE
-    return " to ".join(map(number, estimate.interval)) if estimate.interval else "none"
+    return " to ".join(map(number, estimate.interval)) if estimate.interval else NO_INTERVAL
 
 
 def with_interval(estimate: Estimate, unit: str = "") -> str:

@@ -84,6 +84,8 @@ class Sample:
     """Further measures. Their names include their units."""
     conditions: Variables = field(default_factory=dict)
     """Every option of the cluster and the load that were run, defaults included. Older files have none."""
+    verified_keys: int = field(default=0, compare=False)
+    """The keys that matched the acknowledged writes after the load. Shown as progress, and not stored."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -188,7 +188,9 @@ def _insert_run(
 
 def _insert_sample(connection: duckdb.DuckDBPyConnection, ids: dict[str, int], sample: Sample) -> None:
     latency = {f"latency_ms_{share}": value for share, value in sample.latency_ms.items()}
-    _insert(connection, "samples", [{**ids, **_fields(sample), **latency}])
+    row = {**ids, **_fields(sample), **latency}
+    del row["verified_keys"]
+    _insert(connection, "samples", [row])
     roles = [{**ids, "role": role, **_fields(use)} for role, use in sample.roles.items()]
     _insert(connection, "roles", roles)
     _insert(connection, "series", [{**ids, **_fields(each)} for each in sample.series])

@@ -8,6 +8,9 @@ from itertools import product
 
 import pytest
 
+from etcray_bench.experiments.measuring import phase_text
+from etcray_bench.experiments.progress import describe
+from etcray_bench.load import Progress
 from etcray_bench.report import predictions
 from etcray_bench.report.cautions import cautions_of
 from etcray_bench.report.charts import PANELS_MAX, charts_of
@@ -42,9 +45,21 @@ def test_repetitions_from_256_to_1018_show_no_clear_difference() -> None:
 
 def test_one_repetition_claims_nothing() -> None:
     assert headline({"ray": (1000,), "direct": (9000,)}, "transport") == (
-        "Throughput was 1,000 requests per second with transport=ray and 9,000 with transport=direct; one "
-        "repetition cannot show a difference."
+        "Throughput was 1,000 requests per second with transport=ray and 9,000 with transport=direct."
     )
+
+
+def test_one_repetition_is_warned_of_once_and_no_interval_is_promised() -> None:
+    run = run_of(grid(clients=(1, 16), members=(1, 3)), lambda each: [sample(60 * each["clients"])])
+    assert text_of(run).count("one repetition") == 1
+    assert "Throughput was highest" in text_of(run)
+    assert table_of(run).headings[2] == "requests/s"
+
+
+def test_progress_shows_fractions_of_a_second_and_what_was_verified() -> None:
+    assert phase_text(Progress(phase="warm-up", seconds=0.26, of_seconds=0.5)) == "warm-up 0.3 of 0.5 s"
+    assert describe(sample(100, verified_keys=1200)).endswith(" ms, 1,200 keys verified")
+    assert "verified" not in describe(sample(100))
 
 
 def test_the_terminals_table_has_the_values_of_the_headlines() -> None:

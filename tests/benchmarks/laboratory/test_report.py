@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import re
 import sys
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Iterator
 from dataclasses import replace
 from html.parser import HTMLParser
+from itertools import combinations
 from pathlib import Path
 
 import pytest
@@ -18,6 +20,7 @@ from etcray_bench.report.charts import charts_of
 from etcray_bench.report.page import report_page
 from etcray_bench.report.percentiles import curve
 from etcray_bench.report.plots import KINDS, draw
+from etcray_bench.report.style import COLOURS
 from etcray_bench.results.reading import read_source
 from etcray_bench.results.records import PLACES, Event, Prediction, Slice, Variables
 from tests.benchmarks.laboratory.synthetic import killed, point, repeated, run_of, sample, write_run
@@ -87,6 +90,24 @@ def test_throughput_is_drawn_with_the_ideal_line_and_its_title_says_what_was_fou
     assert measured[0] - measured[2] == pytest.approx(2 * unit, rel=0.01)
     assert ideal[0] - ideal[2] == pytest.approx(3 * unit, rel=0.01)
     assert {"1", "2", "4", "clients", "requests per second"} <= set(texts(plot))
+
+
+@pytest.mark.parametrize("repetitions", [1, 3])
+def test_captions_and_tables_name_intervals_only_if_there_are_any(repetitions: int) -> None:
+    points: list[Variables] = [{"members": count} for count in (1, 3)]
+    run = run_of(points, lambda _: repeated(100, figures={"retries": 2.0})[:repetitions])
+    assert ("95 %" in report_page([run], "results")) == (repetitions > 1)
+    points = [{**one, "workload": name} for one in points for name in ("put", "range")]
+    chart = charts_of(run_of(points, lambda _: repeated(100)[:repetitions]))[0]
+    for kind in ("scaling", "bars", "ratios", "heatmap"):
+        note = draw(replace(chart, plot=replace(chart.plot, kind=kind))).note
+        assert ("95 %" in note) == (repetitions > 1), kind
+
+
+def test_no_two_lines_have_similar_colours_in_either_theme() -> None:
+    for theme in COLOURS.split("@media"):
+        colours = map(bytes.fromhex, re.findall(r"--series-\d: #(\w+)", theme))
+        assert min(math.dist(*pair) for pair in combinations(colours, 2)) > 65
 
 
 def test_latency_by_throughput_names_the_load_at_its_points(path: Path) -> None:
