@@ -154,7 +154,7 @@ def _add_network(page: Page, status: MemberStatus, counts: MemberCounts) -> None
         page.counters(metric, about, counted)
     page.histograms(
         "etcd_network_peer_round_trip_time_seconds",
-        "Round-trip time of a status request to a peer.",
+        "Round-trip time to a peer.",
         [(labels(To=name), peer.round_trips) for name, peer in peers],
     )
 
