@@ -220,7 +220,6 @@ for part in (
 def main() -> NoReturn:
     """The entry point: every expected error becomes one message and an exit code."""
     gc.set_threshold(COLLECTION_THRESHOLD)
-    atexit.register(gc.freeze)  # the collections at exit would take a fifth of a short command's time
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")  # regardless of the locale, to match the bytes of keys
     atexit.register(hide_grpc_exit_error)
