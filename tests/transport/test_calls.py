@@ -132,6 +132,15 @@ def test_one_envelope_is_in_flight_and_its_reply_is_received():
         assert callee.begun.empty()
 
 
+def test_an_envelope_without_a_reply_may_pass_the_one_in_flight():
+    callee = Silent()
+    with closing(CallTransport(60.0).link(2, callee, Observer())) as link:
+        link.send(b"first", reply_to=1)
+        link.send(b"urgent", reply_to=0)
+        assert [callee.begun.get(timeout=5).abandoned.is_set() for _ in range(2)] == [False, True]
+        assert not link.is_ready
+
+
 def test_a_silent_peer_is_reported_and_tried_again():
     callee, observer = Silent(), Observer()
     with closing(CallTransport(0.05).link(2, callee, observer)) as link:

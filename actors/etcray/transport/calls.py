@@ -186,6 +186,9 @@ class CallLink(_Calling):
         if self.is_ready:
             self.is_ready = False
             self._exchanges.put(self._begin(_REQUEST.pack(reply_to) + envelope))
+        elif reply_to == NOBODY:
+            with suppress(MemberUnreachableError):
+                self._open_callee().begin(Kind.MESSAGES, _REQUEST.pack(NOBODY) + envelope).abandon()
 
     def call(self, kind: Kind, request: bytes, seconds: float) -> bytes:
         callee = self._open_callee()

@@ -78,6 +78,7 @@ class Link(_Addressed, Protocol):
     def send(self, envelope: bytes, *, reply_to: MemberId) -> None:
         """Send without blocking; the envelope may be lost. `reply_to` is the sender if the peer will reply,
         otherwise NOBODY. A transport may then return the reply without a separate message.
+        A link that is not ready may still send an envelope that needs no reply, out of order.
         """
 
     def call(self, kind: Kind, request: bytes, seconds: float) -> bytes:

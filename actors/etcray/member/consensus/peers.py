@@ -13,6 +13,9 @@ for it. So envelopes to one peer are sent in order:
 
 No message is left behind, because A always checks after the release.
 
+A copy of `TimeoutNow` does not wait for the link. A leader that is short of CPU may take long to process the
+reply to its last call, and the cluster has no leader meanwhile.
+
 Raft tolerates loss, duplicates and reordering, so nothing here retries: a broken link is reported to the
 driver, and the core decides what to resend.
 
@@ -30,7 +33,7 @@ from typing import Final, NamedTuple
 
 from etcray.member.consensus.fence import Fence
 from etcray.protocol.methods import Kind
-from etcray.raft.messages import AppendRequest, Message, PreVoteRequest, VoteRequest
+from etcray.raft.messages import AppendRequest, Message, PreVoteRequest, TimeoutNow, VoteRequest
 from etcray.transport.link import Address, MemberUnreachableError, PeerTransport
 from etcray_storage.histogram import Histogram
 from etcray_storage.limits import OUTBOX_MESSAGES_MAX, STREAM_REQUEST_BYTES_MAX
@@ -63,6 +66,7 @@ class Peer:
         self._events = events
         self._outbox: deque[Message] = deque(maxlen=OUTBOX_MESSAGES_MAX)
         """Drops its oldest message when full: the peer has long been silent, and Raft resends."""
+        self._urgent: Message | None = None
         self._changing = threading.Lock()
         self._sending = threading.Lock()
         self._holds: list[None] = []
@@ -84,6 +88,8 @@ class Peer:
         """Queue a message in the outbox."""
         with self._changing:
             self._outbox.append(message)
+            if type(message) is TimeoutNow:
+                self._urgent = message
 
     def take_now(self) -> list[Message]:
         """Empty the outbox."""
@@ -94,6 +100,13 @@ class Peer:
 
     def flush(self) -> None:
         """Send the outbox, unless another thread is already sending."""
+        if (urgent := self._urgent) is not None:
+            self._urgent = None
+            if not self.link.is_ready and self._sending.acquire(blocking=False):
+                try:
+                    self.link.send(self._envelope([urgent]), reply_to=NOBODY)
+                finally:
+                    self._sending.release()
         while self._outbox:
             # Check readiness before taking `_sending`: the thread that makes the link ready must not find the
             # lock held by one that will send nothing.
