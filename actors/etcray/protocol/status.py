@@ -62,7 +62,8 @@ class MemberReport(ActorReport, frozen=True, kw_only=True):
 
     id: MemberId
     role: str = "unknown"
-    """leader, candidate, pre-candidate or follower; unknown before the first answer"""
+    """leader, candidate, pre-candidate or follower; unknown before the first answer, and for a former leader
+    that has not answered since it was replaced"""
     learner: bool = False
     """The member does not vote, according to the replicated list."""
     replica: bool = False

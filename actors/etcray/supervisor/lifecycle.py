@@ -447,6 +447,9 @@ class Lifecycle:
                 self._refused(record, cause)
             else:
                 problem = f"{type(cause).__name__}: {cause}"
+                was_sick = isinstance(record, MemberRecord) and record.sickness.was_restarted
+                if was_sick and isinstance(failed.error, DataDirectoryInUseError):
+                    problem = "it was restarted, but its previous process has not ended yet"
                 self._note("died", who=record.name, reason=problem)
                 record.state.died(problem, self.clock())
             self._clean_up(record)

@@ -195,13 +195,15 @@ def _common(lifecycle: Lifecycle, record: ActorRecord, now: float) -> dict[str, 
 
 
 def _listed(lifecycle: Lifecycle, reports: list[MemberReport]) -> tuple[MemberReport, ...]:
-    """Add the fields from the newest replicated member list."""
+    """Add the fields from the newest replicated member list, and name only one leader."""
+    term = max((report.term for report in reports if report.role == "leader"), default=0)
     newest = newest_status(lifecycle)
     listed = {member.id: member for member in newest.members} if newest is not None else {}
     committed = max((report.commit_index for report in reports), default=0)
     return tuple(
         msgspec.structs.replace(
             report,
+            role="unknown" if report.role == "leader" and report.term < term else report.role,
             learner=listed[report.id].is_learner,
             replica=listed[report.id].is_replica,
             lag=committed - report.applied_index if report.ready else 0,

@@ -60,6 +60,16 @@ def test_a_member_that_a_restart_does_not_cure_is_replaced(scenario, sick, monke
     scenario.run(100)
     assert scenario.missing_members() == ""
     assert sick.host not in hosts_of_members(scenario).values()
+    if then == "cannot open":
+        assert any("its previous process has not ended" in event for event in scenario.world.events)
+
+
+def test_a_silent_leader_is_not_shown_beside_its_successor(scenario, sick):
+    old = scenario.loop.lifecycle.records[sick.name]
+    sick.host.is_paused = True
+    scenario.run(3)
+    old.status = replace(old.status, role="leader", leader=sick.id, term=old.status.term - 1)
+    assert sorted(one.role for one in scenario.loop.status().members) == ["follower", "leader", "unknown"]
 
 
 def test_no_member_is_restarted_without_the_head(scenario, sick, monkeypatch):
