@@ -31,13 +31,16 @@ LEASES_PER_ENDPOINT: Final = 3
 LOOK_SECONDS: Final = 0.5
 EFFECT_SECONDS_MAX: Final = 10.0
 LATE_STATUS: Final = (
+    ("leader", "hung-writes"),
+    ("follower", "hung-writes"),
     ("history", "hung-writes"),
     ("history", "stuck-thread"),
     ("supervisor", "stuck-thread"),
     ("relay", "stuck-thread"),
 )
 LATE_STATUS_SECONDS_MAX: Final = 35.0
-"""The status waits 10 to 30 s before it reports these faults, so they are kept until it does."""
+"""The status can take longer than the measurement to report these faults, so they are kept until it does.
+A member takes that long only if its disk or its machine has recently been slow."""
 STATUS: Final = "status"
 """The name of an event whose detail is a condition that the status began to show."""
 
@@ -142,8 +145,9 @@ def _suffer(
         sick_faults.provoke(system, who, fault)
         _await(has_effect, "the fault has had no effect", EFFECT_SECONDS_MAX)
         end = perf_counter() + seconds
-        last = end + (LATE_STATUS_SECONDS_MAX if (who, fault) in LATE_STATUS else 0.0)
-        while (left := (end if shown else last) - perf_counter()) > 0:
+        may_be_late = system.name == ETCRAY and (who, fault) in LATE_STATUS
+        last = end + (LATE_STATUS_SECONDS_MAX if may_be_late else 0.0)
+        while (left := (end if shown.keys() - {kinds.NO_LEADER.name} else last) - perf_counter()) > 0:
             time.sleep(min(left, LOOK_SECONDS))
             for one in system.conditions():
                 is_named = any(name in f"{one.subject} {one.message}" for name in names)
