@@ -161,7 +161,6 @@ class Sandbox:
         except QueryFailedError as e:
             code, message = self._explained(self._search_failure or e, run)
             wants_logs = PAYLOAD_MARK in message
-        self._interrupted = False
         elapsed_ms = (time.monotonic() - begun) * 1000
         return QueryAnswer(code, message, run.position, rows, elapsed_ms, arrow, ranges if wants_logs else [])
 
@@ -183,8 +182,13 @@ class Sandbox:
             self._described[source] = [(one.name, one.metadata[SQL_TYPE].decode()) for one in schema]
         return self._described[source]
 
+    def clear_interrupt(self) -> None:
+        """Call this before each query, on the thread that calls `interrupt`. An interrupt can come before its
+        query begins or after it has ended, so `run` cannot clear it."""
+        self._interrupted = False
+
     def interrupt(self) -> None:
-        """Stop the running query; from any thread."""
+        """Stop the query that runs or is about to run; from any thread."""
         self._interrupted = True
         engine = self._engine
         if engine is not None:

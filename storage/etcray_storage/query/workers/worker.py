@@ -98,6 +98,7 @@ class Worker:
             if kind is Kind.RUN:
                 run = decode(head)
                 self._current = run.query.query_id
+                self._sandbox.clear_interrupt()
                 self._runs.put((run, body))
             elif kind is Kind.CANCEL and head.decode() == self._current:
                 self._sandbox.interrupt()
