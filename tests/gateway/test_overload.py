@@ -11,7 +11,6 @@ from etcray.gateway.dispatch.budget import Budget
 from etcray.gateway.dispatch.proposals import QUICK_ROUND_SECONDS
 from etcray.gateway.dispatch.reads import Reads
 from etcray.gateway.dispatch.routing import (
-    LATE_ROUNDS_MAX,
     REQUEST_SECONDS,
     RESEND_SECONDS,
     SENT_BYTES_PER_SECOND_MIN,
@@ -67,21 +66,6 @@ def test_a_cluster_that_answers_slowly_is_not_polled_and_a_quick_one_soon_again(
         router.measure_round(now, number)
         router.answered(number, LEADER, LEADER, Term(1))
     assert polls == [True, *[False] * 9, True]
-
-
-def test_a_leader_that_is_suddenly_late_has_one_follower_polled_until_it_counts_as_slow():
-    router = BatchRouter(MEMBERS)
-    router.observe_leader(LEADER, LEADER, Term(1))
-    polls = []
-    for now, seconds in enumerate([0.01] + [0.2] * (LATE_ROUNDS_MAX + 2)):
-        number = router.add(BatchType.PROPOSE, b"")
-        router.sends(now)
-        times = polls_during(router, now, seconds)
-        assert all(router.probe_targets(at) == [MEMBERS[1]] and not router.probe_request(at) for at in times)
-        polls.append(bool(times))
-        router.measure_round(now + seconds, number)
-        router.answered(number, LEADER, LEADER, Term(1))
-    assert polls == [False, *[True] * LATE_ROUNDS_MAX, False, False]
 
 
 @pytest.mark.parametrize("size", [0, 500_000, 2_000_000])

@@ -16,8 +16,6 @@ machine applies a batch once. So the rules are simple:
 - Polls cost the members as much as batches do, so a slow cluster must not get more of them. The silence
   threshold follows recent round times and the batch's size. Polls become rarer the longer nothing moves, and
   the longer they take.
-- If a leader that has been quick is suddenly late, one follower is polled sooner. A leader that hands over
-  for lack of CPU is the last to say so.
 - A status lists the calls that its member is working on. That counts as progress, so a slow call is never
   resent.
 - A call to the leader without progress for `RESEND_SECONDS` counts as lost, and is resent.
@@ -62,9 +60,6 @@ SILENCE_SECONDS: Final = 0.25
 """A healthy round takes some milliseconds; after this much silence something is wrong or stuck."""
 SILENCE_SECONDS_MAX: Final = 1.0
 """When rounds are slow, the threshold is twice their time, up to this. It must be below `RESEND_SECONDS`."""
-LATE_SECONDS: Final = 0.09
-LATE_ROUNDS_MAX: Final = 6
-"""After this many late rounds in a row, the leader counts as slow, and only the silence threshold applies."""
 PROBE_INTERVAL_SECONDS: Final = 0.05
 PROBE_INTERVAL_SECONDS_MAX: Final = 0.5
 PROBE_DELAY_SHARE: Final = 0.125
@@ -206,7 +201,6 @@ class BatchRouter:
         self._probe_not_before = 0.0
         self._probing_since: float | None = None
         self._silence_seconds = SILENCE_SECONDS
-        self._late_rounds = LATE_ROUNDS_MAX
         self.resend_count = 0
         self.on_new_leader: Callable[[], None] = lambda: None
         self.applied_at = NEVER
@@ -394,7 +388,6 @@ class BatchRouter:
         if batch is not None and batch.attempt == 1:
             allowed = max(SILENCE_SECONDS, 2 * (now - batch.sent_at), 0.75 * self._silence_seconds)
             self._silence_seconds = min(allowed, SILENCE_SECONDS_MAX)
-            self._late_rounds = self._late_rounds + 1 if now - batch.sent_at >= LATE_SECONDS else 0
 
     def refused(self, now: float, send: Send, leader: MemberId, term: Term) -> None:
         """Handle NOT_LEADER: resend to the leader that the member names, or to the next one found."""
@@ -538,9 +531,7 @@ class BatchRouter:
         """
         if now < self._probe_not_before:
             return False
-        if not any(
-            self._is_stuck(batch, now) or self._is_late(batch, now) for batch in self._batches.values()
-        ):
+        if not any(self._is_stuck(batch, now) for batch in self._batches.values()):
             self._probing_since = None
             return False
         if self._probing_since is None or now > self._probe_not_before + PROBE_INTERVAL_SECONDS_MAX:
@@ -552,11 +543,8 @@ class BatchRouter:
         return True
 
     def probe_targets(self, now: float) -> Sequence[MemberId]:
-        """The members to poll: one follower if calls are only late, the relays if only calls to those are
-        stuck, and otherwise all."""
+        """The members to poll: all, unless a leader has been seen and only calls to relays are stuck."""
         silent = {batch.member for batch in self._batches.values() if self._is_stuck(batch, now)}
-        if not silent:
-            return [member for member in self.quorum or self._members if member != self.leader][:1]
         if not self.relays.is_used or not self.term or NOBODY in silent or self.leader in silent:
             return self._members
         return sorted(silent)
@@ -573,16 +561,6 @@ class BatchRouter:
     def due_checks(self, now: float) -> list[MemberId]:
         """The avoided relays whose status the caller has to poll now. Call it regularly, even when idle."""
         return self.relays.due_checks(now, self._members)
-
-    def _is_late(self, batch: _Batch, now: float) -> bool:
-        return (
-            now - batch.sent_at >= LATE_SECONDS
-            and self._late_rounds < LATE_ROUNDS_MAX
-            and batch.member == self.leader
-            and batch.worked_at < batch.sent_at
-            and len(batch.data) <= RELAYED_BYTES_MAX
-            and not self.relays.is_used
-        )
 
     def _is_stuck(self, batch: _Batch, now: float) -> bool:
         if batch.member == NOBODY:
