@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from etcray_bench.catalog.registry import experiments
-from etcray_bench.etcd import find_etcd
+from etcray_bench.etcd import EtcdCluster, find_etcd
 from etcray_bench.experiments.experiment import Experiment, Settings
 from etcray_bench.experiments.sweep import Clusters, measure_once
 from etcray_bench.results.records import Point, Value
@@ -144,7 +144,9 @@ def test_an_experiment_measures(name: str, clusters: Clusters) -> None:
 
 
 @ON_ITS_OWN_CLUSTER
-def test_a_leader_whose_disk_hangs_is_replaced_and_named(clusters: Clusters) -> None:
+def test_a_leader_whose_disk_hangs_is_replaced_and_named(clusters: Clusters, monkeypatch) -> None:
+    # An etcd that does not sync its log goes on leading.
+    monkeypatch.delitem(EtcdCluster.environment, "ETCD_UNSAFE_NO_FSYNC")
     for point in run(experiments()["failover"].variant(["fault"]), clusters):
         assert point.error == "", f"{point.name}: {point.error}"
         (sample,) = point.samples
