@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -16,7 +17,7 @@ from etcray_storage.backup.directories import Directory, as_directory
 from etcray_storage.backup.erased import keys_without_value
 from etcray_storage.backup.generations import Generation, Generations
 from etcray_storage.backup.manifests import Backup, Checker, SizeChecker, damaged_manifest, newest_part_number
-from etcray_storage.errors import DataDirectoryError
+from etcray_storage.errors import STORAGE_FAILURES, DataDirectoryError
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.rows import Gap
@@ -175,6 +176,18 @@ def choose(
     return found._replace(warnings=tuple(warnings))
 
 
+@contextmanager
+def _reading_verified(directory: Directory) -> Iterator[None]:
+    """A verified part can still vanish: retention removes it, or a share is unmounted. `find` then chooses
+    again or refuses, as it does for a part that was missing from the start."""
+    try:
+        yield
+    except STORAGE_FAILURES as error:
+        raise DataDirectoryError(
+            f"a backup in {directory} was intact, but can no longer be read: {error}. Try again"
+        ) from error
+
+
 def _with_values(directory: Directory, backups: list[Backup], found: Found) -> Found:
     """Add to `found` the files with redacted values, and the keys whose values are lost.
 
@@ -192,7 +205,8 @@ def _with_values(directory: Directory, backups: list[Backup], found: Found) -> F
             else None
         )
     files = tuple(filter(None, values))
-    lost = keys_without_value(directory.fetched, found.backup.parts, files, found.revision)
+    with _reading_verified(directory):
+        lost = keys_without_value(directory.fetched, found.backup.parts, files, found.revision)
     return found._replace(values=files, lost_keys=lost)
 
 
@@ -267,8 +281,8 @@ class _Times:
     """The times of the revisions in a backup whose parts are verified."""
 
     def __init__(self, directory: Directory, backup: Backup) -> None:
-        self._paths = {part: directory.fetched / PARTS / part.name for part in backup.parts}
-        stretches = [one for path in self._paths.values() for one in stretches_in(times_in(path))]
+        self._directory, self._parts = directory, backup.parts
+        stretches = [one for part in self._parts for one in stretches_in(self._rows_of(part))]
         now_ms = _now_ms()
         if all(one.last_ms <= backup.time_ms + BACKUP_SKEW_MS for one in stretches):
             now_ms = min(now_ms, backup.time_ms + BACKUP_SKEW_MS)  # the time since then is no pause in writes
@@ -296,7 +310,11 @@ class _Times:
         return int(rows["time_ms"][compute.index(rows["main"], compute.max(rows["main"])).as_py()].as_py())
 
     def _rows_with(self, revision: int) -> pa.Table:
-        return times_in(next(path for part, path in self._paths.items() if part.last_revision >= revision))
+        return self._rows_of(next(part for part in self._parts if part.last_revision >= revision))
+
+    def _rows_of(self, part: Part) -> pa.Table:
+        with _reading_verified(self._directory):
+            return times_in(self._directory.fetched / PARTS / part.name)
 
 
 def _end_ms(directory: Directory, backup: Backup) -> int:

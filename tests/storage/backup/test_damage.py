@@ -25,6 +25,7 @@ from etcray_storage.backup.location import Location
 from etcray_storage.backup.manifests import Checker, Users, check_backups, path_of
 from etcray_storage.backup.writing import Content, Origin
 from etcray_storage.errors import DataDirectoryError
+from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
@@ -94,6 +95,34 @@ def test_a_damaged_newest_part_needs_consent(two: Path) -> None:
     flip_a_bit(path_in(two, found.backup.parts[0]))
     with pytest.raises(DataDirectoryError, match=r"no backup in .* is intact"):
         find(two, Point(), str, accept_data_loss=True)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+@pytest.mark.parametrize("reads", ["a revision's time", "a time's revision", "the end", "erased values"])
+def test_a_part_may_vanish_after_it_was_verified(store, model, tmp_path, monkeypatch, reads, is_replaced):
+    """The choice is repeated if a running cluster has replaced the backup, and else refused."""
+    directory, verify = tmp_path / "b", Checker.why_damaged
+    points = {"a revision's time": Point(revision=30), "a time's revision": Point(time_ms=model.time_ms)}
+    time_ms = 2**42 if reads == "the end" else model.time_ms  # a time in the future is not believed
+    if reads == "erased values":
+        erasure = Erasure(
+            id=1, kind="redact", key=b"none", is_prefix=True, before=2, revision=1, state="done"
+        )
+        with store.changing:
+            store.amend(erasures=(erasure,))
+    back_up(store, directory, time_ms)
+
+    def verify_and_remove(checker, backup):
+        why = verify(checker, backup)
+        monkeypatch.setattr(Checker, "why_damaged", verify)
+        path_in(directory, backup.parts[0]).unlink()
+        if is_replaced:
+            back_up(store, directory, time_ms + 1, keep=1)
+        return why
+
+    monkeypatch.setattr(Checker, "why_damaged", verify_and_remove)
+    with nullcontext() if is_replaced else pytest.raises(DataDirectoryError, match="can no longer be read"):
+        assert find(directory, points.get(reads, Point()), str).backup.number == 2
 
 
 def test_a_damaged_older_manifest_is_only_reported(two: Path) -> None:
