@@ -65,6 +65,8 @@ class Schedule:
         self._due_at: float | None = None
         """When the next backup that counts for `keep` is due; None until the location has been listed."""
         self._began_at = self._listed_at = -math.inf
+        self._listed_ms = 0
+        """The wall clock before the last listing, which says nothing about later times."""
         self._found: Backup | None = None
         self._shown: Backup | None = None
         """The backup that `status` is about."""
@@ -91,7 +93,7 @@ class Schedule:
         self._began_at = time.monotonic()
         if not is_last and self._is_still_idle():
             return
-        self._is_idle, self._listed_at = False, time.monotonic()
+        self._is_idle, self._listed_at, self._listed_ms = False, time.monotonic(), wall_ms()
         location, is_continuous = self._location, self.plan.is_continuous
         generations = location.survey()
         if not is_continuous and location.is_compared(generations) and self._may_wait(generations):
@@ -212,7 +214,7 @@ class Schedule:
             return
         time_ms = found.time_ms
         if content is not None and self.plan.is_continuous and content.is_in(found):
-            time_ms = content.time_ms
+            time_ms = max(time_ms, min(content.time_ms, self._listed_ms))
         elif found == self._shown and before.time_ms <= wall_ms():
             time_ms = max(time_ms, before.time_ms)  # it had everything until an idle cluster's next write
         self._shown = found

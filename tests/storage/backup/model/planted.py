@@ -28,8 +28,9 @@ def _without_unmarked_directories(store: ObjectStore, directory: str = "") -> di
     return store._list(directory, recursive=False)
 
 
-def _newest_unchecked(location: Location, generations: Any) -> Any:
-    location.is_confirmed = True
+def _newest_unchecked(location: Location, generations: Any, confirm: Any = Location.confirm) -> Any:
+    if not location.is_confirmed:  # a backup was just written, so the cluster is not idle
+        return confirm(location, generations)
     own = [one for one in generations.current.backups if one.cluster_id == location._cluster_id]
     return own[-1] if own else None
 

@@ -23,6 +23,11 @@ def test_a_cluster_whose_generation_is_gone_still_learns_that_it_is_superseded()
 
 
 @pytest.mark.slow
+def test_a_listing_confirms_no_time_after_a_part_has_expired() -> None:
+    assert run_seed(1421).counts["expire"]
+
+
+@pytest.mark.slow
 def test_every_fiftieth_seed() -> None:
     for seed in range(0, SEEDS, 50):
         run_seed(seed)
