@@ -37,6 +37,10 @@ def written(tables: Tables, rows: list[RevisionRow]) -> Tables:
     return tables
 
 
+def bytes_read() -> int:
+    return int(Path("/proc/self/io").read_text().split()[1])
+
+
 def compressions(tables: Tables) -> set[str]:
     return {name for (name,) in tables._file.writer.query(COMPRESSIONS)}
 
@@ -72,6 +76,21 @@ def test_long_keys_are_found_without_passing_them_to_duckdb_in_a_list(tmp_path: 
     assert tables.rows(points) == some
     assert tables.references(points) == [reference_of(row) for row in some]
     assert 100 < len(repr(passed)) < 2_000
+    tables.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_a_lookup_does_not_read_the_long_keys_of_other_revisions(tmp_path: Path, seed):
+    rng = random.Random(seed)
+    rows = [put(2 + n, rng.randbytes(100_000 if n % 2 else 20), b"%d" % n) for n in range(400)]
+    written(Tables.open(tmp_path), rows).close()
+    tables = Tables.open(tmp_path)
+    some, before = rng.sample(rows[::2], 100), bytes_read()
+    assert tables.rows([Point(row.key, row.main) for row in some]) == some
+    assert bytes_read() - before < 5 * MIB  # the long keys have 20 MB
+    some = sorted(rows, key=lambda row: row.key)[rng.randrange(390) :][:10]
+    assert tables.rows([Point(row.key, row.main) for row in some]) == some
     tables.close()
 
 

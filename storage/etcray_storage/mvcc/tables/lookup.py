@@ -23,14 +23,21 @@ SINGLY_MAX: Final = 3
 """For up to this many rows, one statement for each row is faster than one for all."""
 LISTED_KEY_BYTES_MAX: Final = 1024
 """Longer keys are looked up by their digests: DuckDB takes 50 ms for each megabyte of a list parameter."""
+_PREFIX_BYTES: Final = 64
+"""This much of a long key is compared first, so that few other keys of the same revisions are hashed."""
 _BATCH_ROWS: Final = 256
 
 _ONE: Final = f"{REVISIONS} main = ? AND key = ?"
 _WITHOUT_VALUES: Final = """
     SELECT rowid, main, sub, key, create_revision, version, lease, tombstone, time_ms, author FROM revisions
-    WHERE main IN (SELECT unnest(?)) AND {} IN (SELECT unnest(?))"""
+    WHERE main IN (SELECT unnest(?)) AND ({} IN (SELECT unnest(?))) IS TRUE"""
+"""Without `IS TRUE`, DuckDB derives a filter on keys for the scan, and so reads the keys of all revisions
+between the first and the last. Each piece of a large range would then read all long keys again."""
 _BY_KEY: Final = _WITHOUT_VALUES.format("key")
-_BY_DIGEST: Final = _WITHOUT_VALUES.format("sha256(key)")
+_BY_DIGEST: Final = (
+    f"{_WITHOUT_VALUES.format('sha256(key)')} AND (main < 0 OR key[:{_PREFIX_BYTES}] BETWEEN ? AND ?)"
+)
+"""`main` is never negative. A condition on `key` alone could be evaluated before the one on revisions."""
 
 
 def read_rows(engine: Engine, points: Collection[Point]) -> dict[Point, RevisionRow]:
@@ -63,7 +70,8 @@ def _with_column(engine: Engine, points: Collection[Point], column: str) -> Iter
     if max(map(len, keys)) <= LISTED_KEY_BYTES_MAX:
         found = engine.query_often(_BY_KEY, [mains, sorted(keys)])
     else:
-        found = engine.query_often(_BY_DIGEST, [mains, [sha256(key).hexdigest() for key in keys]])
+        bounds = min(keys)[:_PREFIX_BYTES], max(keys)[:_PREFIX_BYTES]
+        found = engine.query_often(_BY_DIGEST, [mains, [sha256(key).hexdigest() for key in keys], *bounds])
     rows = {row[0]: row[1:] for row in found if (row[3], row[1]) in points}
     if not rows:
         return
