@@ -97,9 +97,10 @@ def test_a_line_whose_other_end_is_gone_takes_everything() -> None:
 def test_closing_ends_the_thread_that_brings_out_the_rest() -> None:
     ours, theirs = socket.socketpair()
     with theirs:
+        others = set(threading.enumerate())
         line = FrameWriter(ours)
         line.send(Kind.ANSWER, 1, bytes(5_000_000))
-        drainers = [thread for thread in threading.enumerate() if thread.name == "stream-drain"]
+        drainers = [thread for thread in set(threading.enumerate()) - others if thread.name == "stream-drain"]
         assert drainers
         line.close()
         deadline = time.monotonic() + 30

@@ -3,11 +3,9 @@ needed."""
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -22,6 +20,7 @@ from etcray_storage.errors import StorageFullError
 from etcray_storage.files import disk_space
 from etcray_storage.limits import DISK_FREE_LOW_BYTES
 from tests.member.local_cluster import LocalCluster, put_batch
+from tests.this_process import open_files_in
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -89,12 +88,7 @@ def test_a_file_has_everything_that_was_answered_and_whole_revisions(
 
 def open_files(member: Member) -> int:
     """Deleted ones of this process in the member's directory."""
-    links = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
-    targets = []
-    for link in links:
-        with suppress(FileNotFoundError):  # closed meanwhile
-            targets.append(os.readlink(link))
-    return sum(target.startswith(member.spec.data_directory) and "(deleted)" in target for target in targets)
+    return sum("(deleted)" in name for name in open_files_in(member.spec.data_directory))
 
 
 def test_files_are_let_go(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

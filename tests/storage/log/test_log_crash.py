@@ -20,6 +20,7 @@ from etcray_storage.log import segment_writer
 from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.types import HardState, Index, MemberId, Term
 from tests.storage.log_workload import all_entries, convert_closed, entry, fill, log_files, record, small
+from tests.this_process import open_files_in
 
 
 def _copy(source: Path, target: Path) -> Path:
@@ -285,14 +286,13 @@ def test_mark_never_refers_to_a_journal_whose_name_is_not_durable(
 
 def test_refused_log_is_left_as_it_was_and_refused_again(tmp_path: Path) -> None:
     source = _filled(tmp_path / "log")
-    open_files = len(os.listdir("/proc/self/fd"))
     journal = next(source.glob("*.journal"))
     os.truncate(journal, journal.stat().st_size - 1)
     before = {path.name: path.read_bytes() for path in source.iterdir()}
     for _ in range(3):
         assert _outcome(source, 11) == "refused"
         assert {path.name: path.read_bytes() for path in source.iterdir()} == before
-    assert len(os.listdir("/proc/self/fd")) == open_files
+    assert open_files_in(tmp_path) == []
 
 
 _HEADER_BYTES = 12_288

@@ -22,6 +22,7 @@ from etcray_storage.query.messages import Query, QueryAnswer
 from etcray_storage.query.workers.pool import QueryPool
 from tests.history.endless import ENDLESS
 from tests.history.model import Model, open_store, rows_of
+from tests.this_process import memory_grows_by_less_than
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -260,11 +261,10 @@ def test_an_idle_worker_that_dies_is_replaced_before_anyone_notices(served: Serv
     ],
 )
 def test_a_memory_bomb_leaves_everybody_else_alone(served: Served, sql: str) -> None:
-    answer = served.ask(sql, timeout_ms=20_000)
+    served.ask("SELECT 1")  # the first query loads libraries
+    with memory_grows_by_less_than(64):
+        answer = served.ask(sql, timeout_ms=20_000)
     assert answer.error_code in ("out_of_memory", "timeout", "invalid"), answer
-    status = Path("/proc/self/status").read_text()
-    peak_kib = next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmRSS"))
-    assert peak_kib < 1_000_000
     assert rows_of(served.ask("SELECT 47")) == [(47,)]
 
 
