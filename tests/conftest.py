@@ -133,7 +133,7 @@ def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    for plugin in ("tests.costs", "tests.failures", "tests.skips"):
+    for plugin in ("tests.costs", "tests.failures", "tests.skips", "tests.temporary_files"):
         config.pluginmanager.import_plugin(plugin)
     if os.environ.get("ETCRAY_TEST_WHEEL") and not is_compiled():
         raise pytest.UsageError("ETCRAY_TEST_WHEEL is set, but this Python imports etcray uncompiled")
