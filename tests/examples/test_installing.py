@@ -58,6 +58,7 @@ def test_installation_and_rolling_upgrade(checkout):
     checkout.run(example("quick-start.md", "pip install"), seconds=INSTALL_SECONDS)
     assert PREVIOUS in checkout.run("etcray --version")
     checkout.run("etcray up --detach && etcray put greeting hello && git checkout -q -")
+    checkout.run("etcray sql 'SELECT 1'")  # the history must have started before pip replaces its code
     checkout.run(example("upgrades.md", "etcray restart"), seconds=INSTALL_SECONDS)
     assert PREVIOUS not in checkout.run("etcray --version")
     assert re.search(rf"(?s)(restarted once.*){{5}}cluster version {NEWEST}\n", checkout.run("etcray status"))

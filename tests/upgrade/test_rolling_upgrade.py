@@ -63,6 +63,16 @@ class Installation:
     def status(self):
         return json.loads(self.etcray("status", "--json"))
 
+    def status_once_started(self):
+        """`up` does not wait for the history. If the packages are replaced while an actor starts, it loads
+        parts of two releases and may fail."""
+
+        def attempt():
+            status = self.status()
+            return status["history"]["phase"] == "serving" and status
+
+        return wait_for(attempt, "the history")
+
 
 def check_out(directory, release):
     archive = subprocess.run(["git", "archive", release, *PACKAGES], cwd=ROOT, capture_output=True)
@@ -130,13 +140,12 @@ def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_
         "up", "--detach", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0", "--gateways=2"
     )
     try:
-        before = machine.status()
+        before = machine.status_once_started()
         assert before["supported_version"] == 7, "that is not the released version"
         load = Load(before["endpoints"])
         load.start()
         try:
             wait_for(lambda: load.rounds > 10 or load.error, "writes before the upgrade")
-            wait_for(lambda: machine.status()["history"]["phase"] == "serving", "the history")
             machine.etcray("config", "set", "history-redact=/secrets/")
             pause_in_a_replacement(machine, before)
             machine.install_this_version()
@@ -181,10 +190,9 @@ def test_the_previous_release_keeps_its_settings_through_an_upgrade_and_a_rollba
     options = "--listen=127.0.0.1:0", "--gateways=2", "--audit=16M", "--max-txn-ops=77"
     machine.etcray("up", "--detach", "--data-dir", str(tmp_path / "data"), *options)
     try:
-        load = Load(endpoints := machine.status()["endpoints"])
+        load = Load(endpoints := machine.status_once_started()["endpoints"])
         load.start()
         try:
-            wait_for(lambda: machine.status()["history"]["phase"] == "serving", "the history")
             machine.etcray("config", "set", "history-redact=/a/")
             machine.install_this_version()
             machine.etcray("restart", "--hold-cluster-version")
@@ -216,7 +224,7 @@ def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release, b
     up = ("up", "--detach", "--nodes=1", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0")
     machine.etcray(*up)
     try:
-        before = machine.status()
+        before = machine.status_once_started()
         with Client(before["endpoints"], timeout=60) as kv:
             kv.put("key", "value")
         machine.install_this_version()
