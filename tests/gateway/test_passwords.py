@@ -282,6 +282,12 @@ def test_so_many_passwords_may_wait_of_one_address_and_in_all() -> None:
 def test_a_flood_of_logins_leaves_four_fifths_of_a_core_to_those_who_are_in() -> None:
     """On one core for all, the event loop is always busy, and so are the threads with passwords."""
     shares: list[float] = []
+    earlier = set(threading.enumerate())
+
+    def time_of_this_test() -> float:
+        new = [one for one in set(threading.enumerate()) - earlier if one.name.startswith("passwords")]
+        new.append(threading.current_thread())
+        return sum(time.clock_gettime(time.pthread_getcpuclockid(one.ident)) for one in new)
 
     async def work(passwords: Passwords) -> None:
         known = await user_of(passwords, "a")
@@ -290,10 +296,10 @@ def test_a_flood_of_logins_leaves_four_fifths_of_a_core_to_those_who_are_in() ->
             await passwords.is_right("ann", f"guess {number}", known, "there")
         logins = [asyncio.ensure_future(passwords.is_right(str(n), "b", slow, "here")) for n in range(10)]
         await asyncio.sleep(0.05)
-        own, everybody = time.thread_time(), time.process_time()
+        own, everybody = time.thread_time(), time_of_this_test()
         while time.thread_time() < own + 0.5:
             pass
-        shares.append((time.thread_time() - own) / (time.process_time() - everybody))
+        shares.append((time.thread_time() - own) / (time_of_this_test() - everybody))
         assert not any(login.done() and login.exception() for login in logins)
         for login in logins:
             login.cancel()
