@@ -26,6 +26,11 @@ def test_any_other_cause_is_passed_on():
     assert problem_of(ActorDiedError(context)) == "A new cause."
 
 
+def test_the_lines_that_identify_an_actor_are_never_taken_for_the_cause():
+    context = ActorDiedErrorContext(actor_id=bytes(16))
+    assert problem_of(ActorDiedError(context)).startswith("The actor died unexpectedly")
+
+
 @pytest.mark.parametrize(
     ("detail", "node", "cause"),
     [

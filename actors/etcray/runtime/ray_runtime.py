@@ -157,8 +157,8 @@ def cause_in(report: str) -> str:
         return f"Ray's memory monitor killed it, because its node {usage}"
     if "connection error code" in report:
         return "its process ended abruptly, as after a crash, or a SIGKILL from a user or the kernel"
-    # Indented lines identify the actor, and the cause follows them.
-    cause = re.split(r"(?:\n\t.*)+\n", report, maxsplit=1)[-1]
+    # Indented lines identify the actor, and the cause follows them if Ray knows it.
+    cause = re.split(r"(?:\n\t.*)+", report, maxsplit=1)[-1].strip() or report
     return cause.strip().partition("\n")[0][:CAUSE_CHARACTERS_MAX]
 
 
