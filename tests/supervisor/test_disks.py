@@ -157,7 +157,8 @@ def test_a_node_that_never_answers_holds_up_a_search_only_so_long(ray):
         ray.locate()
     search = ray.members[0].search
     assert search.may_choose("a", 0.0), "the member's successor would take the node that has its disk"
-    assert not search.may_choose("a", disks.ANSWER_SECONDS)
+    assert search.may_choose("a", disks.ANSWER_SECONDS), "the member has yet to be created there"
+    assert not search.may_choose("b", disks.ANSWER_SECONDS)
     assert ray.locate(now=disks.ANSWER_SECONDS) == "a"
 
 
@@ -190,6 +191,8 @@ def test_a_copy_is_not_used_while_the_leader_hears_from_the_original(ray):
     handle_result(0.1)
     with pytest.raises(LookupError, match="the leader still hears from it"):
         ray.locate()
+    assert ray.members[0].search.may_choose("a", 1.0), "a new leader says that of every member"
+    assert not ray.members[0].search.may_choose("a", disks.RESERVED_SECONDS)
     handle_result(10.0)
     assert ray.locate() == "a"
 

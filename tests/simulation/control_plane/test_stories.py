@@ -12,6 +12,7 @@ from etcray.protocol.goals import Remove, Replace, Resize
 from etcray.runtime.inventory import ANSWER_SECONDS
 from etcray.supervisor.leftovers import DELAY_SECONDS, REPEAT_SECONDS, TASKS_MAX
 from etcray.supervisor.links import BROKEN_SECONDS
+from etcray.supervisor.minimum_state import HEARD_SECONDS
 from etcray.supervisor.pacing import GATEWAY_CALLS_PER_SECOND
 from etcray.supervisor.placement import locating
 from etcray.supervisor.polling import IDLE_AFTER_SECONDS
@@ -75,18 +76,56 @@ def test_a_late_founder_that_opens_is_kept_and_may_never_start_empty_again(found
 # --- a restarted pod --------------------------------------------------------------------------
 
 
+def restart_pod(scenario: Scenario, pod: Host) -> None:
+    scenario.world.draining.add(pod.node)
+    scenario.run(3)
+    scenario.world.halt(pod)
+    pod.name = "renamed"
+    scenario.world.boot(pod)
+
+
 def test_a_restarted_pod_keeps_its_member_whichever_node_answers_the_search_last() -> None:
     for slow in range(3):
         scenario = started()
-        world, pod, before = scenario.world, a_worker(scenario).host, hosts_of_members(scenario)
+        world, before = scenario.world, hosts_of_members(scenario)
         delay_searches(world, world.hosts[slow], 10)
-        world.draining.add(pod.node)
-        scenario.run(3)
-        world.halt(pod)
-        pod.name = "renamed"
-        world.boot(pod)
+        restart_pod(scenario, a_worker(scenario).host)
         scenario.heal()
         assert hosts_of_members(scenario).keys() == before.keys(), slow
+
+
+@pytest.mark.parametrize("delay", [5, 10, 40])
+def test_a_restarted_pod_keeps_its_member_whenever_a_leader_is_elected(monkeypatch, delay) -> None:
+    """A new leader reports that it has just heard from every member."""
+    for seconds in range(delay - 2, delay + 3):
+        scenario = started()
+        world, before = scenario.world, hosts_of_members(scenario)
+        delay_searches(world, world.hosts[0], delay)
+        restart_pod(scenario, a_worker(scenario).host)
+
+        def is_heard(*_, world=world, elected=world.time + seconds):
+            return 0 <= world.time - elected < HEARD_SECONDS
+
+        monkeypatch.setattr(locating, "is_heard", is_heard)
+        for _ in range(delay + 10):
+            scenario.run(1)
+            assert not scenario.loop.spec_store.settings.intents, scenario.loop.membership.described
+        scenario.heal()
+        assert hosts_of_members(scenario).keys() == before.keys(), seconds
+
+
+@pytest.mark.parametrize(("seconds", "is_kept"), [(3, True), (12, True), (30, True), (10_000, False)])
+def test_a_restarted_pod_keeps_its_member_unless_the_search_keeps_failing(seconds, is_kept) -> None:
+    scenario = started()
+    world, pod, before = scenario.world, a_worker(scenario).host, hosts_of_members(scenario)
+    restart_pod(scenario, pod)
+    inspect, until, failed = world.inspect_directory, world.time + seconds, Future()
+    failed.set_exception(RuntimeError("the worker has died"))
+    world.inspect_directory = lambda node, directory: (
+        failed if node == pod.node and world.time < until else inspect(node, directory)
+    )
+    scenario.heal()
+    assert (hosts_of_members(scenario).keys() == before.keys()) == is_kept
 
 
 def delay_searches(world: World, host: Host, seconds: float) -> None:

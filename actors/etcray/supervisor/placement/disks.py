@@ -17,6 +17,10 @@ from typing import Any, Final, NamedTuple
 ANSWER_SECONDS: Final = 45.0
 """A search does not wait longer than this for a node. A late answer still counts."""
 
+RESERVED_SECONDS: Final = ANSWER_SECONDS + 15.0
+"""How long a node gets no new member after its copy was chosen. The copy may have to wait for the other
+nodes, and then for a new leader, which at first reports that it has heard from every member."""
+
 REPEAT_SECONDS_MIN: Final = 5.0
 REPEAT_SECONDS_MAX: Final = 300.0
 """Nodes are asked again with exponential backoff, in case a disk was attached. The machine that had the
@@ -112,6 +116,8 @@ class _Probe:
     asked_at: float = -inf
     task: Future[Any] | None = None
     has_answered: bool = False
+    has_failed: bool = False
+    """Whether the last answer was an error, which says nothing about the directory."""
     copy: Copy | None = None
 
 
@@ -142,7 +148,8 @@ class DiskSearch:
                 awaited += 1
         for probe in probes.values():
             if probe.task is not None and probe.task.done():
-                found = None if probe.task.exception() else probe.task.result()
+                probe.has_failed = probe.task.exception() is not None
+                found = None if probe.has_failed else probe.task.result()
                 probe.task, probe.has_answered, probe.copy = None, True, Copy(*found) if found else None
         copies = {node: probe.copy for node, probe in probes.items() if probe.copy is not None}
         return Search(copies, all(self.has_covered(node, now) for node in nodes))
@@ -160,11 +167,15 @@ class DiskSearch:
         return probe is not None and (probe.has_answered or now - probe.first_asked_at >= ANSWER_SECONDS)
 
     def may_choose(self, node: str, now: float) -> bool:
-        """Whether that node has yet to answer, or has a copy that waits for the answers of other nodes."""
+        """Whether the actor may yet open on that node: it is not known to lack the directory, or its copy
+        waits to be used."""
         if not self.has_covered(node, now):
             return True
+        probe = self._probes[node]
+        if probe.copy is None:
+            return probe.has_failed and now - probe.first_asked_at < ANSWER_SECONDS
         is_complete = all(self.has_covered(other, now) for other in self._probes)
-        return self._probes[node].copy is not None and not is_complete
+        return not is_complete or (node == self.chosen and now - self.chosen_at < RESERVED_SECONDS)
 
     def refuse(self, node: str, problem: str, until: float) -> None:
         """Skip the copy on this node, which failed to open."""
