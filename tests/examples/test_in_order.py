@@ -47,13 +47,15 @@ def rows(machine, query):
 
 
 def test_readme(machine):
-    (leader,) = (member for member in status(machine)["members"] if member["role"] == "leader")
-    failures.expect("died", process=leader["process_id"])
+    for member in status(machine)["members"]:  # any of them may lead by the time the program asks
+        failures.expect("died", process=member["process_id"])
     printed = machine.python(example("/README.md", "os.kill"))
-    assert f"killed the leader, {leader['name']}\n" in printed
+    (killed,) = re.findall(r"killed the leader, (\w+)\n", printed)
     assert "\n50 tasks finished\n" in printed
     assert re.search(r"(?s)mod_revision.*running.*done", machine.run(example("/README.md", "etcray sql")))
     machine.retry("etcray status | grep 'restarted once' && etcray status --require healing")
+    restarts = {one["name"]: one["restarts"] for one in status(machine)["members"] if one["restarts"]}
+    assert restarts == {killed: 1}
 
 
 def test_quick_start(machine):
