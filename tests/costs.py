@@ -1,4 +1,4 @@
-"""A pytest plugin that appends each test's outcome and seconds to the file in ETCRAY_TEST_COSTS.
+"""A pytest plugin that appends each test's outcome, seconds and cluster starts to ETCRAY_TEST_COSTS.
 
 As a program, it prints the files in such a record that took the most CPU, and counts the tests. Two runs had
 the same tests if they print the same checksum.
@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import Any, Final
 
 import pytest
+
+from etcray.support.event_log import FAILURE_LOG, LAUNCHED
 
 VARIABLE: Final = "ETCRAY_TEST_COSTS"
 
@@ -45,11 +47,20 @@ def cpu_clock() -> Callable[[], float]:
 
 
 class Meter:
-    """Runs where the tests run. It adds to each report the CPU seconds since the one before."""
+    """Runs where the tests run. It adds to each report the CPU seconds and starts since the one before."""
 
     def __init__(self) -> None:
         self._clock = cpu_clock()
         self._last = self._clock()
+        self._log, self._log_offset = os.devnull, 0
+
+    def _new_starts(self) -> int:
+        """Releases up to 6bae7a63 do not log their starts."""
+        with open(self._log, "rb") as log:
+            log.seek(self._log_offset)
+            new = log.read()
+        self._log_offset += len(new)
+        return new.count(f" launcher {LAUNCHED} ".encode())
 
     def _lap(self) -> float:
         before, self._last = self._last, self._clock()
@@ -57,11 +68,14 @@ class Meter:
 
     def pytest_collection_finish(self) -> None:
         self._lap()
+        self._log = os.environ.get(FAILURE_LOG, os.devnull)
+        self._new_starts()
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self) -> Generator[None, Any, Any]:
         report = yield
         report.cpu_seconds = self._lap()
+        report.cluster_starts = self._new_starts()
         return report
 
 
@@ -83,8 +97,9 @@ class Recorder:
         reports = self._running.pop(nodeid)
         outcome = next((report.outcome for report in reports if not report.passed), "passed")
         cpu, wall = sum(report.cpu_seconds for report in reports), sum(report.duration for report in reports)
+        starts = sum(report.cluster_starts for report in reports)
         with open(self._path, "a") as file:
-            file.write(f"{outcome}\t{cpu:.3f}\t{wall:.3f}\t{nodeid}\n")
+            file.write(f"{outcome}\t{cpu:.3f}\t{wall:.3f}\t{starts}\t{nodeid}\n")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -96,19 +111,20 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def main(record: Path) -> None:
-    rows = [line.split("\t", 3) for line in record.read_text().splitlines()]
-    cpu_seconds, wall_seconds = Counter(), Counter()
-    for _, cpu, wall, test in rows:
+    rows = [line.split("\t", 4) for line in record.read_text().splitlines()]
+    cpu_seconds, wall_seconds, starts = Counter(), Counter(), Counter()
+    for _, cpu, wall, started, test in rows:
         for name in ("all", test.partition("::")[0]):
             cpu_seconds[name] += float(cpu)
             wall_seconds[name] += float(wall)
-    print("  CPU s  wall s")
+            starts[name] += int(started)
+    print("  CPU s  wall s  starts")
     for name, cpu in cpu_seconds.most_common(1 + LARGEST_FILES):
-        print(f"{cpu:7.0f} {wall_seconds[name]:7.0f}  {name}")
+        print(f"{cpu:7.0f} {wall_seconds[name]:7.0f} {starts[name]:7}  {name}")
     outcomes = ", ".join(
         f"{count} {outcome}" for outcome, count in Counter(row[0] for row in rows).most_common()
     )
-    checksum = hashlib.sha256("\n".join(sorted(row[3] for row in rows)).encode()).hexdigest()[:12]
+    checksum = hashlib.sha256("\n".join(sorted(row[4] for row in rows)).encode()).hexdigest()[:12]
     print(f"{len(rows)} tests: {outcomes}; checksum of their names {checksum}")
 
 

@@ -130,14 +130,14 @@ def test_nobody_waits_for_the_busy_process():
 def test_costs_include_a_process_that_nobody_waits_for(tmp_path, workers):
     record = tmp_path / "costs"
     done = run(tmp_path, ORPHAN, "-p", "tests.costs", "-n", workers, **{costs.VARIABLE: str(record)})
-    outcome, cpu, _, name = record.read_text().split()
+    outcome, cpu, _, _, name = record.read_text().split()
     assert (outcome, name) == ("passed", "test_some.py::test_nobody_waits_for_the_busy_process")
     assert float(cpu) > 0.9 or "no perf_event_open" in done.stderr
 
 
 def test_the_checksum_depends_on_which_tests_ran_and_not_on_their_order(tmp_path, capsys):
     def last_line(names):
-        (tmp_path / "costs").write_text("".join(f"passed\t1\t2\tfile::{name}\n" for name in names))
+        (tmp_path / "costs").write_text("".join(f"passed\t1\t2\t0\tfile::{name}\n" for name in names))
         costs.main(tmp_path / "costs")
         return capsys.readouterr().out.splitlines()[-1]
 

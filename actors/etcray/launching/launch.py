@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -48,6 +49,7 @@ from etcray.runtime import (
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.run_file import RunRecord
 from etcray.supervisor.placement.matching import pin_of, place_members, suited
+from etcray.support.event_log import LAUNCHED, add_to_failure_log
 from etcray.support.job_paths import persistent_path
 from etcray.support.periodic import Periodic
 from etcray.support.processes import boot_id, process_started, wait_until_gone
@@ -444,4 +446,5 @@ def create_supervisor(spec: ClusterSpec, factories: Factories) -> Any:
     }
     arguments = (encode_spec(spec), *factories)
     name = supervisor_actor_name(spec.name)
+    add_to_failure_log(time.time(), "launcher", LAUNCHED, {"cluster": spec.name})
     return ray_runtime.create_actor(Supervisor, arguments, name=name, node=node, options=options)

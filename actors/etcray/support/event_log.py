@@ -56,6 +56,8 @@ FAILURES: Final = frozenset({"died", "failed", "cannot_open", "request_failed", 
 """The events that are copied to the failure log."""
 PLANNED_STOP: Final = "planned_stop"
 """Written only to the failure log: a rolling restart is about to end the named `process`."""
+LAUNCHED: Final = "launched"
+"""Written only to the failure log: a cluster starts."""
 
 NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 
