@@ -31,6 +31,8 @@ class Planted(NamedTuple):
 
     plant: Callable[[Replacements], None]
     profile: str
+    crash: str = ""
+    """For a mistake that ends a member before any checker sees it: a pattern of that error's message."""
 
 
 def _leaves_at_once(kind: type[Message]) -> Callable[[Replacements], None]:
@@ -52,9 +54,11 @@ def _commit_by_counting(replacements: Replacements) -> None:
     correct = leader.maybe_commit
 
     def maybe_commit(state: State, leading: Leadership) -> None:
-        first, leading.first_index = leading.first_index, Index(0)
+        matches = [progress.match_index for progress in leading.voter_progress]
+        counted = state.reached_with_own(matches, state.log.stable_index)
+        if state.commit < counted < leading.first_index:
+            state.commit_to(Index(counted))
         correct(state, leading)
-        leading.first_index = first
 
     replacements.replace(correct, maybe_commit, "etcray.raft")
 
@@ -188,8 +192,12 @@ MUTANTS: dict[str, Planted] = {
     "a relay reads before it has applied the read index": Planted(_relay_reads_unconfirmed, "relays"),
     "applied index apart from the data": Planted(_index_apart_from_data, "crashy"),
     "lease expiry by a follower": Planted(_expiry_by_a_follower, "leases"),
-    "two membership changes at once": Planted(_two_changes_at_once, "membership"),
-    "the core learns late of a compaction": Planted(_core_learns_late_of_compaction, "snapshots"),
+    "two membership changes at once": Planted(
+        _two_changes_at_once, "membership", r"changes of membership .* would be stored"
+    ),
+    "the core learns late of a compaction": Planted(
+        _core_learns_late_of_compaction, "snapshots", r"entry \d+ is compacted"
+    ),
     "snapshot that forgets sessions": Planted(_snapshot_forgets_sessions, "snapshots"),
     "a dead member's last word on its disk counts for ever": Planted(_dead_are_believed, "disks"),
 }

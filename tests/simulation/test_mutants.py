@@ -3,16 +3,33 @@
 from __future__ import annotations
 
 import gc
+import re
+import traceback
+from pathlib import Path
 
 import pytest
 
-from tests.simulation.mutants import MUTANTS
+from etcray.raft import leader
+from tests.simulation.mutants import MUTANTS, Planted
 from tests.simulation.profiles import profile_named
 from tests.simulation.simulation import run_seed
 
 pytestmark = pytest.mark.slow
 
 SEEDS_MAX = 80
+CHECKERS = {
+    *(
+        Path(__file__).with_name(f"{name}.py")
+        for name in ("checker", "sickness", "simulation", "users", "watchers")
+    ),
+    Path(__file__).parents[1] / "raft" / "invariants.py",
+}
+
+
+def is_verdict(error: Exception) -> bool:
+    """Any other error may only mean that the mistake was planted badly."""
+    raised_in = Path(traceback.extract_tb(error.__traceback__)[-1].filename)
+    return isinstance(error, AssertionError) and raised_in in CHECKERS
 
 
 @pytest.mark.parametrize("name", MUTANTS)
@@ -22,10 +39,23 @@ def test_the_simulation_finds_the_mistake(name: str) -> None:
     for seed in range(SEEDS_MAX):
         try:
             run_seed(seed, profile, planted.plant)
-        except (AttributeError, NameError, TypeError):
-            raise  # the mistake could not be planted
-        except Exception:
-            break
+        except Exception as error:
+            if is_verdict(error) or (planted.crash and re.match(planted.crash, str(error))):
+                break
+            raise
     else:
         pytest.fail(f"{SEEDS_MAX} seeds of {planted.profile} did not notice: {name}")
     gc.collect()  # a call that the failed run left unfinished fails this test, and not a later one
+
+
+@pytest.mark.parametrize("kind", [AssertionError, IndexError])
+def test_a_mistake_that_merely_crashes_does_not_count_as_found(kind, monkeypatch) -> None:
+    def crash(*_):
+        raise kind
+
+    def plant(replacements):
+        replacements.replace(leader.maybe_commit, crash, "etcray.raft")
+
+    monkeypatch.setitem(MUTANTS, "a crash", Planted(plant, "storm"))
+    with pytest.raises(kind):
+        test_the_simulation_finds_the_mistake("a crash")
