@@ -1,5 +1,6 @@
-"""A cluster of the oldest release that allows it is upgraded by `etcray restart` while clients write. Older
-ones are stopped for the upgrade. `tests/examples/test_installing.py` upgrades the previous release."""
+"""Clusters of earlier releases are upgraded by `etcray restart` while clients write, or are stopped for it.
+
+`.ci/run` has the newest release of each kind, and `.ci/long` all others."""
 
 from __future__ import annotations
 
@@ -24,13 +25,18 @@ from etcray import Client
 from etcray.runtime import run_file, state_file
 from etcray_bench import failures
 from etcray_storage import versions
-from tests.upgrade.releases import PREVIOUS, ROLLING, STOPPED
+from tests.upgrade.releases import ROLLING, STOPPED
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("actors/etcray", "storage/etcray_storage")
+OLDER = pytest.mark.long(part="versions")
+
+
+def newest_and_older(releases):
+    return [releases[-1], *(pytest.param(release, marks=OLDER) for release in releases[:-1])]
 
 
 class Installation:
@@ -129,6 +135,7 @@ def listed(status):
         return response.read().decode()
 
 
+@OLDER
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("holds", [False, True])
 def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_path, holds):
@@ -182,10 +189,10 @@ def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_
         machine.etcray("down")
 
 
-@pytest.mark.long(part="versions")
 @pytest.mark.timeout(600)
-def test_the_previous_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_load(tmp_path):
-    machine, released = Installation(tmp_path), check_out(tmp_path / "released", PREVIOUS)
+@pytest.mark.parametrize("release", newest_and_older(ROLLING[1:]))
+def test_a_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_load(tmp_path, release):
+    machine, released = Installation(tmp_path), check_out(tmp_path / "released", release)
     machine.install(*released)
     options = "--listen=127.0.0.1:0", "--gateways=2", "--audit=16M", "--max-txn-ops=77"
     machine.etcray("up", "--detach", "--data-dir", str(tmp_path / "data"), *options)
@@ -217,8 +224,8 @@ def test_the_previous_release_keeps_its_settings_through_an_upgrade_and_a_rollba
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("release", "by_address"), [(one, one != "7824fbb") for one in STOPPED])
-def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release, by_address):
+@pytest.mark.parametrize("release", newest_and_older(STOPPED))
+def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release):
     machine = Installation(tmp_path)
     machine.install(*check_out(tmp_path / "released", release))
     up = ("up", "--detach", "--nodes=1", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0")
@@ -234,7 +241,7 @@ def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release, b
         assert all(psutil.pid_exists(one["process_id"]) for one in (*before["members"], *before["gateways"]))
         # With an address, `down` calls the supervisor instead of signalling the launcher.
         record = run_file.read("rolling")
-        machine.etcray("down", *(("--address", record.ray_address) if by_address else ()))
+        machine.etcray("down", *(("--address", record.ray_address) if release != "7824fbb" else ()))
         wait_for(lambda: not record.launcher_lives, "the end of the launcher")
         machine.etcray(*up)
         with Client(machine.status()["endpoints"], timeout=60) as kv:
