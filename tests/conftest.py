@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -19,17 +19,16 @@ from hypothesis.internal.conjecture import providers
 from etcray.runtime.ray_settings import prepare_offline_home
 from etcray_bench.etcd import EtcdCluster, EtcdNotFoundError
 from etcray_storage.compiled import is_compiled
-from tests import suites
+from tests import environment, sharing, suites
 from tests.etcd_tools import etcd_program
-
-if TYPE_CHECKING:
-    from etcray import Cluster
 
 SHARED_WITH_REAL_HOME = (".cache", ".config", ".gitconfig", ".m2", ".npmrc", ".pip")
 """The settings and caches of the tools that tests run."""
 
 STARTED_FIRST = ("test_project.py", "test_rolling_upgrade.py")
 """Long files at the end of the alphabet. Under xdist, the other workers would have to wait for them."""
+
+environment.clear(os.environ)
 
 # A shell that starts something in the background has it ignore Ctrl-C, and what it starts inherits that: the
 # programs whose end by Ctrl-C is tested would not end.
@@ -84,28 +83,6 @@ def offline_home(tmp_path_factory: pytest.TempPathFactory) -> None:
     os.environ.update(prepare_offline_home(home), AWS_EC2_METADATA_DISABLED="true")
 
 
-@pytest.fixture(scope="module")
-def own_ray() -> Iterator[None]:
-    """One Ray for all clusters that the tests of a file launch in this process."""
-    from etcray.runtime import ray_connection
-
-    session = ray_connection.start_own()
-    yield
-    ray_connection.leave(session)
-
-
-@pytest.fixture(scope="module")
-def cluster(own_ray: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three members on Ray and one gateway, shared because a start costs seconds. Tests leave it healthy.
-
-    Only within a file: an idle cluster takes a fifth of a core from all tests that run beside it."""
-    from etcray import Cluster
-
-    directory = tmp_path_factory.mktemp("shared-cluster")
-    with Cluster.launch(nodes=3, name="shared", data_dir=str(directory), listen="127.0.0.1:0") as launched:
-        yield launched
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup() -> Generator[None]:
     with _skipped_without_etcd():
@@ -130,6 +107,7 @@ def _skipped_without_etcd() -> Iterator[None]:
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
     pluginmanager.register(suites)
+    pluginmanager.register(sharing)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -169,10 +147,12 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, A
     return report
 
 
+@pytest.hookimpl(trylast=True)  # after `-m` has selected
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if hasattr(config, "workerinput"):
         # xdist needs the same order from all workers.
         items.sort(key=lambda item: (item.path.name not in STARTED_FIRST, item.path))
+    sharing.sort_together(config, items)
 
 
 def pytest_collection_finish() -> None:

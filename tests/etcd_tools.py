@@ -94,14 +94,13 @@ def run_etcdctl(
     stdin: str = "",
     environment: Mapping[str, str] | None = None,
 ) -> subprocess.CompletedProcess[bytes]:
-    """Run one command to its end. Settings of the caller's shell do not leak into it."""
-    clean = {name: value for name, value in os.environ.items() if not name.startswith("ETCDCTL_")}
+    """Run one command to its end."""
     return subprocess.run(
         [str(program), f"--endpoints={endpoint}", *arguments],
         input=stdin.encode(),
         capture_output=True,
         check=False,
-        env={**clean, **(environment or {})},
+        env={**os.environ, **(environment or {})},
         timeout=ETCDCTL_SECONDS_MAX,
     )
 

@@ -59,14 +59,13 @@ def running(ctl: Etcdctl, directory: Path, *arguments: str) -> Iterator[Backgrou
     """Start a command. What is left of it at the end is killed."""
     number = len(list(directory.glob("*.stdout")))
     stdout, stderr = directory / f"{number}.stdout", directory / f"{number}.stderr"
-    clean = {name: value for name, value in os.environ.items() if not name.startswith("ETCDCTL_")}
     with stdout.open("wb") as out, stderr.open("wb") as error:
         process = subprocess.Popen(
             [str(ctl.program), f"--endpoints={ctl.endpoint}", *arguments],
             stdin=subprocess.PIPE,
             stdout=out,
             stderr=error,
-            env={**clean, "ETCDCTL_API": "3"},
+            env={**os.environ, "ETCDCTL_API": "3"},
         )
     try:
         yield Background(process, stdout, stderr)

@@ -7,9 +7,11 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import UTC, datetime
 
 import pytest
 
+from etcray.support.log_files import Event, in_order
 from etcray.support.release import VERSION
 from tests.cluster.hosts import Hosts
 from tests.waiting import wait_for
@@ -105,13 +107,31 @@ def cut_gateway_from(host: Hosts, members: list[dict]) -> None:
     drop(host, {own for own, (_, other) in ports(host, "-Htnp", "ray::Gateway").items() if other in cut})
 
 
+def cut_gateway_from_leader(host: Hosts) -> dict | None:
+    """Returns the status before the cut; or undoes the cut, if another member had been elected by then."""
+    before = wait_for(lambda: (now := status(host)).get("ready") and now, "a leader")
+    (victim,) = [member for member in before["members"] if member["id"] == before["leader"]]
+    cut_gateway_from(host, [victim])
+    cut_at = datetime.now(UTC)
+    host.run(1, *PROGRAMS, "put", ENDPOINT)
+    wait_for(lambda: status(host)["leader"] != before["leader"], "another leader")
+
+    def later_elections() -> list[Event]:
+        lines = "".join(log.read_text() for log in host.disk(1).glob("data/*/*/leader.log")).splitlines()
+        return [
+            one for one in in_order(lines) if one.event == "leads" and one.fields["term"] > victim["term"]
+        ]
+
+    if datetime.fromisoformat(wait_for(later_elections, "the election in the log")[0].time) > cut_at:
+        return before
+    host.run(1, "nft", "delete table inet lost")
+    return None
+
+
 def test_a_leader_that_no_gateway_reaches_hands_over_and_a_gateway_that_is_cut_off_says_so(
     host: Hosts,
 ) -> None:
-    before = status(host)
-    cut_gateway_from(host, [member for member in before["members"] if member["id"] == before["leader"]])
-    host.run(1, *PROGRAMS, "put", ENDPOINT)
-    wait_for(lambda: status(host)["leader"] != before["leader"], "another leader")
+    before = wait_for(lambda: cut_gateway_from_leader(host), "a cut while its victim leads", seconds=180)
 
     def is_reported() -> bool:
         command = host.start(1, "etcray", "status")

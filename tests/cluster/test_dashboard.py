@@ -16,6 +16,9 @@ from etcray import Cluster
 from etcray.runtime import ray_runtime
 from etcray.supervisor.ray_metrics import GAUGES
 from tests.cluster.hosts import Hosts
+from tests.cluster.leaders import (
+    leader_of,
+)
 
 WAIT_SECONDS = 120.0
 GAUGES_WHILE_HEALTHY = GAUGES.keys() - {"etcray_condition"}
@@ -65,7 +68,7 @@ def main(data: str) -> None:
         assert shown == {f"etcray jobs: {role}" for role in roles}
 
         def is_current(found) -> bool:
-            leader = next(one.name for one in cluster.status().members if one.role == "leader")
+            leader = leader_of(cluster).name
             return (
                 +found["etcd_server_is_leader"] == {leader: 1}
                 and found["etcd_debugging_mvcc_keys_total"][leader] == 7

@@ -12,7 +12,9 @@ from etcray import AsyncClient, Client, Cluster
 from etcray.protocol.status import ClusterStatus
 from etcray.support.processes import wait_until_gone
 from etcray_storage.limits import REQUEST_BYTES_MAX
-from tests.cluster.writers import kill, leader_of
+from tests.cluster.leaders import (
+    kill_leader,
+)
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
@@ -45,7 +47,7 @@ async def load(cluster: Cluster, files: dict[bytes, bytes]) -> None:
             key, content = queue.pop()
             if len(queue) < half and not killed:
                 killed = True
-                kill(leader_of(cluster))
+                kill_leader(cluster)
             await client.put(key, content)
 
     async with AsyncClient(cluster.endpoints[0]) as client:

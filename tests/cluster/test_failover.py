@@ -14,62 +14,51 @@ import pytest
 from etcray import Client, Cluster
 from etcray.support.processes import descendants
 from etcray_bench import failures
-from tests.cluster.writers import Writers, is_gone, kill, leader_of, wait_until_healed
+from tests.cluster.leaders import (
+    kill_leader,
+    pause_leader,
+    term_of,
+)
+from tests.cluster.writers import Writers, is_gone, kill, wait_until_healed
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 
 on_both_transports = pytest.mark.parametrize("victim", ["ray", "direct"], indirect=True)
 
 
-@pytest.fixture
-def victim(request, tmp_path):
-    options = {"data_dir": str(tmp_path), "transport": getattr(request, "param", "ray"), "history": False}
+@pytest.fixture(scope="module")
+def direct(own_ray, tmp_path_factory):
+    options = {"data_dir": tmp_path_factory.mktemp("direct"), "transport": "direct", "history": False}
     with Cluster.launch(nodes=3, name="failover", listen="127.0.0.1:0", **options) as launched:
         yield launched
+
+
+@pytest.fixture
+def victim(request, cluster):
+    return request.getfixturevalue("direct") if request.param == "direct" else cluster
 
 
 @on_both_transports
 def test_the_leader_is_killed_and_no_client_sees_an_error(victim: Cluster) -> None:
     """The leader is killed twice, and the supervisor in between."""
+    earlier = set(leader_logs(victim).splitlines())
     with Writers(victim.endpoints[0]) as writers:
         for is_last in (False, True):
             writers.progress()
             if is_last:
                 kill_supervisor(victim)
                 writers.progress()
-            leader = leader_of(victim)
-            kill(leader)
+            leader = kill_leader(victim)
             writers.progress()
             after = wait_until_healed_while_writing(victim, leader.process_id)
             assert leader.id in after
     with Client(victim.endpoints[0]) as client:
         writers.check(client)
     wait_until_healed(victim, victim.status())
-    reasons = leader_logs(victim)
+    reasons = "\n".join(sorted(set(leader_logs(victim).splitlines()) - earlier))
     assert 'reason="its process ended"' in reasons or 'reason="a call to it failed"' in reasons, reasons
-
-
-def test_writes_reads_renewals_and_watches_go_through_relays_while_the_leader_is_killed(
-    tmp_path: Path,
-) -> None:
-    options = {"data_dir": str(tmp_path), "history": False, "tune": {"relay_above_gateways": 0}}
-    with (
-        Cluster.launch(3, 2, name="relayed", listen="127.0.0.1:0", **options) as cluster,
-        Client(cluster.endpoints[1]) as client,
-    ):
-        lease = client.lease(600)
-        first = client.put("watched", "before", lease=lease).revision
-        with client.watch("watched", start_revision=first) as events:
-            with Writers(cluster.endpoints[0]) as writers:
-                writers.progress()
-                kill(leader_of(cluster))
-                writers.progress()
-            client.put("watched", "after")
-            assert [event.value for event in islice(events, 2)] == [b"before", b"after"]
-        assert lease.keep_alive_once() == 600
-        writers.check(client)
 
 
 def kill_supervisor(cluster: Cluster) -> None:
@@ -89,38 +78,57 @@ def kill_supervisor(cluster: Cluster) -> None:
 @on_both_transports
 def test_the_leader_is_paused_and_no_client_sees_an_error(victim: Cluster) -> None:
     with Writers(victim.endpoints[0]) as writers:
-        leader = leader_of(victim)
-        os.kill(leader.process_id, signal.SIGSTOP)
-        writers.progress()
-        os.kill(leader.process_id, signal.SIGCONT)
+        leader = pause_leader(victim)
+        try:
+            writers.progress()
+        finally:
+            os.kill(leader.process_id, signal.SIGCONT)
         writers.progress()
     with Client(victim.endpoints[0]) as client:
         writers.check(client)
     wait_until_healed(victim, victim.status())
 
 
-def test_a_pause_of_the_whole_machine_causes_no_election(victim: Cluster) -> None:
-    """Every process of the cluster and of Ray is paused for longer than the election timeout. Load alone can
-    cause an election, so one pause of several without an election is enough."""
-    wait_until_healed(victim, victim.status())
+def test_writes_reads_renewals_and_watches_go_through_relays_while_the_leader_is_killed(
+    tmp_path: Path,
+) -> None:
+    options = {"data_dir": str(tmp_path), "history": False, "tune": {"relay_above_gateways": 0}}
+    with (
+        Cluster.launch(3, 2, name="relayed", listen="127.0.0.1:0", **options) as cluster,
+        Client(cluster.endpoints[1]) as client,
+    ):
+        lease = client.lease(600)
+        first = client.put("watched", "before", lease=lease).revision
+        with client.watch("watched", start_revision=first) as events:
+            with Writers(cluster.endpoints[0]) as writers:
+                writers.progress()
+                kill_leader(cluster)
+                writers.progress()
+            client.put("watched", "after")
+            assert [event.value for event in islice(events, 2)] == [b"before", b"after"]
+        assert lease.keep_alive_once() == 600
+        writers.check(client)
 
-    def keeps_leader() -> bool:
-        before = leader_of(victim)
-        processes = descendants(os.getpid())
+
+def test_a_pause_of_the_whole_machine_causes_no_election(tmp_path: Path) -> None:
+    """Every process of the cluster and of Ray is paused for longer than the longest election timeout. That
+    timeout is so long that a busy machine alone causes no election."""
+    options = {"election_timeout": 2_500, "history": False, "tune": {"starved_leader_percent": 0}}
+    with Cluster.launch(3, name="paused", data_dir=tmp_path, listen="127.0.0.1:0", **options) as cluster:
+        status = wait_until_healed(cluster, cluster.status())
+        term, processes = term_of(cluster), descendants(os.getpid())
+        assert {actor.process_id for actor in status.actors} < set(processes)
         try:
             for process in processes:
                 send(process, signal.SIGSTOP)
-            time.sleep(2.0)
+            time.sleep(5.5)
         finally:
             for process in processes:
                 send(process, signal.SIGCONT)
-        with Client(victim.endpoints[0]) as client:
+        with Client(cluster.endpoints[0]) as client:
             client.put("still", "there")
-        wait_until_healed(victim, victim.status())
-        after = leader_of(victim)
-        return (after.id, after.term) == (before.id, before.term)
-
-    assert any(keeps_leader() for _ in range(3)), leader_logs(victim)
+        wait_until_healed(cluster, status)
+        assert term_of(cluster) == term, leader_logs(cluster)
 
 
 def send(process: int, number: signal.Signals) -> None:
@@ -130,7 +138,8 @@ def send(process: int, number: signal.Signals) -> None:
 
 def leader_logs(cluster: Cluster) -> str:
     """In one, by time."""
-    texts = [Path(member.data_directory, "leader.log").read_text() for member in cluster.status().members]
+    paths = [Path(member.data_directory, "leader.log") for member in cluster.status().members]
+    texts = [path.read_text() for path in paths if path.exists()]
     return "\n".join(sorted("".join(texts).splitlines()))
 
 
@@ -148,11 +157,11 @@ def wait_until_healed_while_writing(cluster: Cluster, old_process: int) -> set[i
     return {member.id for member in cluster.status().members}
 
 
-def test_the_gateway_is_killed_and_clients_reconnect_to_its_successor(victim: Cluster) -> None:
-    with Writers(victim.endpoints[0], retries=True) as writers:
+def test_the_gateway_is_killed_and_clients_reconnect_to_its_successor(cluster: Cluster) -> None:
+    with Writers(cluster.endpoints[0], retries=True) as writers:
         writers.progress()
-        kill(victim.status().gateways[0])
+        kill(cluster.status().gateways[0])
         writers.progress()
-    with Client(victim.endpoints[0]) as client:
+    with Client(cluster.endpoints[0]) as client:
         writers.check(client)
-    wait_until_healed(victim, victim.status())
+    wait_until_healed(cluster, cluster.status())

@@ -7,9 +7,12 @@ from pathlib import Path
 import pytest
 
 from etcray import Cluster
-from tests.cluster.writers import Writers, kill, kill_all, leader_of, wait_until_healed
+from tests.cluster.leaders import (
+    leader_of,
+)
+from tests.cluster.writers import Writers, kill, kill_all, wait_until_healed
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 
 def test_a_follower_and_then_everything_is_killed_and_no_acknowledged_write_is_lost(tmp_path: Path) -> None:

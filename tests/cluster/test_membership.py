@@ -14,8 +14,15 @@ from etcray.cluster import Teller
 from etcray.errors import MembershipError
 from etcray.protocol.status import ClusterStatus, MemberReport
 from etcray_bench import failures
+from tests.cluster.leaders import (
+    ask,
+    leader_of,
+    pause_leader,
+    term_of,
+    within_one_term,
+)
 from tests.cluster.test_cli_sql import run
-from tests.cluster.writers import Writers, kill, leader_of
+from tests.cluster.writers import Writers, kill
 from tests.etcd_tools import Etcdctl, require_release
 from tests.waiting import wait_for
 
@@ -50,11 +57,6 @@ def wait_until_whole(cluster: Cluster) -> None:
     wait_for(lambda: is_whole(cluster.status()), "three voters that serve")
 
 
-def follower_of(cluster: Cluster) -> MemberReport:
-    leader = leader_of(cluster)
-    return next(member for member in cluster.status().members if member.id != leader.id)
-
-
 def listed(ctl: Etcdctl) -> dict[str, list[str]]:
     """The members by id, as etcdctl prints them."""
     lines = [line.split(", ") for line in ctl.ok("member", "list").splitlines()]
@@ -70,15 +72,20 @@ def check_revisions(cluster: Cluster) -> None:
 
 
 def test_members_are_listed_as_started_with_their_client_urls(whole: Cluster, ctl: Etcdctl) -> None:
-    members = listed(ctl)
-    status = whole.status()
-    for member in status.members:
-        expected = ["started", member.name, f"ray://{whole.name}/{member.name}"]
-        assert members[f"{member.id:x}"][:3] == expected
-    assert members[f"{status.leader:x}"][3] == f"http://{whole.endpoints[0]}"
-    lines = [line.split(", ") for line in ctl.ok("endpoint", "status", "--cluster").splitlines()]
-    assert {line[1]: line[0] for line in lines} == {member: found[3] for member, found in members.items()}
-    assert [cell for line in lines for cell in line].count("true") == 1, "one leader, and no learner"
+    def check() -> None:
+        members = listed(ctl)
+        status = whole.status()
+        for member in status.members:
+            expected = ["started", member.name, f"ray://{whole.name}/{member.name}"]
+            assert members[f"{member.id:x}"][:3] == expected
+        lines = [line.split(", ") for line in ctl.ok("endpoint", "status", "--cluster").splitlines()]
+        assert {line[1]: line[0] for line in lines} == {member: found[3] for member, found in members.items()}
+        leading = [line[0] for line in lines for cell in line if cell == "true"]
+        assert leading == [f"http://{whole.endpoints[0]}"], (
+            "one leader, with the gateway's URL, and no learner"
+        )
+
+    within_one_term(lambda: term_of(whole), check)
     assert ctl.ok("endpoint", "health", "--cluster").count("is healthy") == 3
 
 
@@ -102,11 +109,15 @@ def test_a_member_that_etcdctl_adds_is_started_automatically(whole: Cluster, ctl
 
 
 def test_etcdctl_moves_the_leader(whole: Cluster, ctl: Etcdctl) -> None:
-    leader, follower = leader_of(whole), follower_of(whole)
-    ctl.ok("move-leader", f"{follower.id:x}")
-    wait_for(lambda: whole.status().leader == follower.id, "the other leader")
-    whole.move_leader(leader.name)
-    assert whole.status().leader == leader.id
+    def check() -> None:
+        leader = leader_of(whole)
+        follower = next(member for member in whole.status().members if member.id != leader.id)
+        ctl.ok("move-leader", f"{follower.id:x}")
+        assert ask(whole, follower).role == "leader"
+        whole.move_leader(leader.name)
+        assert whole.status().leader == leader.id
+
+    within_one_term(lambda: term_of(whole), check, elections=2)
 
 
 # --- in one step ------------------------------------------------------------------------------
@@ -116,10 +127,11 @@ def test_membership_changes_and_the_leaders_removal_cause_no_client_error(
     whole: Cluster, is_long: bool
 ) -> None:
     """The last of these changes goes on after the supervisor was killed."""
-    leader = leader_of(whole)
     steps: list[str] = []
     with Writers(whole.endpoints[0], count=4) as writers:
         writers.progress(20)
+        term_of(whole)
+        leader = leader_of(whole)
         whole.remove_member(leader.name, tell=steps.append)
         for size in (5, 3, 1) if is_long else (1,):
             writers.progress(20)
@@ -152,6 +164,10 @@ def grow_while_the_supervisor_is_killed(cluster: Cluster) -> ClusterStatus:
 
 
 def test_members_have_their_own_client_urls_also_with_authentication(whole: Cluster, ctl: Etcdctl) -> None:
+    within_one_term(lambda: term_of(whole), lambda: check_client_urls_with_authentication(whole, ctl))
+
+
+def check_client_urls_with_authentication(whole: Cluster, ctl: Etcdctl) -> None:
     expected = {member: fields[3] for member, fields in listed(ctl).items()}
     assert len(set(expected.values())) == 3
     with whole.client() as anybody:
@@ -216,7 +232,9 @@ def test_a_learner_is_added_promoted_and_leads_and_invalid_changes_are_refused(
 
     def is_followed() -> bool:
         """Who follows the leader finds one that came later."""
-        history = whole.status().history
+        if (status := whole.status()).leader != pupil.id:
+            whole.move_leader("by-hand")
+        history = status.history
         return history is not None and history.is_following and history.source == "by-hand"
 
     wait_for(is_followed, "the history to follow the newest member")
@@ -243,7 +261,7 @@ def test_a_member_whose_disk_is_lost_is_replaced_automatically(
 ) -> None:
     with whole.client() as client:
         client.put("before", "damage")
-    victim = leader_of(whole)
+    victim = pause_leader(whole)
     failures.expect(matching=rf"\b{victim.name}\b")
     lose(victim)
     kill(victim)

@@ -6,7 +6,6 @@ import shutil
 import pytest
 
 from tests.cluster.hosts import Hosts
-from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
@@ -49,11 +48,7 @@ def test_no_value_token_or_private_key_crosses_the_network_in_the_clear(hosts, t
     up = ("etcray", "up", *where, "--data-dir", str(hosts.directory / "data"), "--detach")
 
     def query_through_both_gateways():
-        def is_ready():
-            status = json.loads(hosts.run(1, "etcray", "status", *where, "--json"))
-            return status["history"]["is_usable"]
-
-        wait_for(is_ready, "the history")
+        """The client waits for the history."""
         for number in (1, 2):
             hosts.run(2, "python", "-c", CLIENT, f"https://{Hosts.address(number)}:2379")
 

@@ -16,7 +16,7 @@ from etcray.runtime import state_file
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 SESSION = 0xA11
 

@@ -10,7 +10,7 @@ import pytest
 from etcray import Cluster
 from etcray.protocol.status import ClusterStatus
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 
 def processes(status: ClusterStatus) -> set[int]:

@@ -1,4 +1,4 @@
-"""What needs a real cluster and does it no harm. These tests share one, because a start costs seconds."""
+"""What needs a real cluster and does it no harm."""
 
 from __future__ import annotations
 
@@ -14,7 +14,13 @@ import ray
 from etcray import Cluster
 from etcray.runtime import actor_settings, idle_agent
 from etcray.support.processes import descendants
+from etcray_bench import failures
 from tests.benchmarks.load.test_workloads import run_answered, short_load
+from tests.cluster.leaders import (
+    leader_of,
+    term_of,
+    within_one_term,
+)
 from tests.cluster.test_cli_sql import run
 from tests.gateway.metrics.reading import read_page
 from tests.waiting import wait_for
@@ -39,6 +45,10 @@ def test_members_and_gateways_run_with_the_settings_of_our_own_ray(cluster: Clus
 
 
 def test_actors_load_and_start_only_what_they_use(cluster: Cluster) -> None:
+    wait_for(lambda: cluster.status().history.phase == "serving", "the history")
+    if descendants(queried := cluster.status().history.process_id):
+        failures.kill(queried)
+        wait_for(lambda: cluster.status().history.process_id != queried, "a history that has had no query")
     wait_for(
         lambda: all(one.phase == "serving" and one.process_id for one in cluster.status().actors) or None,
         "all actors",
@@ -78,9 +88,13 @@ def test_tasks_have_runtime_environments_in_our_own_ray() -> None:
     assert ray.get(task.remote()) == "said"
 
 
-def test_every_prometheus_target_has_a_page(cluster: Cluster) -> None:
+def test_every_prometheus_target_has_a_page(cluster: Cluster, prefix: str) -> None:
+    within_one_term(lambda: term_of(cluster), lambda: check_targets(cluster, prefix))
+
+
+def check_targets(cluster: Cluster, prefix: str) -> None:
     with cluster.client() as client:
-        revision = client.put("metrics/key", "v").revision
+        revision = client.put(prefix, "v").revision
     cluster.sql("SELECT 1")  # waits for the history, which starts last
     with urllib.request.urlopen(f"http://{cluster.endpoints[0]}/metrics/targets", timeout=10) as response:
         targets = json.load(response)
@@ -128,7 +142,17 @@ def ask(cluster: Cluster, path: str, body: object = None) -> list[Any]:
 
 
 def test_a_follower_is_made_the_leader_over_http(cluster: Cluster) -> None:
-    [seen] = ask(cluster, "/cluster")
+    within_one_term(lambda: term_of(cluster), lambda: move_the_leader_over_http(cluster), elections=1)
+
+
+def move_the_leader_over_http(cluster: Cluster) -> None:
+    def current() -> Any:
+        [now] = ask(cluster, "/cluster")
+        return [one["name"] for one in now["members"] if one["is_leader"]] == [
+            leader_of(cluster).name
+        ] and now
+
+    seen = wait_for(current, "the gateway's view of the leader")
     leader = next(member["name"] for member in seen["members"] if member["id"] == seen["leader"])
 
     def have_all_told() -> bool:
@@ -143,7 +167,7 @@ def test_a_follower_is_made_the_leader_over_http(cluster: Cluster) -> None:
     assert forecast["steps"] == [f"{follower} takes over from {leader} as the leader."]
     assert ask(cluster, "/cluster/changes", wanted)[-1] == {"done": True}
     status = cluster.status()
-    assert next(member.name for member in status.members if member.id == status.leader) == follower
+    assert [member.name for member in status.members if member.id == status.leader] == [follower]
 
 
 @pytest.mark.parametrize(

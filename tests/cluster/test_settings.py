@@ -20,7 +20,7 @@ from etcray.errors import OptionsError
 from etcray.runtime import state_file
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 MIB = 1 << 20
 
 

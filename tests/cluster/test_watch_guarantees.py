@@ -16,9 +16,13 @@ import pytest
 from etcray import Cluster
 from etcray.client import AsyncClient, AsyncWatch, NotAnsweredError, UnavailableError
 from etcray.protocol.status import ActorReport
-from etcray_bench.etcd import stands_still
 from etcray_storage.proto.kv_pb2 import Event
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest
+from tests.cluster.leaders import (
+    leader_of,
+    pause_followers,
+    pause_leader,
+)
 from tests.cluster.recorders import RecordedStream, Watcher
 from tests.cluster.workload import (
     BULK,
@@ -30,7 +34,7 @@ from tests.cluster.workload import (
     Workload,
     check_truth,
 )
-from tests.cluster.writers import is_gone, kill, leader_of, wait_until_healed
+from tests.cluster.writers import is_gone, kill, wait_until_healed
 from tests.gateway.watch.validators import Recording, is_wanted, validate, validate_prev_kv_complete
 from tests.waiting import wait_for_async
 
@@ -44,7 +48,7 @@ NODELETE: Final = WatchCreateRequest.NODELETE
 
 
 @pytest.fixture(scope="module")
-def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def watched(own_ray: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """An empty cluster whose processes are killed. The tests of this file use it in their order."""
     directory = tmp_path_factory.mktemp("watched")
     with Cluster.launch(nodes=3, name="watched", data_dir=str(directory), listen="127.0.0.1:0") as cluster:
@@ -250,7 +254,7 @@ class Play:
         await audience.until(lambda: audience.cancelled.ended, "the answer to a cancellation")
 
     async def kill_leader(self) -> None:
-        await self.kill(await asyncio.to_thread(leader_of, self.cluster))
+        await self.kill(await asyncio.to_thread(pause_leader, self.cluster))
 
     async def kill_follower(self) -> None:
         leader = await asyncio.to_thread(leader_of, self.cluster)
@@ -382,14 +386,8 @@ async def write_alone(cluster: Cluster) -> None:
         await wait_for_async(
             lambda: everything.position == revision + 1 and watcher.delivered <= 1, "the start"
         )
-        leader = await asyncio.to_thread(leader_of, cluster)
-        followers = [m for m in (await asyncio.to_thread(cluster.status)).members if m.id != leader.id]
-        for follower in followers:
-            kill(follower, signal.SIGSTOP)
+        leader, followers = await asyncio.to_thread(pause_followers, cluster)
         try:
-            await wait_for_async(
-                lambda: all(stands_still(f.process_id) for f in followers), "followers to stop"
-            )
             puts = [asyncio.create_task(client.put(f"alone/{i}", "leader")) for i in range(1, 20)]
             for _ in range(30):
                 stream.request_progress()

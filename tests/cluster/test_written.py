@@ -11,10 +11,13 @@ import pytest
 from etcray import Cluster
 from etcray.protocol.status import as_json
 from etcray.protocol.tuning import Durability
-from tests.cluster.writers import Writers, kill, kill_all, leader_of
+from tests.cluster.leaders import (
+    kill_leader,
+)
+from tests.cluster.writers import Writers, kill_all
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 
 def test_members_come_and_go_and_all_are_killed_and_nothing_is_missed(tmp_path: Path) -> None:
@@ -36,7 +39,7 @@ def test_members_come_and_go_and_all_are_killed_and_nothing_is_missed(tmp_path: 
             writers.progress(20)
             cluster.add_member()
             writers.progress(20)
-            kill(leader_of(cluster))
+            kill_leader(cluster)
             writers.progress(20)
             wait_for(lambda: all(m.phase == "serving" for m in cluster.status().members), "its successor")
             assert len(cluster.resize(3).members) == 3

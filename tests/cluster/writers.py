@@ -11,7 +11,7 @@ from pathlib import Path
 
 from etcray import Client, Cluster
 from etcray.client import NotAnsweredError, UnavailableError
-from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
+from etcray.protocol.status import ActorReport, ClusterStatus
 from etcray_bench import failures
 from tests.waiting import wait_for
 
@@ -92,18 +92,6 @@ class Writers:
             assert sorted(self.revisions) == list(range(min(self.revisions), max(self.revisions) + 1))
 
 
-def leader_of(cluster: Cluster) -> MemberReport:
-    def find() -> MemberReport | None:
-        status = cluster.status()
-        leaders = [m for m in status.members if m.role == "leader" and m.process_id and m.phase == "serving"]
-        return max(leaders, key=lambda member: member.term, default=None)
-
-    wait_for(find, "a leader")
-    found = find()
-    assert found is not None
-    return found
-
-
 def kill(actor: ActorReport, how: signal.Signals = signal.SIGKILL) -> None:
     assert actor.process_id > 0, f"{actor.name} has no process: 0 would mean all of ours"
     if how is signal.SIGKILL:
@@ -132,16 +120,15 @@ def is_gone(process_id: int) -> bool:
 def wait_until_healed(cluster: Cluster, before: ClusterStatus) -> ClusterStatus:
     """Wait until everything serves again, and all members have applied what is committed."""
 
-    def healed() -> bool:
+    def healed() -> ClusterStatus | None:
         status = cluster.status()
-        applied = {member.applied_index for member in status.members}
-        return (
+        is_healed = (
             status.ready
             and len(status.members) == len(before.members)
             and all(member.phase == "serving" for member in status.members)
             and not any(is_gone(actor.process_id) for actor in (*status.members, *status.gateways))
-            and len(applied) == 1
+            and len({member.applied_index for member in status.members}) == 1
         )
+        return status if is_healed else None
 
-    wait_for(healed, "a healed cluster")
-    return cluster.status()
+    return wait_for(healed, "a healed cluster")

@@ -12,6 +12,6 @@ from tests.differential.test_against_etcd import REQUESTS, compare, recorded
 
 
 @pytest.mark.cluster
-def test_a_cluster_answers_as_etcd_does(tmp_path: Path) -> None:
+def test_a_cluster_answers_as_etcd_does(own_ray: None, tmp_path: Path) -> None:
     comparison = Comparison(serializable=False)
     compare(comparison, recorded(comparison, 6), stores.whole_cluster(tmp_path), 6, REQUESTS)

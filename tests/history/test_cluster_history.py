@@ -17,6 +17,9 @@ from etcray.client.errors import UnavailableError
 from etcray.config.options import LaunchOptions
 from etcray.protocol.status import HistoryReport
 from etcray_bench.failures import kill
+from tests.cluster.leaders import (
+    kill_leader,
+)
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
@@ -70,8 +73,7 @@ def test_the_same_answers_after_every_kind_of_death(directory: Path) -> None:
         a_killed_history_comes_back_and_the_cluster_does_not_notice(cluster, client)
         assert answers(client, revision) == before
 
-        member = next(m for m in cluster.status().members if m.id == cluster.status().leader)
-        kill(member.process_id)
+        member = kill_leader(cluster)
         assert answers(client, revision) == before
         gone = (0, member.process_id)  # the status may still be the one from before
         wait_for(

@@ -50,14 +50,13 @@ def test_any_machine_shows_the_logs_of_all(hosts: Hosts) -> None:
         events = logs(hosts, number)
         assert {event["actor"] for event in events if event["event"] == "opened"} == actors
         assert [event["time"] for event in events] == sorted(event["time"] for event in events)
-    leader = next(event["actor"] for event in reversed(events) if event["event"] == "leads")
-    other = next(name for name in ("member1", "member2", "member3") if name != leader)
     follower = hosts.start(2, "etcray", "logs", "--name", "jobs", "--follow", "--tail", "1")
     try:
         assert follower.stdout is not None
         assert follower.stdout.readline()  # it looks from here on
-        hosts.run(1, "etcray", "move-leader", "--name", "jobs", other)
-        assert any(f"{other} leads" in line for line in follower.stdout)
+        for name in ("member1", "member2"):  # whoever leads now, the second is then elected
+            hosts.run(1, "etcray", "move-leader", "--name", "jobs", name)
+        assert any("member2 leads" in line for line in follower.stdout)
     finally:
         for process in descendants(follower.pid):  # nsenter passes no signal on
             os.kill(process, signal.SIGTERM)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -11,10 +12,13 @@ from typing import Any
 import pytest
 
 from etcray import Client, Cluster
-from tests.cluster.writers import kill, leader_of, wait_until_healed
+from tests.cluster.leaders import (
+    pause_leader,
+)
+from tests.cluster.writers import kill, wait_until_healed
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 
 def logs(*arguments: str) -> list[dict[str, Any]]:
@@ -28,13 +32,19 @@ def told() -> list[tuple[str, str]]:
     return [(event["actor"], event["event"]) for event in logs("--name", "told")]
 
 
+def kill_logged_leader(cluster: Cluster) -> Any:
+    logged, leader = set(told()), pause_leader(cluster)
+    has_logged = {(leader.name, "opened"), (leader.name, "leads")} <= logged
+    kill(leader, signal.SIGKILL if has_logged else signal.SIGCONT)
+    return has_logged and leader
+
+
 def test_the_log_says_why_the_leader_changed(tmp_path: Path) -> None:
     with Cluster.launch(name="told", nodes=3, data_dir=str(tmp_path), listen="127.0.0.1:0") as cluster:
         with Client(cluster.endpoints[0]) as client:
             client.put("a", "1")
-            before, leader = cluster.status(), leader_of(cluster)
-            wait_for(lambda: {(leader.name, "opened"), (leader.name, "leads")} <= set(told()), "its word")
-            kill(leader)
+            before = cluster.status()
+            leader = wait_for(lambda: kill_logged_leader(cluster), "a leader that has logged its election")
             client.put("a", "2")
         wait_until_healed(cluster, before)
 

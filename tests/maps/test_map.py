@@ -21,7 +21,6 @@ import ray
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcray import Cluster
 from etcray.maps import MapChangedError, MapError
 from etcray.support.processes import wait_until_gone
 from etcray_bench.programs import kills, maps, queues, waiters
@@ -32,14 +31,7 @@ pytestmark = pytest.mark.cluster
 DOCS = Path(__file__).parents[2] / "actors" / "docs"
 
 
-@pytest.fixture(scope="module")
-def own(tmp_path_factory):
-    directory = str(tmp_path_factory.mktemp("programs"))
-    with Cluster.launch(nodes=3, name="programs", data_dir=directory, listen="127.0.0.1:0") as launched:
-        yield launched
-
-
-def test_a_job_stops_at_a_failure_resumes_and_notices_changes(own, tmp_path, capsys):
+def test_a_job_stops_at_a_failure_resumes_and_notices_changes(cluster, tmp_path, capsys):
     calls, broken = str(tmp_path / "calls"), tmp_path / "broken"
 
     def invert(number):
@@ -50,14 +42,15 @@ def test_a_job_stops_at_a_failure_resumes_and_notices_changes(own, tmp_path, cap
         return -number
 
     def run(function=invert, items=range(30), **options):
-        return own.map(function, items, name="job", max_tasks=1, **options)
+        return cluster.map(function, items, name="job", max_tasks=1, **options)
 
     broken.touch()
     with pytest.raises(MapError, match=r"(?s)item 20 of the job 'job'.*OSError: not today") as failure:
         run()
     assert failure.value.index == 20
     assert (
-        "not today" in own.sql("SELECT value_text FROM kv WHERE key_text LIKE '%/failure'").fetchall()[0][0]
+        "not today"
+        in cluster.sql("SELECT value_text FROM kv WHERE key_text LIKE '%/failure'").fetchall()[0][0]
     )
     broken.unlink()
     assert run() == run() == [-number for number in range(30)]
@@ -75,25 +68,25 @@ def test_a_job_stops_at_a_failure_resumes_and_notices_changes(own, tmp_path, cap
     with pytest.raises(MapError, match='not JSON serializable; convert it, or use codec="pickle"'):
         run(lambda n: {n}, [1], on_change="restart")
     assert run(items=[], on_change="restart") == []
-    own.delete_map("job")
-    with own.client() as kv:
+    cluster.delete_map("job")
+    with cluster.client() as kv:
         assert not kv.get_prefix("/etcray/maps/job/")
         with pytest.raises(MapError, match="deleted or redefined"):
             run(lambda _: kv.delete("/etcray/maps/job/job").deleted, [1], client=kv)
         assert not kv.get_prefix("/etcray/maps/job/results/")
 
 
-def test_the_files_have_each_result_once_although_workers_die(own, tmp_path):
+def test_the_files_have_each_result_once_although_workers_die(cluster, tmp_path):
     def embed(numbers):
         if numbers[0] % 100 == 50 and not (marker := tmp_path / str(numbers[0])).exists():
             marker.touch()
             os._exit(1)
         return numpy.full((len(numbers), 384), numpy.array(numbers)[:, None], "float32")
 
-    vectors = own.map(embed, range(200), name="files", batch_size=10, storage=tmp_path / "results")
+    vectors = cluster.map(embed, range(200), name="files", batch_size=10, storage=tmp_path / "results")
     assert [(one.dtype, one[383]) for one in vectors] == [("float32", n) for n in range(200)]
-    assert own.map_files("files") == list(map(str, tmp_path.glob("results/*/*.parquet")))
-    rows = duckdb.read_parquet(own.map_files("files")).select("item_index, result[1]").fetchall()
+    assert cluster.map_files("files") == list(map(str, tmp_path.glob("results/*/*.parquet")))
+    rows = duckdb.read_parquet(cluster.map_files("files")).select("item_index, result[1]").fetchall()
     assert sorted(rows) == [(n, n) for n in range(200)]
 
 
@@ -108,24 +101,24 @@ os.kill(os.getpid(), 9)
 """
 
 
-def test_a_killed_driver_goes_on_from_its_moved_folder_alone(own, tmp_path):
-    command = [sys.executable, "-c", KILLS_ITSELF, own.name, tmp_path / "first"]
+def test_a_killed_driver_goes_on_from_its_moved_folder_alone(cluster, tmp_path):
+    command = [sys.executable, "-c", KILLS_ITSELF, cluster.name, tmp_path / "first"]
     returned = int(subprocess.run(command, stdout=subprocess.PIPE, text=True).stdout)
-    with own.client() as kv:
+    with cluster.client() as kv:
         kv.delete("/etcray/maps/killed/", prefix=True)
     storage = (tmp_path / "first").rename(tmp_path / "moved")
-    found = own.map(str, [returned, -1], name="killed", key=int, version=1, storage=storage)
+    found = cluster.map(str, [returned, -1], name="killed", key=int, version=1, storage=storage)
     assert found == ["first run", "-1"]
     table = duckdb.read_parquet(f"{storage}/killed/*.parquet")
     assert table.aggregate("count(*) - count(DISTINCT item_key)").fetchall() == [(0,)]
 
 
-def test_an_item_that_crashes_its_worker_uses_up_its_retries(own):
+def test_an_item_that_crashes_its_worker_uses_up_its_retries(cluster):
     with pytest.raises(MapError, match=r"(?s)item 2 .*lost 2 times"):
-        own.map(lambda n: os._exit(1) if n == 2 else n, range(3), name="crash", retries=1, max_tasks=1)
+        cluster.map(lambda n: os._exit(1) if n == 2 else n, range(3), name="crash", retries=1, max_tasks=1)
 
 
-def test_a_model_is_loaded_once_for_each_worker(own):
+def test_a_model_is_loaded_once_for_each_worker(cluster):
     script = {"__name__": "__main__", "os": os, "time": time, "model": None}
     exec(
         "def predict(_):\n global model\n model = model or time.time_ns()\n return os.getpid(), model", script
@@ -139,12 +132,12 @@ def test_a_model_is_loaded_once_for_each_worker(own):
             return [(os.getpid(), self.loaded)] * len(items)
 
     for name, function, size in (("global", script["predict"], None), ("class", Model, 2)):
-        loads = set(map(tuple, own.map(function, range(30), name=name, batch_size=size)))
+        loads = set(map(tuple, cluster.map(function, range(30), name=name, batch_size=size)))
         assert len(loads) == len({pid for pid, _ in loads})
     assert not wait_until_gone([pid for pid, _ in loads], 30)
 
 
-def test_output_arrives_while_an_item_runs_and_a_missing_resource_is_named(own, tmp_path, capsys):
+def test_output_arrives_while_an_item_runs_and_a_missing_resource_is_named(cluster, tmp_path, capsys):
     def chatty(_):
         print("to stdout")
         print("to stderr", file=sys.stderr)
@@ -153,7 +146,7 @@ def test_output_arrives_while_an_item_runs_and_a_missing_resource_is_named(own, 
         print("no newline", end="")
 
     with ThreadPoolExecutor(1) as pool:
-        job, seen = pool.submit(own.map, chatty, [1], name="chatty", timeout=60, progress=False), ["", ""]
+        job, seen = pool.submit(cluster.map, chatty, [1], name="chatty", timeout=60, progress=False), ["", ""]
         while not job.done():
             seen = [old + new for old, new in zip(seen, capsys.readouterr(), strict=True)]
             if "to stdout" in seen[0] and "to stderr" in seen[1]:
@@ -165,10 +158,10 @@ def test_output_arrives_while_an_item_runs_and_a_missing_resource_is_named(own, 
     with pytest.raises(
         RuntimeWarning, match=r"no Ray node has the resources .*'GPU': 99"
     ):  # an error in tests
-        own.map(abs, [1], name="gpu", ray_options={"num_gpus": 99})
+        cluster.map(abs, [1], name="gpu", ray_options={"num_gpus": 99})
 
 
-def test_a_timeout_interrupts_a_call_or_else_ends_its_worker(own):
+def test_a_timeout_interrupts_a_call_or_else_ends_its_worker(cluster):
     class Slow:
         def __call__(self, kind):
             if kind == "deaf":  # as a long call into C is
@@ -177,7 +170,7 @@ def test_a_timeout_interrupts_a_call_or_else_ends_its_worker(own):
             return kind
 
     options = {"timeout": 1, "retries": 0, "on_error": "collect", "max_tasks": 1}
-    slow, deaf, quick = own.map(Slow, ["slow", "deaf", "quick"], name="slow", **options)
+    slow, deaf, quick = cluster.map(Slow, ["slow", "deaf", "quick"], name="slow", **options)
     assert "TimeoutError: the call took longer than 1 s" in str(slow)
     assert "ended after its timeout" in str(deaf)
     assert quick == "quick"
@@ -213,23 +206,23 @@ with Cluster.connect(sys.argv[1]) as cluster:
 """
 
 
-def test_workers_run_the_code_that_the_driver_has_or_the_job_stops(own, tmp_path):
+def test_workers_run_the_code_that_the_driver_has_or_the_job_stops(cluster, tmp_path):
     (tmp_path / "pricing.py").write_text("FACTOR = 2\ndef price(n): return n * FACTOR")
     (tmp_path / "job.py").write_text(EDITS_A_HELPER)
-    command = [sys.executable, tmp_path / "job.py", own.name]
+    command = [sys.executable, tmp_path / "job.py", cluster.name]
     lines = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()
     assert [lines[0], lines[1], lines[3]] == ["[2, 4, 6, 8]", "[100, 200, 300, 400]", "[101, 102, 103, 104]"]
     assert "pricing, or one that it imports from, was edited after the driver had loaded it" in lines[2]
     assert "workers import pricing.FACTOR" in lines[4]
 
 
-def test_map_equals_plain_ray_tasks_also_after_a_resume_in_a_new_process(own, tmp_path):
+def test_map_equals_plain_ray_tasks_also_after_a_resume_in_a_new_process(cluster, tmp_path):
     program = Path(__file__).with_name("differential_program.py")
     for _ in range(2):
-        subprocess.run([sys.executable, "-P", program, own.name, tmp_path], check=True)
+        subprocess.run([sys.executable, "-P", program, cluster.name, tmp_path], check=True)
 
 
-def test_generated_items_and_results_are_those_of_plain_ray_tasks(own):
+def test_generated_items_and_results_are_those_of_plain_ray_tasks(cluster):
     def both(item):
         return values.describe_and_spoil(item), item
 
@@ -239,14 +232,14 @@ def test_generated_items_and_results_are_those_of_plain_ray_tasks(own):
     @given(st.lists(values.VALUES, min_size=10, max_size=15), values.SOURCES)
     def check(parts, source):
         plain = ray.get([task.remote(item) for item in source(parts)])
-        mapped = own.map(both, source(parts), name=next(names), version=1, codec="pickle", progress=False)
+        mapped = cluster.map(both, source(parts), name=next(names), version=1, codec="pickle", progress=False)
         assert [text for text, _ in mapped] == [text for text, _ in plain]
         assert values.described(ray.get(ray.put(mapped))) == values.described(ray.get(ray.put(plain)))
 
     check()
 
 
-def test_references_work_in_items_and_are_refused_in_results(own):
+def test_references_work_in_items_and_are_refused_in_results(cluster):
     class LocalError(Exception):
         pass
 
@@ -262,16 +255,16 @@ def test_references_work_in_items_and_are_refused_in_results(own):
 
     helper = ray.remote(num_cpus=0)(type("Helper", (), {"ping": lambda self: 10})).remote()
     items = (make() for make in (lambda: ray.put(1), lambda: (helper, ray.put(2))))
-    assert own.map(fetch, items, name="references", version=1) == [1, 12]
-    refused = own.map(list, [[helper], [ray.put(1)]], name="dead", codec="pickle", on_error="collect")
+    assert cluster.map(fetch, items, name="references", version=1) == [1, 12]
+    refused = cluster.map(list, [[helper], [ray.put(1)]], name="dead", codec="pickle", on_error="collect")
     assert all("no codec stores a reference" in str(error) for error in refused)
     with pytest.raises(MapError, match="no weights") as failure:
-        own.map(Broken, [1], name="broken")
+        cluster.map(Broken, [1], name="broken")
     assert type(failure.value.__cause__) is LocalError
 
 
 @pytest.mark.parametrize("second_has_actors", [False, True])
-def test_an_imap_whose_actors_hold_every_cpu_feeds_a_second_one(own, second_has_actors):
+def test_an_imap_whose_actors_hold_every_cpu_feeds_a_second_one(cluster, second_has_actors):
     class Negate:
         def __call__(self, number):
             return -number
@@ -280,26 +273,26 @@ def test_an_imap_whose_actors_hold_every_cpu_feeds_a_second_one(own, second_has_
     options = {"key": int, "version": 1, "progress": False, "retries": 0}
     # The first has two actors and keeps one; or it has one, and the two jobs take turns.
     options["ray_options"] = {"num_cpus": cpus if second_has_actors or cpus % 2 else cpus // 2}
-    first = own.imap(Negate, range(150), name=f"first {second_has_actors}", **options)
+    first = cluster.imap(Negate, range(150), name=f"first {second_has_actors}", **options)
     items = (result for _, result in first)
-    second = own.imap(
+    second = cluster.imap(
         Negate if second_has_actors else abs, items, name=f"second {second_has_actors}", **options
     )
     assert sorted(result for _, result in second) == list(range(150))
 
 
-def test_a_queue_is_drained_although_a_worker_dies(own):
+def test_a_queue_is_drained_although_a_worker_dies(cluster):
     def work(message):
         if message.value == "kills once" and message.attempt == 1:
             os._exit(1)
         message.ack(lengths.prepare_set(message.value, len(message.value)))
 
-    with own.client() as kv:
+    with cluster.client() as kv:
         queue, lengths = kv.queue("drained", ttl=5, max_attempts=2), kv.dict("/lengths/")
         queue.put_many(["a", "kills once", 7])
         queue.put("later", delay=1)
         with pytest.warns(RuntimeWarning, match="1 dead letters"):
-            assert own.drain(work, queue, max_tasks=1).unfinished == 0
+            assert cluster.drain(work, queue, max_tasks=1).unfinished == 0
         assert lengths == {"a": 1, "kills once": 10, "later": 5}
         assert [letter.value for letter in queue.dead_letters()] == [7]
         queue.delete()
@@ -312,7 +305,7 @@ def test_a_queue_is_drained_although_a_worker_dies(own):
         ("parameter_sweep", "(?s)is_latest_round.*False"),
     ],
 )
-def test_an_example_runs(own, tmp_path, monkeypatch, capsys, example, printed):
+def test_an_example_runs(cluster, tmp_path, monkeypatch, capsys, example, printed):
     """In this process, whose Ray is running, and with fewer items."""
     monkeypatch.chdir(tmp_path)
     Path("example.py").write_text((DOCS / "examples" / f"{example}.py").read_text().replace("2_000", "100"))
@@ -330,15 +323,15 @@ def test_serve_replicas_share_a_limit(tmp_path):
     assert float(found[1]) <= 10
 
 
-def test_the_demonstrations_run(own):
-    report = asyncio.run(waiters.run(own.endpoints, waiters=30, permits=3, ttl=2))
+def test_the_demonstrations_run(cluster):
+    report = asyncio.run(waiters.run(cluster.endpoints, waiters=30, permits=3, ttl=2))
     assert 1 <= report.most_holders <= 3
-    assert "ratio" in maps.compare(own, items=20, turns=1)
-    assert "250 items" in maps.stream(own, items=250)
-    assert len(list(queues.run(own, items=100, turns=1))) == 2 + len(queues.CASES)
+    assert "ratio" in maps.compare(cluster, items=20, turns=1)
+    assert "250 items" in maps.stream(cluster, items=250)
+    assert len(list(queues.run(cluster, items=100, turns=1))) == 2 + len(queues.CASES)
 
 
 @pytest.mark.parametrize("kind", kills.KINDS)
-def test_nothing_is_lost_or_committed_twice_when_processes_are_killed(own, tmp_path, kind):
-    report = kills.run(own, tmp_path, kind, items=2_400, kills=4)
+def test_nothing_is_lost_or_committed_twice_when_processes_are_killed(cluster, tmp_path, kind):
+    report = kills.run(cluster, tmp_path, kind, items=2_400, kills=4)
     assert set(report.kills) == set(kills.TARGETS)

@@ -129,7 +129,7 @@ def test_the_plugin_fails_only_the_test_that_did_not_declare_it(tmp_path):
 
 
 @pytest.mark.cluster
-def test_a_real_cluster_reports_what_it_has_healed(tmp_path):
+def test_a_real_cluster_reports_what_it_has_healed(own_ray, tmp_path):
     import ray
 
     lines = []

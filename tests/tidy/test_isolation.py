@@ -1,4 +1,4 @@
-"""A test does not depend on the memory, the open files or the disk space that earlier tests have used."""
+"""A test does not depend on the user's shell, or on the memory, files and disk space of earlier tests."""
 
 from __future__ import annotations
 
@@ -68,3 +68,16 @@ def test_temporary_files_stay_only_if_a_test_of_their_file_has_failed(tmp_path: 
     assert "1 failed, 9 passed, 1 error" in run.stdout, run
     left = [os.listdir(tmp_path / "base" / f"test_writes{number}") for number in range(5)]
     assert left == [[], ["call.log"], [], ["teardown.log"], []]
+
+
+EXPORTED = ("ETCDCTL_ENDPOINTS", "ETCD_DATA_DIR", "ETCRAY_ENDPOINTS", "ETCRAY_NAME", "RAY_ADDRESS")
+
+
+def test_no_variable_of_the_users_shell_is_set() -> None:
+    assert not os.environ.keys() & EXPORTED
+
+
+@pytest.mark.slow
+def test_exported_variables_do_not_reach_a_test() -> None:
+    command = [sys.executable, "-m", "pytest", f"{__file__}::test_no_variable_of_the_users_shell_is_set"]
+    subprocess.run(command, env=os.environ | dict.fromkeys(EXPORTED, "exported"), check=True)

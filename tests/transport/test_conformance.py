@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
-from etcray import Cluster
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import member_actor_name
@@ -19,6 +19,7 @@ from etcray.transport.ray import RayAddress
 from etcray.transport.selection import transport_of
 from etcray_bench import failures
 from etcray_storage.commands import Batch, encode_batch
+from tests.cluster.writers import wait_until_healed
 from tests.member.local_cluster import LocalCluster, put_batch, range_request, value_of
 from tests.transport.stream_cluster import StreamCluster
 from tests.waiting import wait_for
@@ -69,14 +70,16 @@ class OnRay:
         wait_for(is_back, "its next process")
 
 
-@pytest.fixture(scope="module", params=["memory", "direct", pytest.param("ray", marks=pytest.mark.cluster)])
+ON_RAY = pytest.param("ray", marks=pytest.mark.cluster(shared=True))
+
+
+@pytest.fixture(scope="module", params=["memory", "direct", ON_RAY])
 def members(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp(request.param)
     if request.param == "ray":
-        options = {"data_dir": str(directory), "listen": "127.0.0.1:0", "history": False, "transport": "ray"}
-        with Cluster.launch(nodes=3, name="conformance", **options) as cluster:
-            wait_for(lambda: all(one.ready for one in cluster.status().members) or None, "every member")
-            yield OnRay(cluster, directory)
+        cluster = request.getfixturevalue("shared_cluster")
+        status = wait_until_healed(cluster, cluster.status())
+        yield OnRay(cluster, Path(status.members[0].data_directory).parents[1])
     else:
         with (LocalCluster if request.param == "memory" else StreamCluster)(directory) as cluster:
             yield InProcess(cluster)

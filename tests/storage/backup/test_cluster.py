@@ -14,7 +14,7 @@ from etcray_storage.history.store import HistoryStore
 from tests.history.model import Model
 from tests.storage.backup.test_backups import back_up
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 BUMP = 10**9
 

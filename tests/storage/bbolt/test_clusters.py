@@ -13,7 +13,7 @@ from etcray_bench.etcd import EtcdCluster
 from tests.storage.bbolt.etcd_files import tools
 from tests.storage.bbolt.states import Endpoint, live, state_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 
 def test_there_and_back(tmp_path: Path) -> None:
