@@ -38,3 +38,11 @@ def _pauses(what: Description, seconds: float) -> Iterator[float]:
     while (waited := time.monotonic() - began) < seconds:
         yield min(0.1, max(0.005, waited / 20))
     raise AssertionError(f"waited {seconds} s: {what() if callable(what) else what}")
+
+
+def until_next_tick(period: float = 0.1) -> float:
+    """The pause of a writer that runs in the background of a long test.
+
+    A log entry takes about 10 ms of CPU, however many writes it has. Writers that pause until the same tick
+    share their entries, and leave the CPU to the starts and restarts for which the test waits."""
+    return period - time.monotonic() % period

@@ -20,14 +20,13 @@ from etcray import Client, Cluster
 from etcray.support.clean_output import ray_messages_on_stderr
 from tests.cluster.host_programs import NAME, Observer
 from tests.cluster.hosts import Hosts
+from tests.waiting import until_next_tick
 
 PROGRAMS = ("python", "-m", "tests.cluster.host_programs")
 WORKERS = (2, 3, 4, 5)
 WAIT_SECONDS = 180.0
-WRITERS = 3
-PAUSE_SECONDS = 0.05
-"""Of a writer after each put: five hosts share this machine's processors."""
-COMPACT_EVERY = 100
+WRITERS = 6
+COMPACT_EVERY = 40
 """Puts of the first writer. Compacted revisions are only in the history."""
 
 Status = dict[str, Any]
@@ -181,7 +180,7 @@ class Load:
                 assert self.written.setdefault(revision, (key, str(number))) == (key, str(number))
                 if writer == 0 and number % COMPACT_EVERY == 0:
                     client.compact(revision)
-                if self.stopping.wait(PAUSE_SECONDS):
+                if self.stopping.wait(until_next_tick(0.2)):
                     return
 
     def check(self, client: Client) -> None:

@@ -15,6 +15,7 @@ from etcray.client.errors import NotAnsweredError, UnavailableError
 from etcray.protocol.status import as_json
 from etcray.runtime import ray_runtime
 from etcray.support.clean_output import ray_messages_on_stderr
+from tests.waiting import until_next_tick
 
 NAME = "jobs"
 
@@ -80,7 +81,7 @@ def read_on(*endpoints: str) -> None:
     while not _has_line():
         client.get("/count")
         count += 1
-        time.sleep(0.01)  # the hosts share this machine's processors
+        time.sleep(until_next_tick())
     print(count)
 
 
@@ -104,7 +105,7 @@ def write_on() -> None:
                 assert pair is not None, f"put {count} was acknowledged and is not there"
                 assert pair.text == str(count)
                 count, is_written = count + 1, True
-            time.sleep(0.01)
+            time.sleep(until_next_tick(0.05))
         sys.stdin.readline()
         print(count, flush=True)
 

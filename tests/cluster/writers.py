@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import threading
@@ -13,10 +14,11 @@ from etcray import Client, Cluster
 from etcray.client import NotAnsweredError, UnavailableError
 from etcray.protocol.status import ActorReport, ClusterStatus
 from etcray_bench import failures
-from tests.waiting import wait_for
+from tests.waiting import until_next_tick, wait_for
 
 PAUSE_SECONDS = 0.01
-"""Of a writer after each put: whoever has to be started again meanwhile needs a processor, too."""
+BUSY_SECONDS = 1.0
+"""Writers pause so briefly during `progress`, and for this long after it, when tests inject their faults."""
 
 
 class Writers:
@@ -33,6 +35,7 @@ class Writers:
         self.last: dict[bytes, int] = {}
         """By key: the newest acknowledged number."""
         self.resent = 0
+        self._busy_until = 0.0
         keys = [f"{uuid.uuid4()}".encode() for _ in range(count)]
         self._threads = [threading.Thread(target=self._write, args=(key,)) for key in keys]
 
@@ -52,7 +55,9 @@ class Writers:
     def progress(self, more: int = 100) -> None:
         """Wait until this many further puts are acknowledged."""
         enough = len(self.revisions) + more
+        self._busy_until = math.inf
         wait_for(lambda: self.errors or len(self.revisions) >= enough, f"{more} more puts")
+        self._busy_until = time.monotonic() + BUSY_SECONDS
 
     def _write(self, key: bytes) -> None:
         with Client(self._endpoint) as client:
@@ -65,7 +70,8 @@ class Writers:
                     self.errors.append(e)
                     return
                 self.last[key] = number
-                time.sleep(PAUSE_SECONDS)
+                is_busy = time.monotonic() < self._busy_until
+                time.sleep(PAUSE_SECONDS if is_busy else until_next_tick())
 
     def _put(self, client: Client, key: bytes, number: int) -> int:
         while True:
