@@ -79,6 +79,8 @@ class CommandKind(IntEnum):
     """A `SourceChanges`, from the follower of a source. Answered with a `SourceState`."""
     CONTROL = 32
     """A `control.SetSettings` or `control.AddRemovals`, from the supervisor or the history."""
+    ADD = 33
+    """An AddRequest of `proto/counter.proto`."""
 
 
 RECONFIGURATIONS: Final = frozenset(

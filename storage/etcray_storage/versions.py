@@ -14,6 +14,7 @@ and the older release can still open every directory.
     7   four times as many sessions are remembered
     8   the replicated clock can go back; backups of format 4
     9   the command CONTROL, and the records that it leaves
+    10  the command ADD
 """
 
 from __future__ import annotations
@@ -35,13 +36,15 @@ CLOCK_STEPS: Final = 8
 INLINE_BACKUPS: Final = 8
 """Backups of format 4, whose manifests may contain small parts."""
 CONTROL_RECORDS: Final = 9
-NEWEST: Final = 9
+ADDITIONS: Final = 10
+NEWEST: Final = 10
 """The highest that this release supports."""
 
 COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {
     CommandKind.CLUSTER_VERSION: 2,
     CommandKind.SOURCE_CHANGES: SOURCE_CHANGES,
     CommandKind.CONTROL: CONTROL_RECORDS,
+    CommandKind.ADD: ADDITIONS,
 }
 """A new command needs a row here, with a new version; all others are in FIRST. `tests/upgrade` checks it."""
 

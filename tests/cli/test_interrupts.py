@@ -11,7 +11,7 @@ import pytest
 from etcray.cli.interrupts import until_interrupted
 from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.watching import WatchOptions, WatchState
-from etcray.client.sync.channels import Channels
+from etcray.client.sync.channels import Channels, Pool
 from etcray.client.sync.keep_alive import LeaseRenewer
 from etcray.client.sync.watch import WatchStream
 from tests.this_thread import patch_in_this_thread
@@ -52,8 +52,8 @@ def test_a_client_closes_though_the_start_of_its_thread_was_interrupted(
         raise KeyboardInterrupt
 
     endpoints = EndpointRotation(("127.0.0.1:1",))
-    watches = WatchStream(Channels(None), endpoints)
-    keeper = LeaseRenewer(Channels(None), endpoints)
+    watches = WatchStream(Channels(Pool(None)), endpoints)
+    keeper = LeaseRenewer(Channels(Pool(None)), endpoints)
     patch_in_this_thread(monkeypatch, threading.Thread, "start", interrupted)
     with pytest.raises(KeyboardInterrupt), watches.lock:
         watches.add(WatchState(b"a", None, WatchOptions()))

@@ -19,6 +19,7 @@ import uvloop
 
 from etcray_bench import failures
 from etcray_storage.limits import CACHE_BYTES
+from tests.consistency.additions import as_transactions
 from tests.consistency.dumps import Dumps
 from tests.consistency.faults import NO_EFFECT, Faults
 from tests.consistency.history import Event, Operation, is_serializable
@@ -207,7 +208,9 @@ class Campaign:
         """Both checkers, on what was recorded."""
         began = time.monotonic()
         result = self.result
-        operations = name_sources(self.clients.operations, self.faults.restarts)
+        operations = name_sources(
+            as_transactions(self.clients.operations, self.truth.events), self.faults.restarts
+        )
         verdict = check_revisions(operations, self.truth.events)
         report = check_windows(operations, self.truth.events, verdict.applied, EVERYTHING)
         result.counts = dict(verdict.counts)
@@ -220,7 +223,9 @@ class Campaign:
 
     def save_history(self, path: Path) -> None:
         """For `python -m tests.consistency.again FILE`."""
-        operations = name_sources(self.clients.operations, self.faults.restarts)
+        operations = name_sources(
+            as_transactions(self.clients.operations, self.truth.events), self.faults.restarts
+        )
         path.write_bytes(pickle.dumps((operations, self.truth.events)))
 
 

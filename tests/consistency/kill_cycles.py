@@ -24,6 +24,7 @@ from typing import Final
 import uvloop
 
 from etcray_bench import failures
+from tests.consistency.additions import as_transactions
 from tests.consistency.campaign import Tell, name_sources
 from tests.consistency.dumps import Dumps
 from tests.consistency.faults import Faults
@@ -97,7 +98,9 @@ class KillCycles:
             self.result.seconds = round(time.monotonic() - began, 1)
 
     def check(self) -> None:
-        operations = name_sources(self.clients.operations, self.faults.restarts)
+        operations = name_sources(
+            as_transactions(self.clients.operations, self.truth.events), self.faults.restarts
+        )
         verdict = check_revisions(operations, self.truth.events)
         self.result.operations = len(operations)
         self.result.violations = [str(violation) for violation in verdict.violations]

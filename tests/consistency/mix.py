@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable
 from typing import Final
 
+from tests.consistency.additions import Add
 from tests.consistency.history import (
     Answer,
     Compare,
@@ -25,6 +26,8 @@ KEYS_PER_GROUP: Final = 8
 EVERYTHING: Final = Range(b"\0", b"\0")
 READER_EVERY: Final = 5
 """Of so many clients one only reads. Prime to the number of connections, so that each has readers."""
+
+ADD_SHARE: Final = 0.06
 
 PAST_REVISIONS: Final = 1_000
 """How far back reads of the past go."""
@@ -57,10 +60,13 @@ class Mix:
         self._kinds = [make for share, make in shares for _ in range(share)]
         self._reading_kinds = [self._get, self._get, self._list, self._get_serializable]
 
-    def request(self, client: int) -> Request:
+    def request(self, client: int) -> Request | Add:
         """Some clients only read: with a leader that can commit nothing all others soon wait for a write,
         and nobody would ask it anything any more."""
         is_reader = client % READER_EVERY == READER_EVERY - 1
+        if not is_reader and self._random.random() < ADD_SHARE:
+            self._count += 1
+            return Add(client, self._count)
         return self._random.choice(self._reading_kinds if is_reader else self._kinds)()
 
     def learn(self, request: Request, answer: Answer, revision: int) -> None:

@@ -19,6 +19,7 @@ from typing import Final
 
 from etcray_storage.errors import Code
 from etcray_storage.proto import rpc_pb2 as rpc
+from tests.consistency import additions
 from tests.consistency.clients import CallConnection, connect, open_stream
 from tests.consistency.history import (
     Compact,
@@ -202,11 +203,16 @@ class Clients:
             self.operations.append(operation)
             then(operation)
 
-        line.call(METHODS[type(request)], encode(request), on_end)
+        if isinstance(request, additions.Add):
+            line.call(additions.METHOD, request.message.SerializeToString(), on_end)
+        else:
+            line.call(METHODS[type(request)], encode(request), on_end)
 
     def _operation(
         self, client: int, call: float, now: float, request: Request, message: bytes, code: int, text: str
     ) -> Operation:
+        if code == Code.OK and isinstance(request, additions.Add):
+            return Operation(client, call, now, Outcome.OK, request, 0, message)
         if code == Code.OK:
             answer, revision, member = self._reader.read(request, message)
             self.mix.learn(request, answer, revision)

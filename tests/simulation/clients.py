@@ -10,11 +10,14 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from etcray.gateway.dispatch.proposals import Result
 from etcray_storage import errors
 from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
+from tests.consistency.additions import Add
 from tests.consistency.history import (
     Answer,
     Compact,
@@ -179,8 +182,10 @@ class Client:
         key = self._world.pick(self._keys)
         if self.needs_values and draw < 0.2:
             self._swap_value(key)
-        elif draw < 0.4:
+        elif draw < 0.35:
             self._put(key, 0)
+        elif draw < 0.4:
+            self._add()
         elif draw < 0.65:
             self._remember(key, self._read(Range(key)))
         elif draw < 0.70:
@@ -201,6 +206,17 @@ class Client:
         value = self._value()
         request = rpc.PutRequest(key=key, value=value, lease=lease)
         self._request(Put(key, value), CommandKind.PUT, request)
+
+    def _add(self) -> None:
+        """A client resends an addition whose answer it has missed. Both copies are one operation."""
+        self._written += 1
+        add, operations = Add(self.number, self._written), self._record.operations
+        self._request(add, CommandKind.ADD, add.message)
+        first, place = operations[-1], len(operations) - 1
+        if first.outcome is Outcome.UNKNOWN or (first.outcome is Outcome.OK and self._written % 4 == 0):
+            self._request(add, CommandKind.ADD, add.message)
+            if (second := operations.pop()).outcome is Outcome.OK:
+                operations[place] = msgspec.structs.replace(second, call=first.call)
 
     def _swap_value(self, key: bytes) -> None:
         """Read a key; put if its value is still that, and get the previous pair; else read it again."""
@@ -293,7 +309,9 @@ def _pair(pair: Any) -> Pair:
     return (pair.key, pair.value, pair.create_revision, pair.mod_revision, pair.version)
 
 
-def _answer_of(request: Request, body: bytes) -> Answer:
+def _answer_of(request: Request, body: bytes) -> Answer | bytes:
+    if isinstance(request, Add):
+        return body
     if isinstance(request, Put):
         return PutAnswer()
     if isinstance(request, Delete):

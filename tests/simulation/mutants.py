@@ -17,6 +17,7 @@ from etcray.raft.messages import AppendResponse, Message, VoteResponse
 from etcray.raft.read_index import ReadState
 from etcray.raft.ready import Role
 from etcray.raft.state import Leadership, State
+from etcray_storage.machine import counters
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.sessions import Sessions
 from etcray_storage.mvcc.flush import Flush
@@ -105,6 +106,15 @@ def _double_apply(replacements: Replacements) -> None:
     replacements.set(Sessions, "admit", admit)
 
 
+def _receipts_are_ignored(replacements: Replacements) -> None:
+    correct = counters._small_value
+
+    def small_value(store: Any, key: bytes, if_missing: bytes) -> bytes:
+        return b"" if b"receipt" in key else correct(store, key, if_missing)
+
+    replacements.set(counters, "_small_value", small_value)
+
+
 def _index_apart_from_data(replacements: Replacements) -> None:
     """The tables are told an applied index that is behind the rows."""
     correct = StateMachine.take_flush
@@ -189,6 +199,7 @@ MUTANTS: dict[str, Planted] = {
     "read without confirmation": Planted(_read_without_confirmation, "storm"),
     "followers confirm a read in any term": Planted(_terms_are_not_checked, "superseded"),
     "double apply on retry": Planted(_double_apply, "gateways"),
+    "a resent addition counts twice": Planted(_receipts_are_ignored, "gateways"),
     "a relay reads before it has applied the read index": Planted(_relay_reads_unconfirmed, "relays"),
     "applied index apart from the data": Planted(_index_apart_from_data, "crashy"),
     "lease expiry by a follower": Planted(_expiry_by_a_follower, "leases"),

@@ -23,6 +23,7 @@ from etcray.raft.ready import Role
 from etcray_storage import versions
 from etcray_storage.mvcc.memory.change import Change
 from etcray_storage.proto.kv_pb2 import KeyValue
+from tests.consistency.additions import as_transactions
 from tests.consistency.history import Delete, DeleteAnswer, Event, Operation, Txn, TxnAnswer
 from tests.consistency.history import Outcome as Status
 from tests.consistency.revision_checker import check_revisions
@@ -248,7 +249,7 @@ class Simulation:
 
     def _check_history(self) -> None:
         events = [_event_of(change) for change in self.checker.changes]
-        operations = self.record.operations + [
+        operations = as_transactions(self.record.operations, events) + [
             _lease_deletion(revision, keys) for revision, keys in self.checker.lease_deletions.items()
         ]
         verdict = check_revisions(operations, events)

@@ -26,13 +26,19 @@ from etcray.runtime import run_file, state_file
 from etcray_bench import failures
 from etcray_storage import versions
 from tests.upgrade.releases import ROLLING, STOPPED
-from tests.waiting import wait_for
+from tests.waiting import until_next_tick, wait_for
 
 pytestmark = pytest.mark.cluster
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("actors/etcray", "storage/etcray_storage")
 OLDER = pytest.mark.long(part="versions")
+
+
+@pytest.fixture(autouse=True)
+def always_try_to_add(monkeypatch):
+    """The load then sends ADD to every mixture of versions."""
+    monkeypatch.setattr("etcray.client.objects.counters.WITHOUT_ADD_SECONDS", 0)
 
 
 def newest_and_older(releases):
@@ -90,7 +96,7 @@ def check_out(directory, release):
 
 
 class Load(threading.Thread):
-    """Puts, transactions, leases, deletions and compactions."""
+    """Puts, transactions, leases, additions, deletions and compactions."""
 
     def __init__(self, endpoints):
         super().__init__()
@@ -102,7 +108,7 @@ class Load(threading.Thread):
     def run(self):
         try:
             with Client(self._endpoints, timeout=60) as kv:
-                while not self.ending.wait(0.01):
+                while not self.ending.wait(until_next_tick(0.25)):
                     self._round(kv)
                     self.rounds += 1
         except Exception as error:
@@ -110,6 +116,7 @@ class Load(threading.Thread):
 
     def _round(self, kv):
         revision = kv.put("counter", str(self.rounds + 1)).revision
+        assert kv.counter("rounds").add() == self.rounds + 1
         lease = kv.lease(600)
         kv.put("leased", "value", lease=lease)
         lease.revoke()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import sys
+import warnings
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import reduce
@@ -484,3 +485,33 @@ def head_store() -> tuple[Callable[..., Any], ...] | None:
     verbs = ("put", "list", "get", "del")
     calls = tuple(_find(f"ray.experimental.internal_kv:_internal_kv_{verb}") for verb in verbs)
     return calls if all(calls) else None
+
+
+# --- inside a worker --------------------------------------------------------------------------
+
+
+def _own_worker() -> Any:
+    """This does not import Ray, because clients call it."""
+    return getattr(sys.modules.get("ray._private.worker"), "global_worker", None)
+
+
+def is_worker() -> bool:
+    """Whether this process runs Ray's tasks, or an actor. Falls back to False."""
+    mode = getattr(_own_worker(), "mode", None)
+    return mode is not None and mode == getattr(sys.modules["ray"], "WORKER_MODE", None)
+
+
+def running_task() -> object | None:
+    """An object whose identity stands for the current attempt of this worker's task. None between tasks, in
+    an actor and in a driver. Any thread may ask, whereas Ray's public context differs by thread.
+
+    Falls back to None with a warning: what a task has acquired then lasts as long as its worker."""
+    if not is_worker():
+        return None
+    try:
+        task: object = sys.modules["ray._raylet"].current_task_id
+        return task if _own_worker().actor_id.is_nil() else None
+    except (KeyError, AttributeError):
+        error = _missing("ray._raylet:current_task_id", "release the locks of a task that has ended")
+        warnings.warn(str(error), RuntimeWarning, stacklevel=1)
+        return None

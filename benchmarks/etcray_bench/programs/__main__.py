@@ -16,7 +16,19 @@ import typer
 from etcray import Cluster
 from etcray_bench import failures
 from etcray_bench.load.loops import run_loop
-from etcray_bench.programs import busy, cached_reads, kills, maps, queues, require, sessions, vectors, waiters
+from etcray_bench.programs import (
+    adders,
+    busy,
+    cached_reads,
+    kills,
+    maps,
+    queues,
+    require,
+    sessions,
+    tasks,
+    vectors,
+    waiters,
+)
 
 SPARE_FILES: Final = 500
 """File descriptors that a process needs besides those of the sessions."""
@@ -58,6 +70,39 @@ def run_waiters(count: int = typer.Option(2_500, "--waiters"), permits: int = 3,
         report = asyncio.run(waiters.run(cluster.endpoints, count, permits, ttl))
     print(report)
     require(report.returned_seconds <= ttl + 1, "the dead holder's permit took longer than its TTL plus 1 s")
+
+
+@app.command(name="tasks")
+def run_tasks(
+    count: int = typer.Option(1_000, "--tasks", min=1),
+    turns: int = typer.Option(3, min=1),
+    before: Path | None = typer.Option(
+        None, help="A checkout of another version, to measure its client too."
+    ),
+) -> None:
+    """Measure short tasks that are given a client, in turns with tasks that are given an actor."""
+    if before is not None and not (before / "actors" / "etcray").is_dir():
+        raise typer.BadParameter(f"{before} is no checkout of etcray")
+    with _cluster() as (cluster, _):
+        for line in tasks.compare(cluster, count, turns, before):
+            print(line, flush=True)
+
+
+@app.command(name="soak")
+def run_soak(count: int = typer.Option(100_000, "--tasks", min=tasks.SAMPLES)) -> None:
+    """Count sockets, threads and leases while short tasks use counters, queues, locks and dictionaries."""
+    with _cluster() as (cluster, _):
+        for line in tasks.soak(cluster, count):
+            print(line, flush=True)
+
+
+@app.command(name="adders")
+def run_adders(
+    count: int = typer.Option(500, "--adders", min=1), killed: int = typer.Option(10, "--kills", min=0)
+) -> None:
+    """Add to one counter from many clients, while leaders and gateways are killed."""
+    with _cluster() as (cluster, _):
+        print(asyncio.run(adders.run(cluster, count, killed)))
 
 
 @app.command(name="queues")

@@ -60,7 +60,7 @@ def run(cluster: Cluster, directory: Path, kind: str, items: int, kills: int) ->
                     time.monotonic() + STALL_SECONDS_MAX,
                 )
                 while (done := _committed(kv, kind)) < wanted or not (
-                    victim := driver.pid if target == "driver" else _process_of(cluster, kind, target)
+                    victim := driver.pid if target == "driver" else process_of(cluster, target, kind)
                 ):
                     require(driver.poll() is None, f"the driver ended before kill {number}, at {done} items")
                     require(time.monotonic() < deadline, f"stalled at {done} items, before kill {number}")
@@ -89,7 +89,7 @@ def _committed(kv: Client, kind: str) -> int:
         return 0
 
 
-def _process_of(cluster: Cluster, kind: str, target: str) -> int:
+def process_of(cluster: Cluster, target: str, kind: str = "") -> int:
     """Return the ID of the target, a descendant of this process, or 0 if there is none to kill right now."""
     ours = descendants(os.getpid())
     if target == "worker":

@@ -82,10 +82,16 @@ class Audit:
         require(not self.failed_writes + self.lost_writes, "writes failed or were lost")
 
 
+class _SeparateClient(AsyncClient):
+    """Has its own connection, like a client in another process."""
+
+    _shares_connections = False
+
+
 class _Session:
     def __init__(self, endpoints: Sequence[str], number: int) -> None:
         first = number % len(endpoints)
-        self.client = AsyncClient([*endpoints[first:], *endpoints[:first]], TIMEOUT_SECONDS)
+        self.client = _SeparateClient([*endpoints[first:], *endpoints[:first]], TIMEOUT_SECONDS)
         self.lease_key = f"{LEASES}{number}"
         self.watched = f"{GROUPS}{number // GROUP_SIZE}".encode()
         self.versions: list[int] = []

@@ -27,6 +27,7 @@ from etcray_storage.machine.auth import Auth, Rights
 from etcray_storage.machine.key_set import OPEN_END
 from etcray_storage.machine.plain import PlainOperation, PlainTxn
 from etcray_storage.mvcc.memory.store import Store
+from etcray_storage.proto.counter_pb2 import AddRequest
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
     AuthRoleGetRequest,
@@ -139,6 +140,10 @@ class Access:
             self._to_attach(lease)
         if wants_previous:
             self.to_read(key, b"")
+
+    def add(self, request: AddRequest) -> None:
+        self._put(request.key, 0, wants_previous=True)
+        self._put(request.receipt_key, request.lease, wants_previous=True)
 
     def delete_range(self, request: DeleteRangeRequest) -> None:
         self.to_write(request.key, request.range_end)

@@ -47,7 +47,7 @@ from etcray_storage.commands import (
 from etcray_storage.control import AddRemovals, SetSettings, decode_change
 from etcray_storage.errors import EtcdError, error_by_number
 from etcray_storage.limits import REQUEST_BYTES_MAX
-from etcray_storage.machine import plain, validate
+from etcray_storage.machine import counters, plain, validate
 from etcray_storage.machine.access import Access
 from etcray_storage.machine.alarms import Alarms
 from etcray_storage.machine.auth import Auth
@@ -66,6 +66,7 @@ from etcray_storage.mvcc.memory import references
 from etcray_storage.mvcc.memory.children import find_children
 from etcray_storage.mvcc.memory.range import Selection, execute_range, select
 from etcray_storage.mvcc.memory.store import Store
+from etcray_storage.proto.counter_pb2 import AddRequest
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
     AuthDisableRequest,
@@ -157,6 +158,7 @@ class Handlers:
             CommandKind.PUT: (_decode_put, may.put, self._put),
             CommandKind.DELETE_RANGE: (DeleteRangeRequest.FromString, may.delete_range, self._delete_range),
             CommandKind.TXN: (_decode_txn, may.txn, self._txn),
+            CommandKind.ADD: (AddRequest.FromString, may.add, self._add),
             CommandKind.COMPACT: (CompactionRequest.FromString, may.admin, self._compact),
             CommandKind.ALARM: (AlarmRequest.FromString, may.alarm, alarms.apply),
             CommandKind.LEASE_GRANT: (LeaseGrantRequest.FromString, may.signed_in, self._grant),
@@ -367,6 +369,14 @@ class Handlers:
             body = execute_txn(self._store, self._leases, self.budget, request)
         self._store.end()
         return self._store.marked(references.TXN, body)
+
+    def _add(self, request: AddRequest) -> bytes:
+        counters.check(request)
+        self._refuse_write(needs_space=False)
+        receipt, txn = counters.plan(self._store, request)
+        if txn is not None:
+            self._txn(txn)
+        return wire.bytes_field(2, receipt)
 
     def _compact(self, request: CompactionRequest) -> bytes:
         self._refuse_write(needs_space=False)

@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 from etcray_storage import wire
 from etcray_storage.commands import Batch, CommandKind, decode_by_user
 from etcray_storage.machine import plain
+from etcray_storage.proto.counter_pb2 import AddRequest
 from etcray_storage.proto.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -58,6 +59,9 @@ def _of_command(kind: int, data: bytes, for_responses: bool, found: list[KeyRang
             found += [(one.key, b"") for one in txn.success + txn.failure if one.kind == plain.RANGE]
     elif kind == CommandKind.PUT:
         _of_put(PutRequest.FromString(data), for_responses, found)
+    elif kind == CommandKind.ADD:
+        add = AddRequest.FromString(data)
+        found += [(add.key, b""), (add.receipt_key, b"")]
     elif kind == CommandKind.DELETE_RANGE and for_responses:
         delete = DeleteRangeRequest.FromString(data)
         if delete.prev_kv:

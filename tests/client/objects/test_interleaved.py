@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from etcray.client import BarrierBrokenError, FencedError, LeaseLostError, LockTimeoutError, Put
 from etcray.client.core import steps
 from etcray.client.core.steps import WAIT_SECONDS_MAX, Pause
-from etcray.client.objects import permits, queue_calls, updates
+from etcray.client.objects import counters, permits, queue_calls, updates
 from etcray.client.objects.queue_consumer import Consumer
 from etcray.client.objects.queue_items import Layout, id_in, item_in, new_item, stamp, unpacked
 from etcray.client.objects.rounds import Participant
@@ -29,14 +29,14 @@ def test_a_counter_hands_out_each_number_once(kv, seed):
     world, seen = World(kv, seed), []
 
     def add(context):
-        for _ in range(6):
-            seen.append((yield from updates.add(context, b"/c/", 1)))
+        for _ in range(15):
+            seen.append((yield from counters.add(context, b"/c/", 1)))
 
     for context in [world.context(), world.context()] * 2:  # two threads in each of two processes
         world.start(add(context))
     world.run()
-    assert sorted(seen) == list(range(1, 25))
-    assert kv.get("/c/value").value == b"24"
+    assert sorted(seen) == list(range(1, 61))
+    assert kv.get("/c/value").value == b"60"
     assert world.lost_answers
 
 
@@ -63,7 +63,7 @@ def test_state_loses_no_save_and_takes_none_from_a_zombie(kv, seed):
     def actor(context):
         yield Pause(context.random.uniform(0, 1))
         token, pair = yield from updates.take_over(context, b"/s/", "me")
-        count = updates.count_in(pair)
+        count = counters.count_in(pair)
         with suppress(FencedError):
             for _ in range(8):
                 count += 1

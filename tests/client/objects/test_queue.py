@@ -163,7 +163,7 @@ def test_a_forgotten_message_or_handle_lets_its_lease_run_out(local):
     last.ack()
     assert last._holder.lease is not lease
     del queue, kept, last
-    wait_for(lambda: not len(local._renewer._schedule))
+    wait_for(lambda: not len(local._renewer.schedule))
 
 
 def test_a_cancelled_claim_lets_its_lease_run_out_and_tasks_share_a_handle(gateway, local):

@@ -9,24 +9,27 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Self, TypeVar
 
-from etcray.client.aio.channels import AsyncChannels
+from etcray.client.aio.channels import AsyncChannels, AsyncPool
 from etcray.client.aio.keep_alive import AsyncLeaseRenewer
 from etcray.client.aio.login import AsyncLogin
 from etcray.client.aio.watch import AsyncWatchStream
-from etcray.client.core import calls, forks, gateways, known_writes
+from etcray.client.core import calls, forks, gateways, known_writes, sharing
 from etcray.client.core.http2 import Metadata
-from etcray.client.core.identity import Identity, identity_of
+from etcray.client.core.identity import Identity, LoginState, identity_of
 from etcray.client.core.retry import Attempts, EndpointRotation, parse_endpoints
 from etcray.client.core.steps import Context
 from etcray.client.core.tls import Tls, TlsOptions
 from etcray.client.errors import CallError, EtcrayError
 from etcray.client.objects.handles import receipts_of
+from etcray.support.tls_files import stamps_of
 
 Result = TypeVar("Result")
 
 
 class AsyncCaller:
     """The part of the client that leases, locks and transactions use."""
+
+    _shares_connections = True
 
     def __init__(
         self,
@@ -48,6 +51,8 @@ class AsyncCaller:
         self.timeout = timeout
         self._reset_state()
         self._tls.check()
+        if self._identity is not None:
+            self._identity.forget_disabled()
         forks.register_client(self)
 
     @property
@@ -62,20 +67,31 @@ class AsyncCaller:
         return self
 
     def _reset_state(self) -> None:
-        """Start with no connection, watch or lease renewal. A forked child calls this too."""
+        """Start with no call, watch or lease renewal. A forked child calls this too."""
         source = None if self._finder is None else gateways.gateways_of(self._finder)
         self._rotation = EndpointRotation(self.endpoints, source)
-        self._tls = Tls(self._tls_options)
-        identity = self._identity
-        self._channels = AsyncChannels(self._tls) if identity is None else AsyncLogin(self._tls, identity)
+        self._channels = self._shared_channels()
+        self._tls = self._channels.pool.tls
         self._jitter = random.Random()
+        identity = self._identity
         user = identity and (identity.user or identity.metadata())
         receipts = receipts_of(
             (os.getpid(), frozenset(self.endpoints), user, self._tls_options, self.timeout)
         )
-        self._objects = Context(self.timeout, time.monotonic, time.time_ns, random.Random(), receipts)
+        self._objects = Context(self.timeout, time.monotonic, time.time_ns, self._jitter, receipts)
         self._watches = AsyncWatchStream(self._channels, self._rotation)
         self._renewer = AsyncLeaseRenewer(self._channels, self._rotation)
+
+    def _shared_channels(self) -> AsyncChannels:
+        """A certificate is a credential, so clients from before and after its change share nothing."""
+        identity, options = self._identity, self._tls_options
+        credentials = identity and identity.fingerprint(), options, *stamps_of(options.paths)
+        key = (frozenset(self.endpoints), credentials) if self._shares_connections else object()
+        pool = sharing.shared((AsyncPool, key), lambda: AsyncPool(Tls(options)))
+        if identity is None:
+            return AsyncChannels(pool)
+        identity.share(sharing.shared((LoginState, key), LoginState))
+        return AsyncLogin(pool, identity)
 
     async def _call(self, call: calls.Call[Result]) -> Result:
         method, request = call.method, call.request

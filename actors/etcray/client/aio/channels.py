@@ -1,76 +1,96 @@
-"""The asyncio client's connections: one per endpoint, opened on first use. `sync.channels` is the blocking
-counterpart."""
+"""The asyncio client's connections: one per endpoint and event loop, opened on first use, and shared through
+an `AsyncPool`. `sync.channels` is the blocking counterpart.
+
+They use no transport of asyncio, which belongs to one loop for good. A Ray task runs a loop of its own, and
+has to pass its connection on to the loop of the next task.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import math
 import socket
+import ssl
+import threading
 import time
 from collections.abc import Callable
-from typing import Self, cast
+from contextlib import ExitStack
+from functools import partial
+from typing import Final, Self
+from weakref import WeakKeyDictionary, WeakSet
 
-from etcray.client.aio.loops import PerLoop, Tasks
+from etcray.client.aio.loops import PerLoop, Tasks, call_in, running_loop
+from etcray.client.core import forks, sharing
 from etcray.client.core.http2 import Call, Http2, Metadata, no_listener
 from etcray.client.core.sockets import (
     STREAM_CONNECT_SECONDS_MAX,
     Address,
     authority,
+    close_with,
     connect_seconds,
     host_and_port,
     known_addresses,
     open_socket,
     scheme,
 )
-from etcray.client.core.tls import Tls, explain, reach_after, server_name
+from etcray.client.core.tls import WOULD_BLOCK, Tls, explain, reach_after, server_name
 from etcray.client.errors import CallError, Reach
 from etcray.protocol.http2_frames import Fault
 from etcray_storage.errors import Code
+from etcray_storage.limits import KIB
+
+READ_BYTES: Final = 64 * KIB
 
 
-class Connection(asyncio.Protocol):
+class Connection:
     """One socket, shared by all tasks. The requests of one event loop iteration are sent in one write."""
 
-    def __init__(self, endpoint: str, tls: Tls, opened: set[Connection]) -> None:
-        """It is in `opened` for as long as it has a socket."""
-        self._loop = asyncio.get_running_loop()
-        self._opened = opened
-        self._endpoint = endpoint
-        self._tls = tls
+    def __init__(self, endpoint: str, connected: socket.socket) -> None:
+        self.endpoint = endpoint
+        self._socket = connected
         self._http2 = Http2(authority(endpoint), time.monotonic(), scheme(endpoint))
-        self._transport: asyncio.Transport | None = None
+        self._opened: set[Connection] | None = None
+        """The connections of its loop; None while it is in no loop."""
         self._loss = ""
         """Why the connection has ended."""
         self._is_settled = asyncio.Event()
         """Set when the server's preface has arrived, or the connection has ended."""
-        self._is_flush_scheduled = False
+        self._is_flush_scheduled = self._awaits_room = False
         self._keepalive_timer: asyncio.TimerHandle | None = None
         """The timer of the keepalive check. It runs while a call or a ping is under way."""
+        self._close_socket = close_with(self, connected)
 
-    async def open(self, address: Address) -> None:
-        """Connect, and wait for the server's preface. Raises OSError, `CallError`."""
-        context = self._tls.context(self._endpoint)
-        connected = open_socket(address)
-        connected.setblocking(False)
-        try:
-            await self._loop.sock_connect(connected, address[-1])
-        except BaseException:
-            connected.close()
-            raise
-        name = None if context is None else server_name(self._endpoint)
-        await self._loop.create_connection(lambda: self, sock=connected, ssl=context, server_hostname=name)
+    def enter_loop(self, opened: set[Connection]) -> None:
+        """Reads pending input first, to notice a connection that the server has closed."""
+        self._loop, self._opened = asyncio.get_running_loop(), opened
+        opened.add(self)
+        self._loop.add_reader(self._socket.fileno(), self._read)
+        self._read()
+        self._flush()
+
+    def leave_loop(self) -> None:
+        """End all calls, and keep the socket."""
+        self._http2.abandon_all()
+        self._flush()
+        self._detach()
+
+    async def await_preface(self) -> None:
+        """Raises `CallError`."""
         await self._is_settled.wait()
         if self._loss:
             raise CallError(Code.UNAVAILABLE, self._loss, Reach.NOT_RECEIVED)
 
-    @property
-    def is_usable(self) -> bool:
+    def is_usable(self, is_new_client: bool) -> bool:
         """Whether a call can begin here."""
+        if is_new_client:
+            self._read()  # the loop may not have run since the last client
+            if self._http2.is_in_doubt(time.monotonic()):
+                self._lose("the connection was idle")
         return self._http2.is_usable
 
     def begin(self, call: Call, request: bytes | None = None) -> None:
         """Start a call. Pass `request` for a unary one. Raises `CallError`."""
-        if not self._http2.is_usable:
+        if not self._http2.is_usable or not self._is_in_this_loop():
             raise CallError(Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOT_RECEIVED)
         self._http2.begin(call, time.monotonic())
         if request is not None:
@@ -80,8 +100,9 @@ class Connection(asyncio.Protocol):
             self._check_keepalive()
 
     def send(self, call: Call, request: bytes, *, is_last: bool) -> None:
-        self._http2.send(call, request, is_last=is_last)
-        self._flush_soon()
+        if not call.is_over:
+            self._http2.send(call, request, is_last=is_last)
+            self._flush_soon()
 
     async def answer(self, call: Call, until: float) -> bytes:
         """Wait for the response of a unary call. Raises `CallError`."""
@@ -103,11 +124,23 @@ class Connection(asyncio.Protocol):
 
     def cancel(self, call: Call) -> None:
         """Cancel the call, and wake the task that waits for it."""
+        if call.is_over:
+            return
         self._http2.cancel(call)
         self._flush_soon()
         if self._keepalive_timer is not None:  # a ping may be due earlier now
             self._keepalive_timer.cancel()
             self._check_keepalive()
+
+    def abandon(self, call: Call) -> None:
+        """Fail a call whose client was closed. Any thread may call this."""
+
+        def abandon() -> None:
+            if not call.is_over:
+                self._http2.abandon(call)
+                self._flush()
+
+        call_in(self._loop, abandon)
 
     def close(self) -> None:
         """Close the socket, and fail all calls."""
@@ -134,39 +167,52 @@ class Connection(asyncio.Protocol):
 
     # --- the socket -------------------------------------------------------------------------------
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's has the methods, not the base class
-        self._opened.add(self)
-        self._flush()
+    def _is_in_this_loop(self) -> bool:
+        return self._opened is not None and self._loop is running_loop()
 
-    def data_received(self, data: bytes) -> None:
+    def _read(self) -> None:
+        if self._loss:
+            return
         try:
-            self._http2.received(data, time.monotonic())
+            if data := self._socket.recv(READ_BYTES):
+                self._http2.received(data, time.monotonic())
+            else:
+                self._lose("the server has closed the connection")
+        except WOULD_BLOCK:
+            return
+        except OSError as error:
+            self._lose(explain(error))
         except Fault as fault:
             self._lose(fault.text)
-            return
         if self._http2.has_preface:
             self._is_settled.set()
         self._flush()
-        if self._http2.is_done:
-            self._lose("the server is shutting down")
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self._transport = None
-        self._opened.discard(self)
-        self._lose(explain(exc) if exc else "the server has closed the connection")
 
     def _flush_soon(self) -> None:
-        if not self._is_flush_scheduled:
+        if not self._is_flush_scheduled and self._is_in_this_loop():
             self._is_flush_scheduled = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
+        if not self._is_in_this_loop():
+            return
         self._is_flush_scheduled = False
         out = self._http2.out
-        if out and self._transport is not None:
-            self._transport.write(bytes(out))
-            out.clear()
+        try:
+            while out:
+                del out[: self._socket.send(out)]
+        except WOULD_BLOCK:
+            pass
+        except OSError as error:
+            self._lose(explain(error))
+            return
+        if out and not self._awaits_room:
+            self._loop.add_writer(self._socket.fileno(), self._flush)
+        elif self._awaits_room and not out:
+            self._loop.remove_writer(self._socket.fileno())
+        self._awaits_room = bool(out)
+        if self._http2.is_done:
+            self._lose("the server is shutting down")
 
     def _check_keepalive(self) -> None:
         self._keepalive_timer = None
@@ -184,11 +230,18 @@ class Connection(asyncio.Protocol):
             self._loss = reason
             self._http2.lose(reason)
             self._is_settled.set()
+        self._detach()
+        self._close_socket()
+
+    def _detach(self) -> None:
         if self._keepalive_timer is not None:
             self._keepalive_timer.cancel()
             self._keepalive_timer = None
-        if self._transport is not None:
-            self._transport.abort()
+        if self._opened is not None:
+            self._opened.discard(self)
+            self._opened, self._awaits_room = None, False
+            self._loop.remove_reader(self._socket.fileno())
+            self._loop.remove_writer(self._socket.fileno())
 
 
 class Stream:
@@ -231,59 +284,129 @@ async def _connect(endpoint: str, tls: Tls, opened: set[Connection]) -> Connecti
         except OSError as error:
             return CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOT_RECEIVED)
     for address in addresses:
-        connection = Connection(endpoint, tls, opened)
         try:
             async with asyncio.timeout(connect_seconds(endpoint)):
-                await connection.open(address)
+                return await _open(endpoint, address, tls, opened)
         except CallError as error:
             reason = error.message
         except OSError as error:
             reason = explain(error) or "it is not a gRPC server"
-        else:
-            return connection
-        connection.close()
     return CallError(Code.UNAVAILABLE, f"cannot connect to {endpoint}: {reason}", reach_after(reason))
 
 
-class _LoopConnections:
-    """The connections of one client in one event loop."""
+async def _open(endpoint: str, address: Address, tls: Tls, opened: set[Connection]) -> Connection:
+    """Connect, and wait for the server's preface. Raises OSError, `CallError`."""
+    context = tls.context(endpoint)
+    with ExitStack() as undo:
+        connected = undo.enter_context(open_socket(address))
+        connected.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(connected, address[-1])
+        if context is not None:
+            name = server_name(endpoint)
+            secure = context.wrap_socket(connected, server_hostname=name, do_handshake_on_connect=False)
+            forks.register_file(connected := undo.enter_context(secure))
+            await _shake_hands(secure)
+        connection = Connection(endpoint, connected)
+        undo.callback(connection.close)
+        connection.enter_loop(opened)
+        await connection.await_preface()
+        undo.pop_all()
+    return connection
 
-    def __init__(self) -> None:
-        self.newest: dict[str, asyncio.Task[Connection | CallError]] = {}
+
+async def _shake_hands(secure: ssl.SSLSocket) -> None:
+    loop = asyncio.get_running_loop()
+    while True:
+        is_ready = asyncio.Event()
+        try:
+            return secure.do_handshake()
+        except ssl.SSLWantReadError:
+            loop.add_reader(secure.fileno(), is_ready.set)
+        except ssl.SSLWantWriteError:
+            loop.add_writer(secure.fileno(), is_ready.set)
+        try:
+            await is_ready.wait()
+        finally:
+            loop.remove_reader(secure.fileno())
+            loop.remove_writer(secure.fileno())
+
+
+class _LoopConnections:
+    """The connections of one pool in one event loop."""
+
+    def __init__(self, tls: Tls, spare: dict[str, Connection]) -> None:
+        self._tls, self._spare = tls, spare
+        self._newest: dict[str, asyncio.Task[Connection | CallError]] = {}
         """The latest connection attempt for each endpoint. Concurrent callers wait for the same attempt."""
-        self.opened: set[Connection] = set()
+        self._opened: set[Connection] = set()
         """Also those that still wait for the preface, or finish their calls after a GOAWAY."""
         self.login_lock = asyncio.Lock()
 
+    def attempt(self, endpoint: str, is_new_client: bool) -> asyncio.Task[Connection | CallError]:
+        newest = self._newest.get(endpoint)
+        if newest is None or (newest.done() and not _is_usable(newest, is_new_client)):
+            newest = self._newest[endpoint] = asyncio.create_task(self._open(endpoint), name="etcray-connect")
+        return newest
+
+    async def _open(self, endpoint: str) -> Connection | CallError:
+        if (spare := self._spare.pop(endpoint, None)) is not None:
+            spare.enter_loop(self._opened)
+            if spare.is_usable(is_new_client=True):
+                return spare
+        return await _connect(endpoint, self._tls, self._opened)
+
     def close(self) -> Tasks:
-        made, self.newest = [*self.newest.values()], {}
+        made, self._newest = [*self._newest.values()], {}
         for task in made:
             task.cancel()
-        for connection in list(self.opened):
-            connection.close()
+        for connection in list(self._opened):
+            connection.leave_loop()
+            if sharing.outlives_clients() and connection.is_usable(is_new_client=False):
+                self._spare[connection.endpoint] = connection
+            else:
+                connection.close()
         return made
 
 
+class AsyncPool:
+    """The connections of all clients with the same endpoints and credentials. Each event loop has its own."""
+
+    def __init__(self, tls: Tls) -> None:
+        self.tls = tls
+        self.loops = PerLoop(partial(_LoopConnections, tls, {}), _LoopConnections.close)
+        self._lock = threading.Lock()
+        self._clients: WeakSet[AsyncChannels] = WeakSet()
+
+    def join(self, client: AsyncChannels) -> None:
+        with self._lock:
+            self._clients.add(client)
+
+    async def leave(self, client: AsyncChannels) -> None:
+        with self._lock:
+            self._clients.discard(client)
+            if self._clients or sharing.outlives_clients():
+                return
+            closing = self.loops.close()
+        await closing
+
+
 class AsyncChannels:
-    """The connections of one client. Each event loop has its own."""
+    """The calls of one client."""
 
     has_user = False
     """Whether calls carry an auth token."""
 
-    def __init__(self, tls: Tls) -> None:
-        self._tls = tls
-        self._loops = PerLoop(self._enter_loop, _LoopConnections.close)
+    def __init__(self, pool: AsyncPool) -> None:
+        self.pool = pool
+        self._used: WeakKeyDictionary[asyncio.AbstractEventLoop, set[str]] = WeakKeyDictionary()
+        """The endpoints that this client has called in each loop."""
+        self._calls: WeakKeyDictionary[Call, Connection] = WeakKeyDictionary()
         self.on_new_loop: Callable[[], None] | None = None
-        """Called in each event loop before its first connection."""
-
-    def _enter_loop(self) -> _LoopConnections:
-        if self.on_new_loop is not None:
-            self.on_new_loop()
-        return _LoopConnections()
+        """Called in each event loop before this client's first call."""
 
     @property
     def _login_lock(self) -> asyncio.Lock:
-        return self._loops.current().login_lock
+        return self.pool.loops.current().login_lock
 
     async def call(
         self, endpoint: str, path: str, request: bytes, seconds: float, metadata: Metadata = ()
@@ -291,7 +414,7 @@ class AsyncChannels:
         """Raises `CallError`."""
         until = time.monotonic() + seconds
         call = Call(path, metadata)
-        connection = await self._connection(endpoint, until)
+        connection = self._calls[call] = await self._connection(endpoint, until)
         connection.begin(call, request)
         return await connection.answer(call, until)
 
@@ -301,8 +424,10 @@ class AsyncChannels:
         """Start a bidirectional streaming call. Raises `CallError`."""
         now = time.monotonic()
         call = Call(path, metadata)
+        call.is_endless = seconds == math.inf
         connection = await self._connection(endpoint, now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
         connection.begin(call)
+        self._calls[call] = connection
         return Stream(connection, call, now + seconds)
 
     async def token(self, _endpoint: str, _seconds: float) -> Metadata:
@@ -314,15 +439,20 @@ class AsyncChannels:
         return False
 
     async def close(self) -> None:
-        await self._loops.close()
+        self._used = WeakKeyDictionary()
+        for reference in self._calls.keyrefs():  # a copy, because other threads may begin calls
+            if (call := reference()) is not None:
+                self._calls[call].abandon(call)
+        await self.pool.leave(self)
 
     async def _connection(self, endpoint: str, until: float) -> Connection:
-        connections = self._loops.current()
-        newest = connections.newest.get(endpoint)
-        if newest is None or (newest.done() and not _is_usable(newest.result())):
-            newest = connections.newest[endpoint] = asyncio.create_task(
-                _connect(endpoint, self._tls, connections.opened), name="etcray-connect"
-            )
+        used = self._used.setdefault(asyncio.get_running_loop(), set())
+        if not used:
+            self.pool.join(self)
+            if self.on_new_loop is not None:
+                self.on_new_loop()
+        newest = self.pool.loops.current().attempt(endpoint, is_new_client=endpoint not in used)
+        used.add(endpoint)
         try:
             async with asyncio.timeout(until - time.monotonic()):
                 found = await asyncio.shield(newest)
@@ -335,5 +465,6 @@ class AsyncChannels:
         return found
 
 
-def _is_usable(found: Connection | CallError) -> bool:
-    return isinstance(found, Connection) and found.is_usable
+def _is_usable(attempt: asyncio.Task[Connection | CallError], is_new_client: bool) -> bool:
+    found = None if attempt.cancelled() else attempt.result()
+    return isinstance(found, Connection) and found.is_usable(is_new_client)

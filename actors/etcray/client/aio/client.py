@@ -293,8 +293,8 @@ class AsyncClient(AsyncCaller):
         return await self._call(calls.status())
 
     async def close(self) -> None:
-        """Close the connections. Pending calls fail, watches end and keep-alives stop; a later call
-        reconnects."""
+        """End this client's pending calls, watches and keep-alives. It can be used again. Its connections are
+        closed too, unless another client uses them, or this process is a Ray worker."""
         await self._watches.close()
         await self._renewer.close()
         await self._channels.close()

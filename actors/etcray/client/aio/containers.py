@@ -17,7 +17,7 @@ from etcray.client.core import steps
 from etcray.client.core.caching import CacheOptions, WhenStale
 from etcray.client.core.requests import Delete, Operation, Put
 from etcray.client.errors import NotAnsweredError, UnavailableError
-from etcray.client.objects import codecs, updates
+from etcray.client.objects import codecs, counters, updates
 from etcray.client.objects.codecs import Codec
 from etcray.client.objects.handles import MISSING, AsyncOperators
 from etcray.client.objects.updates import DictChange
@@ -236,10 +236,10 @@ class AsyncCounter(AsyncHandle):
 
     async def add(self, amount: int = 1) -> int:
         """Returns the new value."""
-        return await self._run(updates.add(self._context, self._prefix, amount))
+        return await self._run(counters.add(self._context, self._prefix, amount))
 
     async def get(self) -> int:
-        return updates.count_in(await self._run(steps.get(self._context, self._prefix + b"value")))
+        return counters.count_in(await self._run(steps.get(self._context, self._prefix + b"value")))
 
     async def delete(self) -> None:
         await self._run(steps.delete_object(self._context, self._prefix))

@@ -5,11 +5,10 @@ from __future__ import annotations
 import math
 import time
 
-from etcray.client.aio.channels import AsyncChannels, Stream
+from etcray.client.aio.channels import AsyncChannels, AsyncPool, Stream
 from etcray.client.core.http2 import Metadata
 from etcray.client.core.identity import LOGINS_MAX, METHOD, Identity
 from etcray.client.core.sockets import STREAM_CONNECT_SECONDS_MAX
-from etcray.client.core.tls import Tls
 from etcray.client.errors import CallError
 
 
@@ -18,9 +17,13 @@ class AsyncLogin(AsyncChannels):
 
     has_user = True
 
-    def __init__(self, tls: Tls, identity: Identity) -> None:
-        super().__init__(tls)
+    def __init__(self, pool: AsyncPool, identity: Identity) -> None:
+        super().__init__(pool)
         self._identity = identity
+
+    @property
+    def login(self) -> object:
+        return self._identity.login
 
     async def call(
         self, endpoint: str, path: str, request: bytes, seconds: float, metadata: Metadata = ()
@@ -51,9 +54,9 @@ class AsyncLogin(AsyncChannels):
         """The metadata with the token, after a login if necessary. Raises `CallError` if the login fails."""
         identity = self._identity
         while (token := identity.metadata()) is None:
-            logins = identity.logins
+            logins = identity.login.count
             async with self._login_lock:
-                if identity.logins == logins and identity.metadata() is None:
+                if identity.login.count == logins and identity.metadata() is None:
                     await self._log_in(endpoint, seconds)
             identity.check()
         return token

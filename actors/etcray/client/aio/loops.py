@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -40,16 +40,15 @@ class PerLoop(Generic[T]):
     def items(self) -> list[tuple[asyncio.AbstractEventLoop, T]]:
         return [(loop, value) for loop, (value, _) in self._entries.copy().items()]
 
-    async def close(self) -> None:
-        """Waits only for the value of the running loop."""
+    def close(self) -> Awaitable[None]:
+        """From this call on, `current` makes new values. The result waits only for the running loop's."""
         entries, self._entries = self._entries, {}
         own = entries.pop(asyncio.get_running_loop(), None)
         kept = [*self._closed, *((loop, ending) for loop, (_, ending) in entries.items())]
         self._closed = [(loop, ending) for loop, ending in kept if not loop.is_closed()]
         for loop, (value, _) in entries.items():
             call_in(loop, partial(self._end, value))
-        if own is not None:
-            await own[1].aclose()
+        return asyncio.sleep(0) if own is None else own[1].aclose()
 
 
 async def _ending(value: T, end: Callable[[T], Tasks]) -> AsyncGenerator[None, None]:

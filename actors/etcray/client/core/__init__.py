@@ -11,6 +11,8 @@
     standby           renews queue leases from a second process, standby_program, while the GIL is held
     steps             protocols as generators, and transactions that apply exactly once
     recipes           locks and elections as such protocols
+    sharing           what the clients of one process share
+    task_ends         lets go of the leases and watches that a Ray task has left behind
     forks             separates a forked child from its parent's connections
 
 Modules marked `pure` do no I/O and read no clock, so tests drive them directly.

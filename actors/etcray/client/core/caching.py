@@ -39,7 +39,7 @@ from etcray.client.results import KeyValue, RangeResult
 from etcray.client.values import FROM_KEY_END, key_interval
 from etcray_storage.errors import Code
 from etcray_storage.limits import MIB
-from etcray_storage.proto import rpc_pb2
+from etcray_storage.proto import counter_pb2, rpc_pb2
 
 WhenStale = Literal["read", "raise"]
 
@@ -254,6 +254,9 @@ def written_ranges(call: calls.Call[Any]) -> list[tuple[bytes, bytes]]:
             return [(request.key, request.range_end)]
         case "Txn":
             return list(_written_by(rpc_pb2.TxnRequest.FromString(call.request)))
+        case "Add":
+            add = counter_pb2.AddRequest.FromString(call.request)
+            return [(add.key, b""), (add.receipt_key, b"")]
         case "LeaseRevoke":
             return [(b"", FROM_KEY_END)]
     return []

@@ -21,7 +21,7 @@ from etcray.client.core.requests import (
     range_request,
 )
 from etcray.client.values import Data
-from etcray_storage.proto import rpc_pb2
+from etcray_storage.proto import counter_pb2, rpc_pb2
 
 Result = TypeVar("Result")
 Answer = TypeVar("Answer", bound=Message)
@@ -80,6 +80,19 @@ def _only_reads(request: rpc_pb2.TxnRequest) -> bool:
         operation.HasField("request_range")
         for branch in (request.success, request.failure)
         for operation in branch
+    )
+
+
+def add(key: bytes, amount: int, receipt_key: bytes, sequence: bytes, lease: int) -> Call[bytes]:
+    """Returns the receipt. Only etcray has this call."""
+    request = counter_pb2.AddRequest(
+        key=key, amount=amount, receipt_key=receipt_key, sequence=sequence, lease=lease
+    )
+    return Call(
+        "/etcraypb.Counter/Add",
+        request.SerializeToString(),
+        lambda answer: counter_pb2.AddResponse.FromString(answer).receipt,
+        writes=True,
     )
 
 

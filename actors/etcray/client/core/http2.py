@@ -36,6 +36,8 @@ FIELDS_KEPT_MAX: Final = 256
 PING_SECONDS: Final = 10.0
 """A server is pinged after this much silence during calls, and no more often: etcd punishes that."""
 PING_ANSWER_SECONDS: Final = 5.0
+FRESH_SECONDS: Final = 5.0
+"""A client that is new to an idle connection uses it only if the server has sent something this recently."""
 _PREFIX_BYTES: Final = 5
 """The prefix of a gRPC message: the compression flag and the length."""
 _read_head: Final = struct.Struct(">HBBBI").unpack_from
@@ -80,6 +82,8 @@ class Call:
         self.unsent: deque[memoryview] = deque()
         self.is_half_closed = False
         """Whether the last request has been queued."""
+        self.is_endless = False
+        """Whether it is a stream without a timeout."""
         self.is_answered = False
         """Whether the response headers have arrived."""
         self.incoming = bytearray()
@@ -160,6 +164,11 @@ class Http2:
         """Whether no call is running, and none can start."""
         return self._is_leaving and not self._calls
 
+    def is_in_doubt(self, now: float) -> bool:
+        """Whether the connection is unused, and may have been lost without a sign. A write into it would get
+        no answer, whereas a new connection fails before the write is sent."""
+        return not self._calls and (self._was_given_up or now - self._silent_since > FRESH_SECONDS)
+
     # --- calls ------------------------------------------------------------------------------------
 
     def begin(self, call: Call, now: float) -> None:
@@ -170,6 +179,11 @@ class Http2:
         self._is_awaited = True
         self._waiting.append(call)
         self._open_waiting()
+        # The watch streams of many clients must leave room for calls.
+        half = self._calls_max / 2
+        may_be_full = call.is_endless and len(self._calls) > half
+        if may_be_full and sum(other.is_endless for other in self._calls.values()) > half:
+            self._leave(frames.STREAM_MAX, "the connection has too many streams")
 
     def send(self, call: Call, message: bytes, *, is_last: bool) -> None:
         assert not call.is_half_closed, f"a request of {call.path} behind the last one"
@@ -193,6 +207,14 @@ class Http2:
         if self._is_awaited and not call.is_over:
             self._was_given_up = True
         self._reset(call, CallError(Code.CANCELED, "the call was cancelled", call.reach))
+
+    def abandon(self, call: Call) -> None:
+        """Fail a call whose client was closed."""
+        self._reset(call, CallError(Code.UNAVAILABLE, "the client was closed", call.reach))
+
+    def abandon_all(self) -> None:
+        for call in [*self._waiting, *self._calls.values()]:
+            self.abandon(call)
 
     def lose(self, reason: str) -> None:
         """Fail all calls, because the connection has ended."""

@@ -54,22 +54,35 @@ def _revealed(coded: bytes) -> Secret:
     return Secret(base64.b85decode(coded).decode())
 
 
+class LoginState:
+    def __init__(self, token: Secret | None = None) -> None:
+        self.token = token
+        """The token is None if a login is needed, and empty if authentication is disabled."""
+        self.failure: CallError | None = None
+        """The error of the last login."""
+        self.count = 0
+        """The number of finished logins, successful or not."""
+
+
 class Identity:
     """The credentials and the token. They are pickled with the client, so a copy need not log in again."""
+
+    _has_logged_in = False
 
     def __init__(self, user: str, password: str) -> None:
         self.user = user
         self._password = Secret(password)
-        self._token: Secret | None = None
-        """The token is None if a login is needed, and empty if authentication is disabled."""
-        self._failure: CallError | None = None
-        """The error of the last login."""
-        self.logins = 0
-        """The number of finished logins, successful or not."""
+        self.login = LoginState()
+
+    def share(self, login: LoginState) -> None:
+        """Use the login of other clients with the same credentials."""
+        if login.token is None and not login.count:
+            login.token = self.login.token
+        self.login = login
 
     def metadata(self) -> Metadata | None:
         """The metadata for a call; None if a login is needed first."""
-        token = self._token
+        token = self.login.token
         if token is None:
             return None
         return ((TOKEN, token.reveal()),) if token.reveal() else ()
@@ -80,51 +93,56 @@ class Identity:
         return message.SerializeToString()
 
     def logged_in(self, answer: bytes) -> None:
-        self.logins += 1
-        self._failure = None
-        self._token = Secret(rpc_pb2.AuthenticateResponse.FromString(answer).token)
+        self.login.count += 1
+        self.login.failure, self._has_logged_in = None, True
+        self.login.token = Secret(rpc_pb2.AuthenticateResponse.FromString(answer).token)
 
     def failed(self, error: CallError) -> None:
         """Record a failed login. If auth is disabled, the client continues without a token."""
-        self.logins += 1
+        self.login.count += 1
         if error.message == store.AUTH_NOT_ENABLED.message:
-            self._token = Secret("")
+            self.login.token = Secret("")
         else:
             reach = Reach.MISCONFIGURED if error.reach is Reach.MISCONFIGURED else Reach.NOT_RECEIVED
-            self._failure = CallError(error.code, error.message, reach)
+            self.login.failure = CallError(error.code, error.message, reach)
 
     def check(self) -> None:
         """Raises `CallError` if the last login failed. The call that needed it was not sent."""
-        if self._failure is not None and self._token is None:
-            raise CallError(*self._failure.args)
+        if self.login.failure is not None and self.login.token is None:
+            raise CallError(*self.login.failure.args)
 
     def was_refused(self, metadata: Metadata, message: str) -> bool:
         """Whether a new token may help a call that failed with `message`. Drops a rejected token."""
         if message not in TOKEN_REFUSALS:
             return False
         if self.metadata() == metadata:
-            self._token = None  # nobody has renewed it yet
+            self.login.token = None  # nobody has renewed it yet
         return True
 
     def forget_disabled(self) -> None:
         """Log in again if the last login found auth disabled: it may have been enabled since."""
         if self.user and self.metadata() == ():
-            self._token = None
+            self.login.token = None
+
+    def forget_inherited(self) -> None:
+        """Log in again if the token is from another client: it may have expired long ago."""
+        if self.user and not self._has_logged_in:
+            self.login.token = None
 
     def set_password(self, password: str) -> None:
-        """Switch to a new password. The old token is dropped, since the change has invalidated it."""
-        self._password, self._token = Secret(password), None
+        """Switch to a new password. Clients that have the old one must not get the new token."""
+        self._password, self.login = Secret(password), LoginState()
 
     def fingerprint(self) -> bytes:
         """A digest that is equal for equal credentials."""
         return hashlib.sha256(self.request()).digest()
 
     def __getstate__(self) -> tuple[str, Secret, Secret | None]:
-        return self.user, self._password, self._token
+        return self.user, self._password, self.login.token
 
     def __setstate__(self, state: tuple[str, Secret, Secret | None]) -> None:
-        self.user, self._password, self._token = state
-        self._failure, self.logins = None, 0
+        self.user, self._password, token = state
+        self.login = LoginState(token)
 
     def __repr__(self) -> str:
         return f"Identity({self.user!r})"
@@ -135,7 +153,7 @@ class Bearer(Identity):
 
     def __init__(self, token: str) -> None:
         super().__init__("", "")
-        self._token = Secret(token)
+        self.login.token = Secret(token)
 
     def was_refused(self, metadata: Metadata, message: str) -> bool:
         return False

@@ -9,6 +9,7 @@ it, so the client gives up before, never after, the server does.
 from __future__ import annotations
 
 import logging
+import weakref
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
@@ -58,7 +59,18 @@ class OwnedLease(ProcessBound):
         """Another process renews it too, so `deadline` may pass, and only the server can say it is lost."""
         self.is_released = False
         """This process has begun to revoke the lease, so its end is not reported as a loss."""
+        self.is_for_life = True
+        """Whether it is renewed even if nothing refers to it. False in a Ray task; see `task_ends`."""
+        self.renewal: Renewal | None = None
         self._on_lost: list[OnLost] = []
+
+    def keep_for_life(self) -> None:
+        self.is_for_life = True
+        if self.renewal is not None:
+            self.renewal.held = self
+
+    def _is_over(self) -> bool:
+        return self.is_released or self.is_abandoned or self.lost.is_set()
 
     def has_ended(self, now: float) -> bool:
         """Whether it is lost or expired. `lost` alone can lag: the renewals may have had no chance to run."""
@@ -109,44 +121,56 @@ def id_of(lease: LeaseOrId) -> int:
 
 
 @dataclass(slots=True)
-class _Kept:
-    lease: OwnedLease
+class Renewal:
+    """A lease's entry in a schedule."""
+
+    lease: weakref.ref[OwnedLease]
+    held: OwnedLease | None
+    """Keeps a lease that `is_for_life` from being garbage-collected."""
+    has_standby: bool
     ttl: float
     deadline: float
     next_renewal: float
 
     @property
     def lost_at(self) -> float:
-        return float("inf") if self.lease.has_standby else self.deadline
+        return float("inf") if self.has_standby else self.deadline
 
 
 class KeepAliveSchedule:
-    """The leases that one client keeps alive. Times are in seconds of the caller's clock."""
+    """The leases that are kept alive. Times are in seconds of the caller's clock."""
 
     def __init__(self) -> None:
-        self._kept: dict[int, _Kept] = {}
+        self._kept: dict[int, Renewal] = {}
 
     def __len__(self) -> int:
         return len(self._kept)
 
     def leases(self) -> list[OwnedLease]:
-        return [kept.lease for kept in self._kept.values()]
+        return [lease for kept in self._kept.values() if (lease := kept.lease())]
 
     def add(self, lease: OwnedLease, now: float) -> None:
         interval = lease.ttl / RENEWALS_PER_TTL
         next_renewal = min(now + interval, lease.deadline - interval)
-        self._kept[lease.id] = _Kept(lease, lease.ttl, lease.deadline, next_renewal)
+        held = lease if lease.is_for_life else None
+        self._kept[lease.id] = lease.renewal = Renewal(
+            weakref.ref(lease), held, lease.has_standby, lease.ttl, lease.deadline, next_renewal
+        )
 
     def remove(self, lease: OwnedLease) -> None:
         """Stop renewing the lease. An unknown lease is ignored: it may have been lost just now."""
         kept = self._kept.get(lease.id)
-        if kept is not None and kept.lease is lease:
-            del self._kept[lease.id]
+        if kept is not None and kept.lease() is lease:
+            self._drop(lease.id)
+
+    def _drop(self, lease_id: int) -> None:
+        if lease := self._kept.pop(lease_id).lease():
+            lease.renewal = None  # ends the reference cycle
 
     def clear(self) -> None:
-        for kept in self._kept.values():
-            if kept.lease.has_standby:
-                kept.lease.is_abandoned = True
+        for lease in self.leases():
+            lease.is_abandoned |= lease.has_standby
+            self._drop(lease.id)
         self._kept.clear()
 
     def due(self, now: float, most: int) -> list[int]:
@@ -173,26 +197,29 @@ class KeepAliveSchedule:
         lost = []
         for lease_id in due:
             kept, ttl = self._kept.get(lease_id), ttls.get(lease_id)
-            if kept is None:
+            if kept is None or (lease := kept.lease()) is None:
                 continue  # it was removed in the meantime
             if ttl is None:
                 kept.next_renewal = now + RETRY_SECONDS
             elif ttl <= 0:
-                del self._kept[lease_id]
-                if not kept.lease.is_abandoned:
-                    lost.append(kept.lease)
+                self._drop(lease_id)
+                if not lease.is_abandoned:
+                    lost.append(lease)
             else:
                 kept.ttl = ttl
-                kept.deadline = kept.lease.deadline = sent_at + ttl
+                kept.deadline = lease.deadline = sent_at + ttl
                 kept.next_renewal = sent_at + ttl / RENEWALS_PER_TTL
         return lost
 
     def take_expired(self, now: float) -> list[OwnedLease]:
         """Remove and return the expired leases."""
-        self._kept = {number: kept for number, kept in self._kept.items() if not kept.lease.is_abandoned}
-        expired = [kept.lease for kept in self._kept.values() if kept.lost_at <= now]
-        for lease in expired:
-            del self._kept[lease.id]
+        expired = []
+        for lease_id, kept in list(self._kept.items()):
+            if (lease := kept.lease()) is None or lease.is_abandoned:
+                self._drop(lease_id)
+            elif kept.lost_at <= now:
+                self._drop(lease_id)
+                expired.append(lease)
         return expired
 
     def seconds_to_next(self, now: float) -> float | None:

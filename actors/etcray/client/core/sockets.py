@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import socket
+import weakref
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -74,3 +76,14 @@ def open_socket(address: Address) -> socket.socket:
         if hasattr(socket, "TCP_USER_TIMEOUT"):  # on Linux only
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MILLISECONDS_MAX)
     return opened
+
+
+def close_with(owner: object, *sockets: socket.socket) -> Callable[[], None]:
+    """Close the sockets when their owner is garbage-collected, or when the result is called."""
+
+    def close() -> None:
+        for each in sockets:
+            each.close()
+
+    weakref.finalize(owner, close).atexit = False
+    return close

@@ -9,9 +9,11 @@ from __future__ import annotations
 import itertools
 import random
 import re
+from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeVar
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import unquote
 
 from etcray.client.compare import Condition, Value
@@ -46,6 +48,7 @@ RETRY_TIMEOUTS: Final = 6
 RETRY_PAUSE_SECONDS: Final = 0.05
 RECEIPT_LEASE_USE_SECONDS: Final = 60
 """A client attaches receipts to one lease for this long, and then takes a new one."""
+SPARE_LEASES_MAX: Final = 256
 WAIT_SECONDS_MAX: Final = 60.0
 """A waiter reads again after this long: etcd may drop a delete event at the compacted revision."""
 
@@ -85,9 +88,18 @@ class Keep:
 Steps = Generator[calls.Call[Any] | Pause | Wait | Keep, Any, T]
 
 
+class SpareLease(NamedTuple):
+    """The lease of a dropped queue handle that held no item. It expires unless another handle takes it."""
+
+    purpose: tuple[bytes, int]
+    """The queue's prefix, and the handle's `ttl`."""
+    granted: LeaseResult
+    deadline: float
+
+
 class Receipts:
-    """The state behind `once`. Clients of one store and user share it within a process, so that a client
-    that each Ray task receives anew does not take a lease of its own."""
+    """What the clients of one store and user share within a process, so that a client that each Ray task
+    receives anew takes no lease of its own."""
 
     def __init__(self) -> None:
         self.numbers = itertools.count(1)
@@ -96,6 +108,9 @@ class Receipts:
         transactions."""
         self.lease = (0, 0.0)
         """The id of the receipts' lease, and the time until which new receipts are attached to it."""
+        self.lacks_add_until = 0.0
+        """Until then, counters do not try the command ADD."""
+        self.spare_leases: deque[SpareLease] = deque(maxlen=SPARE_LEASES_MAX)
 
 
 class Context:
@@ -171,7 +186,7 @@ def as_txn(result: OperationResult) -> TxnResult:
     return result
 
 
-def _attempts(context: Context, call_for: Callable[[bool], calls.Call[T]]) -> Steps[tuple[T, bool]]:
+def attempts(context: Context, call_for: Callable[[bool], calls.Call[T]]) -> Steps[tuple[T, bool]]:
     """Send with retries. Returns the response, and whether an earlier copy of the request may have been
     applied; `call_for` gets that flag too. Once it is set, every failure becomes NotAnsweredError."""
     deadline = context.clock() + context.retry_seconds
@@ -201,7 +216,7 @@ def _is_temporary(error: EtcrayError) -> bool:
 
 def send(context: Context, call: calls.Call[T]) -> Steps[T]:
     """Send, with retries, a request that does no harm if it is applied twice, or late."""
-    return (yield from _attempts(context, lambda _: call))[0]
+    return (yield from attempts(context, lambda _: call))[0]
 
 
 def repeatable(call: calls.Call[T]) -> calls.Call[T]:
@@ -212,7 +227,7 @@ def repeatable(call: calls.Call[T]) -> calls.Call[T]:
 def commit(context: Context, parts: TxnParts) -> Steps[tuple[TxnResult, bool]]:
     """Commit like `send`, and also return whether an earlier copy of the request may have been applied."""
     call = calls.txn(parts.request())
-    return (yield from _attempts(context, lambda _: call))
+    return (yield from attempts(context, lambda _: call))
 
 
 def read(context: Context, *ranges: Range) -> Steps[list[RangeResult]]:
@@ -295,35 +310,48 @@ def once(
     outcome. A copy that finds its number there, or a later one, changes nothing. Receipts expire with a
     lease, after which a late copy fails because that lease is missing.
     """
+    return with_receipt(context, prefix, partial(_commit_once, context, conditions, then, otherwise))
+
+
+class Receipt(NamedTuple):
+    key: bytes
+    sequence: bytes
+    lease: int
+
+
+def with_receipt(context: Context, prefix: bytes, write: Callable[[Receipt], Steps[T]]) -> Steps[T]:
+    """Run `write` with a receipt whose key no other request uses meanwhile."""
     try:
         slot = context.receipts.free_slots.pop()
     except IndexError:
         slot = next(context.numbers)
     try:
         try:
-            return (yield from _with_receipt(context, prefix, slot, conditions, then, otherwise))
+            return (yield from write((yield from _next_receipt(context, prefix, slot))))
         except NotFoundError:  # nothing was applied; the missing lease may be that of the receipts
             context.receipts.lease = (0, 0.0)
-            return (yield from _with_receipt(context, prefix, slot, conditions, then, otherwise))
+            return (yield from write((yield from _next_receipt(context, prefix, slot))))
     finally:
         context.receipts.free_slots.append(slot)
 
 
-def _with_receipt(
-    context: Context,
-    prefix: bytes,
-    slot: int,
-    conditions: Sequence[Condition],
-    then: Sequence[Operation],
-    otherwise: Sequence[Range],
-) -> Steps[Applied]:
+def _next_receipt(context: Context, prefix: bytes, slot: int) -> Steps[Receipt]:
     lease, used_until = context.receipts.lease
     if not lease or context.clock() >= used_until:
         ttl = RECEIPT_LEASE_USE_SECONDS + 2 * int(context.retry_seconds + 1)
         lease = (yield from send(context, calls.grant_lease(ttl, 0))).id
         context.receipts.lease = (lease, context.clock() + RECEIPT_LEASE_USE_SECONDS)
-    key = prefix + RECEIPTS + b"%x-%d" % (lease, slot)
-    number = b"%016d" % next(context.numbers)
+    return Receipt(prefix + RECEIPTS + b"%x-%d" % (lease, slot), b"%016d" % next(context.numbers), lease)
+
+
+def _commit_once(
+    context: Context,
+    conditions: Sequence[Condition],
+    then: Sequence[Operation],
+    otherwise: Sequence[Range],
+    receipt: Receipt,
+) -> Steps[Applied]:
+    key, number, lease = receipt
 
     def call_for(is_resent: bool) -> calls.Call[TxnResult]:
         parts = when(*conditions).then(*then, Put(key, number + b"+", lease=lease)).otherwise(*otherwise)
@@ -331,10 +359,10 @@ def _with_receipt(
             parts.otherwise(Put(key, number + b"-", lease=lease))
         return calls.txn(when(Value(key) > number).then(Range(key)).otherwise(Nested(parts)).request())
 
-    answer, _ = yield from _attempts(context, call_for)
+    answer, _ = yield from attempts(context, call_for)
     if answer.succeeded:
-        (receipt,) = as_range(answer.responses[0]).kvs
-        return Applied(receipt.value.endswith(b"+"), receipt.mod_revision, None)
+        (stored,) = as_range(answer.responses[0]).kvs
+        return Applied(stored.value.endswith(b"+"), stored.mod_revision, None)
     inner = as_txn(answer.responses[0])
     return Applied(inner.succeeded, answer.revision, inner.responses)
 

@@ -29,9 +29,14 @@ class TlsOptions(NamedTuple):
         """Whether any option is set. Endpoints without a scheme then use TLS, as with etcdctl."""
         return any(self)
 
+    @property
+    def paths(self) -> list[str]:
+        given = self.ca, self.cert, self.key, self.server_cert
+        return [path for path in given if path and not path.startswith(BEGIN)]
+
 
 class Tls:
-    """The TLS contexts of one client. Changed files are reloaded for new connections."""
+    """The TLS contexts for one set of options. Changed files are reloaded for new connections."""
 
     def __init__(self, options: TlsOptions) -> None:
         self._options = options
@@ -52,11 +57,7 @@ class Tls:
         with self._lock:
             if protocol not in self._contexts:
                 options = self._options
-                paths = [options.ca, options.cert, options.key, options.server_cert]
-                self._contexts[protocol] = Renewed(
-                    [path for path in paths if path and not path.startswith(BEGIN)],
-                    lambda: _make(options, protocol),
-                )
+                self._contexts[protocol] = Renewed(options.paths, lambda: _make(options, protocol))
             return self._contexts[protocol]
 
 

@@ -32,6 +32,7 @@ class Auth:
         or the client has no user."""
         if (identity := self._client._identity) is not None:
             identity.forget_disabled()
+            identity.forget_inherited()
         token = self._client._repeat(self._client._channels.token, writes=False)
         return token[0][1] if token else ""
 

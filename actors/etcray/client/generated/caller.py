@@ -9,24 +9,27 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Self, TypeVar
 
-from etcray.client.core import calls, forks, gateways, known_writes
+from etcray.client.core import calls, forks, gateways, known_writes, sharing
 from etcray.client.core.http2 import Metadata
-from etcray.client.core.identity import Identity, identity_of
+from etcray.client.core.identity import Identity, LoginState, identity_of
 from etcray.client.core.retry import Attempts, EndpointRotation, parse_endpoints
 from etcray.client.core.steps import Context
 from etcray.client.core.tls import Tls, TlsOptions
 from etcray.client.errors import CallError, EtcrayError
 from etcray.client.generated.login import Login
 from etcray.client.objects.handles import receipts_of
-from etcray.client.sync.channels import Channels
+from etcray.client.sync.channels import Channels, Pool
 from etcray.client.sync.keep_alive import LeaseRenewer
 from etcray.client.sync.watch import WatchStream
+from etcray.support.tls_files import stamps_of
 
 Result = TypeVar("Result")
 
 
 class Caller:
     """The part of the client that leases, locks and transactions use."""
+
+    _shares_connections = True
 
     def __init__(
         self,
@@ -48,6 +51,8 @@ class Caller:
         self.timeout = timeout
         self._reset_state()
         self._tls.check()
+        if self._identity is not None:
+            self._identity.forget_disabled()
         forks.register_client(self)
 
     @property
@@ -62,20 +67,31 @@ class Caller:
         return self
 
     def _reset_state(self) -> None:
-        """Start with no connection, watch or lease renewal. A forked child calls this too."""
+        """Start with no call, watch or lease renewal. A forked child calls this too."""
         source = None if self._finder is None else gateways.gateways_of(self._finder)
         self._rotation = EndpointRotation(self.endpoints, source)
-        self._tls = Tls(self._tls_options)
-        identity = self._identity
-        self._channels = Channels(self._tls) if identity is None else Login(self._tls, identity)
+        self._channels = self._shared_channels()
+        self._tls = self._channels.pool.tls
         self._jitter = random.Random()
+        identity = self._identity
         user = identity and (identity.user or identity.metadata())
         receipts = receipts_of(
             (os.getpid(), frozenset(self.endpoints), user, self._tls_options, self.timeout)
         )
-        self._objects = Context(self.timeout, time.monotonic, time.time_ns, random.Random(), receipts)
+        self._objects = Context(self.timeout, time.monotonic, time.time_ns, self._jitter, receipts)
         self._watches = WatchStream(self._channels, self._rotation)
         self._renewer = LeaseRenewer(self._channels, self._rotation)
+
+    def _shared_channels(self) -> Channels:
+        """A certificate is a credential, so clients from before and after its change share nothing."""
+        identity, options = self._identity, self._tls_options
+        credentials = identity and identity.fingerprint(), options, *stamps_of(options.paths)
+        key = (frozenset(self.endpoints), credentials) if self._shares_connections else object()
+        pool = sharing.shared((Pool, key), lambda: Pool(Tls(options)))
+        if identity is None:
+            return Channels(pool)
+        identity.share(sharing.shared((LoginState, key), LoginState))
+        return Login(pool, identity)
 
     def _call(self, call: calls.Call[Result]) -> Result:
         method, request = call.method, call.request

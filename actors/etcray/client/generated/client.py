@@ -282,8 +282,8 @@ class Client(Caller):
         return self._call(calls.status())
 
     def close(self) -> None:
-        """Close the connections. Pending calls fail, watches end and keep-alives stop; a later call
-        reconnects."""
+        """End this client's pending calls, watches and keep-alives. It can be used again. Its connections are
+        closed too, unless another client uses them, or this process is a Ray worker."""
         self._watches.close()
         self._renewer.close()
         self._channels.close()

@@ -17,7 +17,7 @@ from etcray.client.errors import NotAnsweredError, UnavailableError
 from etcray.client.generated.cached_view import CachedView
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.object_base import Handle
-from etcray.client.objects import codecs, updates
+from etcray.client.objects import codecs, counters, updates
 from etcray.client.objects.codecs import Codec
 from etcray.client.objects.handles import MISSING, Operators
 from etcray.client.objects.updates import DictChange
@@ -233,10 +233,10 @@ class Counter(Handle):
 
     def add(self, amount: int = 1) -> int:
         """Returns the new value."""
-        return self._run(updates.add(self._context, self._prefix, amount))
+        return self._run(counters.add(self._context, self._prefix, amount))
 
     def get(self) -> int:
-        return updates.count_in(self._run(steps.get(self._context, self._prefix + b"value")))
+        return counters.count_in(self._run(steps.get(self._context, self._prefix + b"value")))
 
     def delete(self) -> None:
         self._run(steps.delete_object(self._context, self._prefix))

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any, Self, TypeVar
 
 from etcray.client import results
-from etcray.client.core import calls
+from etcray.client.core import calls, task_ends
 from etcray.client.core.leases import OnLost, OwnedLease, logger, should_raise_loss
 from etcray.client.errors import EtcrayError, LeaseLostError, NotAnsweredError, NotFoundError
 from etcray.client.generated.caller import Caller
@@ -38,6 +38,7 @@ class GrantedLease(OwnedLease):
         self._client = client
         self._is_copy = False
         """Whether this lease was unpickled. The original's process may have renewed it since."""
+        self._has_copies = False
 
     def keep_alive_once(self) -> int:
         """Renew the lease now and return the new TTL. Raises LeaseLostError if it no longer exists."""
@@ -51,7 +52,8 @@ class GrantedLease(OwnedLease):
         return ttl
 
     def keep_alive(self, on_lost: OnLost | None = None) -> None:
-        """Renew the lease in the background until it is revoked or the client is closed.
+        """Renew the lease in the background until it is revoked or the client is closed. In a Ray task, the
+        renewals also end once the task has ended and nothing refers to the lease, unless it was pickled.
 
         If it is lost, `lost` is set, an error is logged, and a thread of the client calls `on_lost`, which
         must not block.
@@ -61,6 +63,7 @@ class GrantedLease(OwnedLease):
             self.keep_alive_once()
         if on_lost is not None:
             self.tell_when_lost(on_lost)
+        self.is_for_life = self._has_copies or not task_ends.hold(self)
         self._client._renewer.add(self)
 
     def check(self) -> None:
@@ -97,6 +100,8 @@ class GrantedLease(OwnedLease):
         return not has_ended
 
     def __reduce__(self) -> tuple[object, ...]:
+        self._has_copies = True
+        self.keep_for_life()  # it is unknown for how long the copy is used
         # Machines do not share a monotonic clock.
         expiry = time.time() + self.deadline - time.monotonic()
         is_lost = self.lost.is_set() and not self.is_inherited

@@ -9,9 +9,8 @@ import time
 from etcray.client.core.http2 import Metadata
 from etcray.client.core.identity import LOGINS_MAX, METHOD, Identity
 from etcray.client.core.sockets import STREAM_CONNECT_SECONDS_MAX
-from etcray.client.core.tls import Tls
 from etcray.client.errors import CallError
-from etcray.client.sync.channels import Channels, Stream
+from etcray.client.sync.channels import Channels, Pool, Stream
 
 
 class Login(Channels):
@@ -19,9 +18,13 @@ class Login(Channels):
 
     has_user = True
 
-    def __init__(self, tls: Tls, identity: Identity) -> None:
-        super().__init__(tls)
+    def __init__(self, pool: Pool, identity: Identity) -> None:
+        super().__init__(pool)
         self._identity = identity
+
+    @property
+    def login(self) -> object:
+        return self._identity.login
 
     def call(
         self, endpoint: str, path: str, request: bytes, seconds: float, metadata: Metadata = ()
@@ -50,9 +53,9 @@ class Login(Channels):
         """The metadata with the token, after a login if necessary. Raises `CallError` if the login fails."""
         identity = self._identity
         while (token := identity.metadata()) is None:
-            logins = identity.logins
+            logins = identity.login.count
             with self._login_lock:
-                if identity.logins == logins and identity.metadata() is None:
+                if identity.login.count == logins and identity.metadata() is None:
                     self._log_in(endpoint, seconds)
             identity.check()
         return token

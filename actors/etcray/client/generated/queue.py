@@ -242,6 +242,8 @@ class Message(Generic[V]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         self._is_copied = True
+        if self._holder is not None:
+            self._holder.has_copies = True
         return type(self), (self._queue, self._delivery)
 
     def __repr__(self) -> str:

@@ -15,7 +15,8 @@ Modules
 -------
 Protocols are pure generators of `core.steps`, which tests interleave under a seed:
 
-    updates          dictionaries, counters and actor state
+    updates          dictionaries and actor state
+    counters         counters, which use etcray's own command ADD where the store has it
     permits, rounds  semaphores, barriers
     queue_items      the keys of a queue; queue_consumer claims items; queue_calls does everything else
     codecs, errors   values to bytes; the exceptions

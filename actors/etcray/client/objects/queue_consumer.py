@@ -11,6 +11,7 @@ Threads may share a `Consumer` without a lock: its cursor and candidates are hin
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import compress
@@ -20,9 +21,19 @@ from msgspec.structs import replace
 
 from etcray.client.compare import CreateRevision
 from etcray.client.core import calls, steps
-from etcray.client.core.leases import OwnedLease
+from etcray.client.core.leases import RENEWALS_PER_TTL, OwnedLease
 from etcray.client.core.requests import Put, Range, TxnParts
-from etcray.client.core.steps import BATCH_ITEMS_MAX, VALUE_BYTES_MAX, Context, Steps, Wait, as_range, as_txn
+from etcray.client.core.steps import (
+    BATCH_ITEMS_MAX,
+    VALUE_BYTES_MAX,
+    Context,
+    Keep,
+    SpareLease,
+    Steps,
+    Wait,
+    as_range,
+    as_txn,
+)
 from etcray.client.errors import CompactedError
 from etcray.client.objects import queue_calls
 from etcray.client.objects.queue_items import (
@@ -40,7 +51,7 @@ from etcray.client.objects.queue_items import (
     time_in,
     unpacked,
 )
-from etcray.client.results import KeyValue, RangeResult
+from etcray.client.results import KeyValue, LeaseResult, RangeResult
 from etcray.client.values import prefix_end
 
 MAINTENANCE_SECONDS: Final = 1.0
@@ -57,8 +68,11 @@ narrowed to about this many."""
 class Holder:
     """A consumer's lease. It is renewed while any item that it holds can still be settled."""
 
-    def __init__(self, lease: OwnedLease) -> None:
+    def __init__(self, lease: OwnedLease, spares: deque[SpareLease]) -> None:
         self.lease = lease
+        self.spares = spares
+        self.has_copies = False
+        """Whether a message was pickled, so that it is unknown when its item is settled."""
         self.name = b"%x" % lease.id
         self.is_retired = False
         self.outstanding: set[object] = set()
@@ -90,8 +104,13 @@ class Consumer:
         self._high_ns: int | None = None
 
     def __del__(self) -> None:
-        if self._holder is not None:
-            self._holder.lease.is_abandoned = True
+        if (holder := self._holder) is None:
+            return
+        lease = holder.lease
+        lease.is_abandoned = True
+        if not (holder.outstanding or holder.is_retired or holder.has_copies or lease.lost.is_set()):
+            purpose = self._layout.prefix, self._ttl
+            holder.spares.append(SpareLease(purpose, LeaseResult(lease.id, lease.ttl), lease.deadline))
 
     def rewind(self) -> None:
         """Make the next `get` read from the head of the queue."""
@@ -206,19 +225,41 @@ class Consumer:
         if (holder := self._current_holder(context)) is not None:
             return holder
         layout = self._layout
-        holder = Holder(lease := (yield from steps.kept_lease(context, self._ttl, has_standby=True)))
+        spare = yield from self._take_spare_lease(context)
+        lease = spare or (yield from steps.kept_lease(context, self._ttl, has_standby=True))
+        holder = Holder(lease, context.receipts.spare_leases)
         try:
-            keys = [
-                Put(layout.consumers + holder.name, b"", lease=lease),
-                Put(layout.owners + holder.name, b""),
-            ]
-            yield from steps.once(context, layout.prefix, [], keys)
+            if spare is None:
+                keys = [
+                    Put(layout.consumers + holder.name, b"", lease=lease),
+                    Put(layout.owners + holder.name, b""),
+                ]
+                yield from steps.once(context, layout.prefix, [], keys)
             # Another thread or task may have registered one in the meantime.
             self._holder = chosen = self._current_holder(context) or holder
             return chosen
         finally:
             if self._holder is not holder:
                 lease.is_abandoned = True
+
+    def _take_spare_lease(self, context: Context) -> Steps[OwnedLease | None]:
+        spares = context.receipts.spare_leases
+        for spare in reversed(spares.copy()):
+            purpose, granted, deadline = spare
+            if purpose != (self._layout.prefix, self._ttl):
+                continue
+            try:
+                spares.remove(spare)
+            except (ValueError, IndexError):  # another thread has taken it, or has changed the list
+                continue
+            now = context.clock()
+            if now + granted.ttl - deadline > granted.ttl / RENEWALS_PER_TTL:  # its renewal is due
+                if now >= deadline or (yield from steps.send(context, calls.keep_alive(granted.id))) <= 0:
+                    continue
+                deadline = now + granted.ttl
+            lease: OwnedLease = yield Keep(granted, deadline, has_standby=True)
+            return lease
+        return None
 
     def _current_holder(self, context: Context) -> Holder | None:
         holder = self._holder

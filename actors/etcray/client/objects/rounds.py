@@ -21,8 +21,8 @@ from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Delete, Put, Range, TxnParts
 from etcray.client.core.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, as_range, when
 from etcray.client.errors import PreconditionError
+from etcray.client.objects.counters import count_in
 from etcray.client.objects.errors import BarrierBrokenError
-from etcray.client.objects.updates import count_in
 from etcray.client.results import KeyValue
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code

@@ -1,5 +1,5 @@
 # etcray: pure
-"""The protocols of dictionaries, counters and actor state: compare-and-swap on one key."""
+"""The protocols of dictionaries and actor state: compare-and-swap on one key."""
 
 from __future__ import annotations
 
@@ -168,27 +168,6 @@ def _pages(context: Context, prefix: bytes, keys_only: bool) -> Steps[list[KeyVa
         if not page.more:
             return found
         start, revision = page.kvs[-1].key + b"\0", revision or page.revision
-
-
-# --- counters ---------------------------------------------------------------------------------
-
-
-def count_in(pair: KeyValue | None) -> int:
-    if pair is None:
-        return 0
-    try:
-        return int(pair.value)
-    except ValueError:
-        message = f"{pair.key_text} holds {pair.value[:40]!r}, which is not an integer"
-        raise CodecError(Code.INVALID_ARGUMENT, message) from None
-
-
-def add(context: Context, prefix: bytes, amount: int) -> Steps[int]:
-    if not isinstance(amount, int):
-        raise TypeError(f"a counter adds integers, not {type(amount).__name__}")
-    key = prefix + b"value"
-    before = yield from update(context, prefix, key, lambda pair: Put(key, b"%d" % (count_in(pair) + amount)))
-    return count_in(before) + amount
 
 
 # --- actor state ------------------------------------------------------------------------------

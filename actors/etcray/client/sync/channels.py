@@ -1,4 +1,4 @@
-"""The blocking client's connections: one per endpoint, opened on first use.
+"""The blocking client's connections: one per endpoint, opened on first use, and shared through a `Pool`.
 
 A connection has no thread of its own. One waiting caller polls the socket for all of them, and hands that job
 to the next when its own response has arrived. So a lone call is one write and one read.
@@ -15,13 +15,15 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final
+from weakref import WeakKeyDictionary, WeakSet
 
-from etcray.client.core import forks
+from etcray.client.core import forks, sharing
 from etcray.client.core.http2 import PING_SECONDS, Call, Http2, Metadata, no_listener
 from etcray.client.core.sockets import (
     STREAM_CONNECT_SECONDS_MAX,
     Address,
     authority,
+    close_with,
     connect_seconds,
     host_and_port,
     known_addresses,
@@ -55,10 +57,7 @@ class Connection:
         """Whether a thread is polling the socket. It releases the lock for that."""
         self._waiters: dict[Call, threading.Condition] = {}
         """The other waiting threads, by their call."""
-
-    def __del__(self) -> None:
-        """Close the sockets of a client that was never closed."""
-        self._close_sockets()
+        self._close_sockets = close_with(self, connected, self._wake_sender, self._wake_receiver)
 
     def await_preface(self, until: float) -> None:
         """Wait for the server's preface. Raises `CallError`."""
@@ -73,15 +72,14 @@ class Connection:
             if self._loss:
                 raise CallError(Code.UNAVAILABLE, self._loss, Reach.NOT_RECEIVED)
 
-    @property
-    def is_usable(self) -> bool:
+    def is_usable(self, is_new_client: bool) -> bool:
         """Whether a call can start here. Reads pending input first, to notice a closed or silent
         connection before a write is sent into it."""
         with self._lock:
             if not self._is_polling:
                 self._read()
                 self._check_keepalive()
-            return self._http2.is_usable
+            return self._http2.is_usable and not (is_new_client and self._http2.is_in_doubt(time.monotonic()))
 
     def begin(self, call: Call, request: bytes | None = None) -> None:
         """Start a call. Pass `request` for a unary one. Raises `CallError`."""
@@ -124,6 +122,12 @@ class Connection:
         """Cancel the call from any thread, and wake the thread that waits for it."""
         with self._lock:
             self._http2.cancel(call)
+            self._write()
+            self._wake()
+
+    def abandon(self, call: Call) -> None:
+        with self._lock:
+            self._http2.abandon(call)
             self._write()
             self._wake()
 
@@ -239,10 +243,6 @@ class Connection:
         else:
             self._close_sockets()
 
-    def _close_sockets(self) -> None:
-        for each in (self._socket, self._wake_sender, self._wake_receiver):
-            each.close()
-
 
 class Stream:
     """A bidirectional streaming call. Iterating over it yields the server's messages."""
@@ -282,11 +282,11 @@ class Channel:
         self._newest: Future[Connection | CallError] | None = None
         """Concurrent callers wait for the same connection attempt."""
 
-    def connection(self, until: float) -> Connection:
+    def connection(self, until: float, is_new_client: bool) -> Connection:
         """Raises `CallError`: nothing was sent."""
         with self._lock:
             newest = self._newest
-            is_ours = newest is None or (newest.done() and not _is_usable(newest.result()))
+            is_ours = newest is None or (newest.done() and not _is_usable(newest.result(), is_new_client))
             if is_ours:
                 newest = self._newest = Future()
         assert newest is not None, "a connection is there or will be"
@@ -317,8 +317,8 @@ class Channel:
             newest.add_done_callback(_close)
 
 
-def _is_usable(found: Connection | CallError) -> bool:
-    return isinstance(found, Connection) and found.is_usable
+def _is_usable(found: Connection | CallError, is_new_client: bool) -> bool:
+    return isinstance(found, Connection) and found.is_usable(is_new_client)
 
 
 def _close(made: Future[Connection | CallError]) -> None:
@@ -370,16 +370,45 @@ def _look_up(endpoint: str, until: float) -> list[Address]:
         raise CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOT_RECEIVED) from error
 
 
+class Pool:
+    """The channels of all clients with the same endpoints and credentials."""
+
+    def __init__(self, tls: Tls) -> None:
+        self.tls = tls
+        self.login_lock = threading.Lock()
+        self._lock = threading.Lock()
+        self._channels: dict[str, Channel] = {}
+        self._clients: WeakSet[Channels] = WeakSet()
+
+    def join(self, client: Channels, endpoint: str) -> Channel:
+        with self._lock:
+            self._clients.add(client)
+            return self._channels.setdefault(endpoint, Channel(endpoint, self.tls))
+
+    def leave(self, client: Channels) -> None:
+        with self._lock:
+            self._clients.discard(client)
+            if not self._clients and not sharing.outlives_clients():
+                for channel in self._channels.values():
+                    channel.close()
+
+
 class Channels:
-    """The channels of one client, one per endpoint."""
+    """The calls of one client."""
 
     has_user = False
     """Whether calls carry an auth token."""
 
-    def __init__(self, tls: Tls) -> None:
-        self._tls = tls
-        self._login_lock = threading.Lock()
-        self._channels: dict[str, Channel] = {}
+    def __init__(self, pool: Pool) -> None:
+        self.pool = pool
+        self._login_lock = pool.login_lock
+        self._used: dict[str, Channel] = {}
+        self._calls: WeakKeyDictionary[Call, Connection] = WeakKeyDictionary()
+
+    @property
+    def login(self) -> object:
+        """This is the same object for clients that have the same token."""
+        return None
 
     def call(
         self, endpoint: str, path: str, request: bytes, seconds: float, metadata: Metadata = ()
@@ -387,7 +416,7 @@ class Channels:
         """Raises `CallError`."""
         until = time.monotonic() + seconds
         call = Call(path, metadata)
-        connection = self._channel(endpoint).connection(until)
+        connection = self._calls[call] = self._connection(endpoint, until)
         connection.begin(call, request)
         return connection.answer(call, until)
 
@@ -395,8 +424,10 @@ class Channels:
         """Start a bidirectional streaming call. Raises `CallError`."""
         now = time.monotonic()
         call = Call(path, metadata)
-        connection = self._channel(endpoint).connection(now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
+        call.is_endless = seconds == math.inf
+        connection = self._connection(endpoint, now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
         connection.begin(call)
+        self._calls[call] = connection
         return Stream(connection, call, now + seconds)
 
     def token(self, _endpoint: str, _seconds: float) -> Metadata:
@@ -408,8 +439,14 @@ class Channels:
         return False
 
     def close(self) -> None:
-        for channel in self._channels.values():
-            channel.close()
+        self._used.clear()
+        for reference in self._calls.keyrefs():  # a copy, because other threads may begin calls
+            if (call := reference()) is not None:
+                self._calls[call].abandon(call)
+        self.pool.leave(self)
 
-    def _channel(self, endpoint: str) -> Channel:
-        return self._channels.setdefault(endpoint, Channel(endpoint, self._tls))
+    def _connection(self, endpoint: str, until: float) -> Connection:
+        if (channel := self._used.get(endpoint)) is not None:
+            return channel.connection(until, is_new_client=False)
+        channel = self._used[endpoint] = self.pool.join(self, endpoint)
+        return channel.connection(until, is_new_client=True)

@@ -10,9 +10,10 @@ import random
 import threading
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Self, Unpack
 
-from etcray.client.core import known_writes, watching
+from etcray.client.core import known_writes, task_ends, watching
 from etcray.client.core.forks import PARENT, ProcessBound
 from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.watching import ClientWatches, WatchBatch, WatchEvent, WatchOptions, WatchState
@@ -59,6 +60,11 @@ class WatchStream:
     def request_progress(self) -> None:
         with self.lock:
             self.send(self.hub.request_progress())
+
+    def cancel(self, state: WatchState) -> None:
+        with self.lock:
+            self.send(self.hub.cancel(state))
+            self.drop_if_idle()
 
     def cancel_all(self) -> None:
         with self.lock:
@@ -138,6 +144,10 @@ class Watch(ProcessBound):
         self._state.changed = self._changed.notify_all
         self._events: Iterator[WatchEvent] = iter(())
         self._start(timeout)
+        task_ends.hold(self, partial(stream.cancel, self._state))
+
+    def _is_over(self) -> bool:
+        return self._state.error is not None
 
     def _start(self, timeout: float) -> None:
         try:
@@ -182,9 +192,8 @@ class Watch(ProcessBound):
         if self.is_inherited:
             return
         with self._stream.lock:
-            self._stream.send(self._stream.hub.cancel(self._state))
             self._events = iter(())
-            self._stream.drop_if_idle()
+            self._stream.cancel(self._state)
 
     def _check_process(self) -> None:
         if self.is_inherited:

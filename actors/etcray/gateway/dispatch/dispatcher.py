@@ -59,6 +59,7 @@ _WRITES: Final = frozenset(
         CommandKind.PUT,
         CommandKind.DELETE_RANGE,
         CommandKind.TXN,
+        CommandKind.ADD,
         CommandKind.LEASE_GRANT,
         CommandKind.LEASE_REVOKE,
     )

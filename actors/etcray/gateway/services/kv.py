@@ -1,5 +1,5 @@
 # etcray: compiled
-"""etcdserverpb.KV: reads, writes, transactions, compaction.
+"""etcdserverpb.KV: reads, writes, transactions, compaction. Also etcraypb.Counter.
 
 Requests are decoded once here, to be checked; what travels on are the client's own bytes. Everything
 that must look at the store is decided by the state machine, in log order.
@@ -16,8 +16,9 @@ from etcray.gateway.request_limits import LIMITS
 from etcray.gateway.services.context import ResponseTicket, ServiceContext, check_size
 from etcray_storage import wire
 from etcray_storage.commands import CommandKind, ReadKind
-from etcray_storage.machine import plain, validate
+from etcray_storage.machine import counters, plain, validate
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.proto.counter_pb2 import AddRequest
 
 # A member of an enum is looked up anew each time, even if compiled.
 _KEY: Final = ReadKind.KEY
@@ -40,6 +41,7 @@ class KvService:
         router.direct("/etcdserverpb.KV/DeleteRange", self._delete_range)
         router.direct("/etcdserverpb.KV/Txn", self._txn)
         router.direct("/etcdserverpb.KV/Compact", self._compact)
+        router.direct("/etcraypb.Counter/Add", self._add)
 
     def _range(self, request: bytes, answer: Responder) -> None:
         key_end = wire.plain_get(request)
@@ -77,6 +79,10 @@ class KvService:
             self._read(ReadKind.TXN, request, answer, serializable=is_serializable)
         else:
             self._propose(_TXN, request, answer)
+
+    def _add(self, request: bytes, answer: Responder) -> None:
+        counters.check(parse_message(AddRequest, request))
+        self._propose(CommandKind.ADD, request, answer)
 
     def _compact(self, request: bytes, answer: Responder) -> None:
         parse_message(rpc.CompactionRequest, request)

@@ -1,0 +1,163 @@
+"""Clients of one process share connections, logins, threads and leases, and do not disturb each other."""
+
+import asyncio
+import pickle
+import threading
+from contextlib import ExitStack
+
+import pytest
+
+from etcray.client import AccessDeniedError, AsyncClient, Client
+from etcray.client.aio import channels as async_channels
+from etcray.client.core import http2, sharing
+from etcray.client.core.identity import Identity
+from etcray.client.sync import channels
+from etcray.runtime import ray_private
+from etcray.testing import LocalServer
+from tests.client.conftest import bare
+from tests.waiting import wait_for
+
+
+@pytest.fixture
+def endpoint(local_server, monkeypatch):
+    monkeypatch.setattr(sharing, "_registry", sharing._Registry())
+    monkeypatch.setattr(http2, "FRESH_SECONDS", 600)
+    return local_server.endpoint
+
+
+@pytest.fixture
+def in_worker(endpoint, monkeypatch):
+    monkeypatch.setattr(sharing, "outlives_clients", lambda: True)
+
+
+@pytest.fixture
+def sockets(monkeypatch):
+    """All that clients open from now on."""
+    opened, open_socket = [], channels.open_socket
+
+    def noted(address):
+        opened.append(open_socket(address))
+        return opened[-1]
+
+    for module in (channels, async_channels):
+        monkeypatch.setattr(module, "open_socket", noted)
+    return opened
+
+
+def test_only_the_last_close_ends_the_connection(endpoint, make_client, sockets):
+    first, second = make_client(endpoint), make_client(endpoint, timeout=9)
+    with second.watch("shared") as watch, second.session(ttl=3) as session:
+        lease = first.lease(3)
+        lease.keep_alive()
+        first.close()
+        second.put("shared", "value")
+        assert next(watch).value == b"value"
+        renewed = session.lease.deadline
+        wait_for(lambda: session.lease.deadline > renewed, "a renewal")
+        assert bare(lease).renewal is None
+    second.close()
+    assert [one.fileno() for one in sockets] == [-1]
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_the_tasks_of_a_worker_use_one_connection_of_each_kind(endpoint, in_worker, sockets, closes):
+    async def put(kv):
+        async with kv.watch("task") as watch:
+            await kv.put("task", "asyncio")
+            assert (await anext(watch)).value == b"asyncio"
+        if closes:
+            await kv.close()
+
+    arguments = pickle.dumps((Client(endpoint), AsyncClient(endpoint)))
+    for _ in range(10):
+        kv, async_kv = pickle.loads(arguments)
+        kv.put("task", "blocking")
+        asyncio.run(put(async_kv))
+        if closes:
+            kv.close()
+    assert len(sockets) == 2
+
+
+def test_a_new_client_does_not_write_into_a_connection_that_was_silent(
+    endpoint, make_client, sockets, monkeypatch
+):
+    monkeypatch.setattr(http2, "FRESH_SECONDS", 0)
+    first, second = make_client(endpoint), make_client(endpoint)
+    for client in (first, first, second, first, second):
+        client.put("key", "value")
+    assert [one.fileno() >= 0 for one in sockets] == [False, True]
+
+
+def test_watches_of_many_clients_leave_room_for_calls(endpoint, sockets):
+    with ExitStack() as stack:
+        kv = stack.enter_context(Client(endpoint))
+        kv.get("key")
+        kv._channels._connection(kv.endpoints[0], 0)._http2._calls_max = 4
+        watches = [stack.enter_context(Client(endpoint)).watch("crowded") for _ in range(6)]
+        kv.put("crowded", "value")
+        assert [next(watch).value for watch in watches] == [b"value"] * 6
+    assert len(sockets) == 2
+
+
+def test_one_thread_renews_the_leases_of_all_clients(endpoint):
+    before = set(threading.enumerate())
+    with ExitStack() as stack:
+        leases = [
+            stack.enter_context(stack.enter_context(Client(endpoint)).session(3)).lease for _ in range(5)
+        ]
+        granted = max(lease.deadline for lease in leases)
+        wait_for(lambda: all(lease.deadline > granted for lease in leases), "renewals")
+        assert [one.name for one in set(threading.enumerate()) - before].count("etcray-keep-alive") == 1
+
+
+@pytest.mark.slow
+def test_a_login_is_shared_only_with_the_same_password(make_client, sockets, monkeypatch):
+    logins, logged_in = [], Identity.logged_in
+    monkeypatch.setattr(
+        Identity, "logged_in", lambda self, answer: logins.append(self.user) or logged_in(self, answer)
+    )
+    with LocalServer() as server:
+        with Client(server.endpoint) as kv:
+            for user in ("root", "guest"):
+                kv.auth.add_user(user, "old")
+            kv.auth.grant_role("root", "root")
+            kv.auth.enable()
+        sockets.clear()
+        roots = [make_client(server.endpoint, user="root", password="old") for _ in range(3)]
+        for root in roots:
+            root.put("key", "value")
+        for user, password in (("guest", "old"), ("root", "wrong")):
+            with pytest.raises(AccessDeniedError):
+                make_client(server.endpoint, user=user, password=password).get("key")
+        assert (logins, len(sockets)) == (["root", "guest"], 3)
+        roots[0].auth.change_password("root", "new")
+        assert roots[0].get("key")
+        for outdated in (roots[1], make_client(server.endpoint, user="root", password="old")):
+            with pytest.raises(AccessDeniedError):
+                outdated.get("key")
+
+
+@pytest.mark.parametrize(("fate", "leases"), [("ack", 1), ("drop", 4), ("pickle", 4)])
+def test_a_queue_handle_passes_its_lease_on_unless_that_may_hold_an_item(endpoint, prefix, fate, leases):
+    def task():
+        with Client(endpoint) as kv:
+            message = kv.queue(prefix, ttl=60).get()
+            if fate == "ack":
+                message.ack()
+            elif fate == "pickle":
+                pickle.dumps(message)
+
+    with Client(endpoint) as kv:
+        kv.queue(prefix).put_many(range(4))
+        for _ in range(4):
+            task()
+        assert kv.queue(prefix).stats().consumers == leases
+
+
+def test_a_ray_that_does_not_name_its_task_causes_a_warning(monkeypatch):
+    import ray
+
+    monkeypatch.setattr(ray_private, "is_worker", lambda: True)
+    monkeypatch.delattr(ray._raylet, "current_task_id")
+    with pytest.warns(RuntimeWarning, match="release the locks of a task"):
+        assert ray_private.running_task() is None
