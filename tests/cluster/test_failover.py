@@ -113,7 +113,7 @@ def test_writes_reads_renewals_and_watches_go_through_relays_while_the_leader_is
 def test_a_pause_of_the_whole_machine_causes_no_election(tmp_path: Path) -> None:
     """Every process of the cluster and of Ray is paused for longer than the longest election timeout. That
     timeout is so long that a busy machine alone causes no election."""
-    options = {"election_timeout": 2_500, "history": False, "tune": {"starved_leader_percent": 0}}
+    options = {"election_timeout": 2_500, "history": False}
     with Cluster.launch(3, name="paused", data_dir=tmp_path, listen="127.0.0.1:0", **options) as cluster:
         status = wait_until_healed(cluster, cluster.status())
         term, processes = term_of(cluster), descendants(os.getpid())

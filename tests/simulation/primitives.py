@@ -15,6 +15,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final
 
+from etcray.support import timers
 from tests.simulation.scheduler import Killed, Process, Task, World
 
 
@@ -305,10 +306,6 @@ class Time:
         return the.process.monotonic()
 
     @staticmethod
-    def process_time() -> float:
-        return 0.0
-
-    @staticmethod
     def time_ns() -> int:
         return int(the.process.wall_seconds() * 1e9)  # type: ignore[attr-defined]
 
@@ -319,6 +316,12 @@ class Time:
     @staticmethod
     def sleep(seconds: float) -> None:
         the.world.park(seconds)
+
+
+class Timers(Threading, Queues):
+    """Instead of the module `timers`."""
+
+    since_boot = staticmethod(Time.monotonic)
 
 
 class Os:
@@ -368,6 +371,7 @@ class Traceback:
 
 MODULES: Final[dict[object, object]] = {
     real_threading: Threading,
+    timers: Timers,
     real_queue: Queues,
     real_time: Time,
     real_sys: Sys,

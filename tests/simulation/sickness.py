@@ -124,12 +124,8 @@ class Sickness:
         for host in self._others:
             status = self._call(host, lambda member: member.status())
             assert not status.stall, f"{host.name} is well, and reports {status.stall}"
-            if self._what == "quota_too_small":
-                assert status.term <= self._term + 1, "the leadership is passed around"
-            elif self._who != "leader" or self._what.startswith("all_"):
+            if self._who != "leader" or self._what.startswith(("all_", "quota_", "tenth_")):
                 assert status.term == self._term, f"{self._who}, {self._what}: a needless election"
-        if self._what == "tenth_of_a_core":
-            assert self._host not in self._simulation.leaders(), "a starved member leads"
         disk = self._host.disk
         if disk.hung_since < self._world.now - 1.0:
             cause = Activity.LOG if self._what == "hung_writes" else Activity.TABLES

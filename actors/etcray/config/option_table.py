@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from etcray.config import option_types as types
 from etcray.config.option_types import AUTO, SWITCH, Option, choice, integer, option, text
+from etcray.config.tuning_options import EFFECTIVE
 from etcray.protocol.spec import (
     DEFAULT_TIMING,
     HISTORY_REPLICAS_MAX,
@@ -27,7 +28,6 @@ from etcray.protocol.spec import (
     GatewaySpec,
     HistorySpec,
 )
-from etcray.protocol.tuning import KNOBS
 from etcray.support.older_pickles import loads_older_pickles, was_named_tuple
 from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
 from etcray_storage import versions
@@ -322,7 +322,7 @@ class LaunchOptions:
     )
     tune: Mapping[str, int] = option(
         types.NUMBERS,
-        f"Set a tuning parameter for experiments; may be repeated. Names: {', '.join(KNOBS)}.",
+        f"Set a tuning parameter for experiments; may be repeated. Names: {', '.join(EFFECTIVE)}.",
         unset={},
         stored=True,
     )

@@ -11,8 +11,12 @@ from etcray.support.quantities import parse_count, with_fields
 
 GATEWAY_PLACES: Final = ("actors", "members")
 """The values that `--gateways-in` accepts. All of them behave like the first."""
-GONE: Final = ("connections_lent",)
-"""Tuning parameters that are still accepted, but have no effect."""
+GONE: Final = {
+    "connections_lent": "gateways serve all their clients themselves",
+    "starved_leader_percent": "a leader that is short of CPU keeps leading",
+}
+"""Tuning parameters that are still accepted, but have no effect, with the reason."""
+EFFECTIVE: Final = tuple(name for name in KNOBS if name not in GONE)
 
 
 def tuned(stored: Tuning, durability: str | None, numbers: Mapping[str, int]) -> Tuning:
@@ -20,7 +24,7 @@ def tuned(stored: Tuning, durability: str | None, numbers: Mapping[str, int]) ->
     chosen = {name: value for name, value in numbers.items() if name not in GONE}
     for name in chosen:
         if name not in KNOBS:
-            raise OptionsError(f"--tune {name}: unknown tuning parameter. Choose from {', '.join(KNOBS)}")
+            raise OptionsError(f"--tune {name}: unknown tuning parameter. Choose from {', '.join(EFFECTIVE)}")
     if durability not in (None, *Durability):
         raise OptionsError(f"--durability must be {' or '.join(Durability)}, not {durability!r}")
     try:
@@ -37,11 +41,7 @@ def unused_choices(gateways_in: str | None, numbers: Iterable[str]) -> list[str]
     told = []
     if gateways_in not in (None, GATEWAY_PLACES[0]):
         told.append(f"--gateways-in {gateways_in} has no effect: gateways run in their own processes")
-    told += [
-        f"--tune {name} has no effect: gateways serve all their clients themselves"
-        for name in numbers
-        if name in GONE
-    ]
+    told += [f"--tune {name} has no effect: {GONE[name]}" for name in numbers if name in GONE]
     return told
 
 

@@ -27,6 +27,7 @@ from etcray.protocol.member import (
     encode,
 )
 from etcray.protocol.methods import Kind
+from etcray.support import timers
 from etcray.support.tick_clock import wall_ms
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import StorageCorruptError, StorageFullError
@@ -76,7 +77,7 @@ class Fetcher:
         """The stored part of the base that is being fetched."""
         self._compacted = -1
         """The newest compaction passed to the store, which ignores those that it already has."""
-        self._moved = threading.Condition(threading.Lock())
+        self._moved = timers.Condition(threading.Lock())
         """Guards the plan and the fields below. Notified whenever the position changes."""
         self._wanted = 0
         """The highest revision that a query waits for."""

@@ -7,6 +7,8 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 
+from etcray.support import timers
+
 
 class Threads:
     """A group of threads that stop together. Any thread may call its methods."""
@@ -15,7 +17,7 @@ class Threads:
         self.on_failure = on_failure
         self._is_stopping = False
         self._threads: list[threading.Thread] = []
-        self._woken: defaultdict[str, threading.Event] = defaultdict(threading.Event)
+        self._woken: defaultdict[str, timers.TimedEvent] = defaultdict(timers.Event)
 
     def start(self, name: str, step: Callable[[], float | None]) -> None:
         """Call `step` again and again. It returns the seconds until the next call, or None to wait for
@@ -41,7 +43,7 @@ class Threads:
         for thread in self._threads:
             thread.join(None if seconds is None else started + seconds - time.monotonic())
 
-    def _run(self, step: Callable[[], float | None], woken: threading.Event) -> None:
+    def _run(self, step: Callable[[], float | None], woken: timers.TimedEvent) -> None:
         try:
             while not self._is_stopping:
                 woken.wait(step())

@@ -14,7 +14,6 @@ Guarantees:
 `opened` creates those parts and their threads, on the tables and the log (`storage`) that `recovery` opens.
 The parts report their progress through `work`. `stalls` decides whether one has stopped, and `watchdog` then
 takes the member out of service.
-`starvation` decides whether a leader should hand over because it is short of CPU.
 
     consensus/    the path of a put, from the gateway's call to its answer; start here
     relay/        merges the calls of many gateways into few calls to the leader

@@ -51,9 +51,6 @@ class EventNotes:
     def stalled(self, what: str) -> None:
         self._log.note("stalled", what=what)
 
-    def starved(self) -> None:
-        self._log.note("starved")
-
     def disk_is_full(self) -> None:
         self._log.note("disk_full")
 

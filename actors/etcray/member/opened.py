@@ -285,9 +285,7 @@ class OpenMember:
             self._works,
             self.calls.working.__len__,
             cluster.timing.election_seconds,
-            cluster.tuning.starved_leader_percent / 100,
             self._stalled,
-            self._notes.starved,
         )
 
     def _catch_up(self) -> None:
@@ -351,16 +349,13 @@ class OpenMember:
         self.applier.events.end_polls()
 
     def _self_report(self) -> SelfReport:
-        watchdog, now = self.watchdog, time.monotonic()
         applied, state_hash = self.hashes.newest
         return SelfReport(
             applied,
             state_hash,
             self.storage.free_bytes,
-            watchdog.is_unfit,
-            watchdog.is_leader_sought,
-            watchdog.starvation.longest_delay_seconds(now),
-            now,
+            self.watchdog.stall is not None,
+            self.watchdog.is_leader_sought,
         )
 
     def _record_report(self, envelope: Envelope) -> None:
@@ -542,7 +537,7 @@ class OpenMember:
             settings_version=control.settings_version,
             settings=control.settings,
             write_seconds=self.writer.write_seconds,
-            cpu_delay_seconds=self.watchdog.starvation.usual_delay_seconds(),
+            cpu_delay_seconds=self.watchdog.cpu_delay_seconds,
             supported_version=versions.NEWEST,
             host=os.uname().nodename,
             is_auth_disabled=machine.is_open,

@@ -13,27 +13,29 @@ It goes on voting and acknowledging as far as it can, so a wrong verdict costs a
 A leader cannot see calls that never arrive. Gateways whose batches wait poll all members, so the followers
 tell it of such polls. If it receives nothing from any gateway meanwhile, that is a stall too.
 
-A leader that makes progress, but gets little CPU, hands over and stays in service (`starvation`).
+A leader that makes progress, but gets little CPU, keeps leading. Its status says how late its timer runs.
 """
 
 from __future__ import annotations
 
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
 
 from etcray.member.consensus.driver import Driver
 from etcray.member.stalls import StallDetector
-from etcray.member.starvation import StarvationDetector
 from etcray.member.work import Activity, Work
 from etcray.protocol.envelope import Envelope
 from etcray.raft.ready import Role
+from etcray.support import timers
 from etcray_storage.types import MemberId
 
 SOUGHT_SECONDS: Final = 0.3
 """A follower reports a gateway's search for the leader for this long after each poll."""
+DELAYS_KEPT: Final = 31
 
 
 class StalledError(RuntimeError):
@@ -49,16 +51,13 @@ class Watchdog:
         works: Callable[[], Iterable[Work]],
         has_requests: Callable[[], object],
         election_seconds: float,
-        starved_cores: float,
         on_stall: Callable[[Activity], None],
-        on_starved: Callable[[], None],
     ) -> None:
         self._driver = driver
         self._works = works
         self._has_requests = has_requests
         self._election_seconds = election_seconds
         self._on_stall = on_stall
-        self._on_starved = on_starved
         self._detector = StallDetector(election_seconds)
         self.stall: Activity | None = None
         self._stalled_at = 0.0
@@ -70,9 +69,9 @@ class Watchdog:
         """`_polled_at` is when a gateway last polled this member in search of the leader. `_sought_at` is
         when a peer last reported such a poll."""
         self._fit_peers: set[MemberId] = set()
-        self.starvation = StarvationDetector(election_seconds, starved_cores, time.process_time)
-        self._starved_until = -inf
-        self._closed = threading.Event()
+        self._timer_delays = deque([0.0] * DELAYS_KEPT, maxlen=DELAYS_KEPT)
+        self._timer_due_at = inf
+        self._closed = timers.Event()
         self._thread = threading.Thread(target=self._run, name="watchdog", daemon=True)
 
     def start(self) -> None:
@@ -97,8 +96,10 @@ class Watchdog:
         )
 
     @property
-    def is_unfit(self) -> bool:
-        return self.stall is not None or time.monotonic() < self._starved_until
+    def cpu_delay_seconds(self) -> float:
+        """How late the Raft timer usually runs. This is the upper quartile, because even a starved process is
+        on time for the short pauses within one of its turns."""
+        return sorted(self._timer_delays.copy())[-DELAYS_KEPT // 4]
 
     def called(self) -> None:
         self._called_at = time.monotonic()
@@ -116,28 +117,16 @@ class Watchdog:
         # Ignore a report soon after a gateway's call: the search that it is about may have found this member.
         if envelope.is_leader_sought and now > self._called_at + SOUGHT_SECONDS:
             self._sought_at = now
-        self.starvation.record_report(now, envelope.sender, envelope.sent_at, envelope.cpu_delay_seconds)
         if envelope.is_unfit:
             self._fit_peers.discard(envelope.sender)
-            if envelope.sender == self._driver.soft_state.leader:
-                self.starvation.record_hand_over(now)
         else:
             self._fit_peers.add(envelope.sender)
-            self._give_way_if_starved(now)
 
     def timer_ran(self, pause_seconds: float) -> None:
         """Only the Raft timer calls this, before it pauses."""
         now = time.monotonic()
-        self.starvation.sample(now, pause_seconds)
-        self._give_way_if_starved(now)
-
-    def _give_way_if_starved(self, now: float) -> None:
-        successors = self.starvation.successors(now)
-        if successors and self._driver.soft_state.role is Role.LEADER:
-            self._starved_until = now + 2 * self._election_seconds
-            if self._driver.give_way("it is short of CPU", successors & self._fit_peers.copy()):
-                self.starvation.record_hand_over(now)
-                self._on_starved()
+        self._timer_delays.append(max(0.0, now - self._timer_due_at))
+        self._timer_due_at = now + pause_seconds
 
     def _is_call_missing(self) -> bool:
         is_sought = time.monotonic() < self._sought_at + self._election_seconds / 2

@@ -38,13 +38,12 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     version: int = versions.FIRST
     """The newest cluster version that the sender supports."""
     is_unfit: bool = False
-    """The sender should not lead, because it has stalled or is short of CPU."""
+    """The sender should not lead, because it has stalled."""
     is_leader_sought: bool = False
     """A gateway has just polled the sender because the leader does not answer it. See `member.watchdog`."""
     cpu_delay_seconds: float = inf
-    """The longest time for which the sender has lately waited for the CPU. See `member.starvation`."""
     sent_at: float = 0.0
-    """A reading of the sender's monotonic clock."""
+    """Only 6bae7a63 reads these two fields. Their defaults keep it from handing over for lack of CPU."""
 
 
 class StreamChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -41,7 +41,7 @@ RELAY_ABOVE_GATEWAYS: Final = 8
 """A cluster with more gateways uses its followers as relays; see `etcray.gateway.dispatch.relays`."""
 
 STARVED_LEADER_PERCENT: Final = 15
-"""A leader that waits for the CPU, and gets less than this share of a core, hands over. 0 turns that off."""
+"""This has no effect. Stored settings and programs still name it."""
 
 
 class Durability(StrEnum):

@@ -8,9 +8,10 @@ simulation.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Generator
 from typing import Any, Generic, NamedTuple, TypeVar
+
+from etcray.support import timers
 
 T = TypeVar("T")
 
@@ -25,7 +26,7 @@ class Waiter(Generic[T]):
         """The result. After the wait, None means a timeout or an abort (leadership lost, member stopping)."""
         self.is_resolved = False
         """After a wait, this tells an abort from a timeout."""
-        self._lock = threading.Lock()
+        self._lock = timers.Lock()
         self._lock.acquire()
         self._then: Callable[[], None] | None = None
 

@@ -25,6 +25,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
 from etcray.protocol.methods import Kind
+from etcray.support import timers
 from etcray.support.tick_clock import TICK_SECONDS, TickClock
 from etcray.support.waiters import run
 from etcray.transport.link import Address, MemberUnreachableError, Observer, Service, encoded, failed_call
@@ -167,7 +168,7 @@ class CallLink(_Calling):
         super().__init__(member, address)
         self._timeout_seconds = timeout_seconds
         self.is_ready = observer is not None
-        self._exchanges: queue.SimpleQueue[_Exchange | None] = queue.SimpleQueue()
+        self._exchanges: timers.TimedQueue[_Exchange | None] = timers.SimpleQueue()
         """Holds at most one call. None wakes the thread."""
         self._late: deque[Pending] = deque(maxlen=LATE_CALLS_MAX)
         self._ping_at = 0.0

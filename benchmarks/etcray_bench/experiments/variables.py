@@ -159,8 +159,6 @@ def spec_of(options: Variables) -> SystemSpec:
         name: value for name, value in sorted(of_kind(options, CLUSTER).items()) if name not in left_out
     }
     own: dict[str, Any] = {name: chosen.pop(name) for name in _OF_SPEC & chosen.keys()}
-    if options.get("leader_cpu") and own.get("system") != ETCD:
-        chosen.setdefault("starved_leader_percent", 0)  # or the leadership would move away from the quota
     tune = tuple((name, int(chosen.pop(name))) for name in KNOBS if name in chosen)
     return SystemSpec(**own, tune=tune, options=tuple(chosen.items()))
 

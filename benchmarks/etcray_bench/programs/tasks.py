@@ -15,6 +15,7 @@ import psutil
 import ray
 
 from etcray import AsyncClient, Client, Cluster
+from etcray.runtime.ray_runtime import living_nodes
 from etcray_bench.programs import require
 
 AT_ONCE: Final = 16
@@ -53,7 +54,7 @@ def _on_etcray(kv: Client, number: int, puts: int, adds: int) -> None:
 
 
 def _remote(function: Callable[..., Any], at_once: int, **options: Any) -> Any:
-    cpus = sum(node["Resources"].get("CPU", 0) for node in ray.nodes() if node["Alive"])
+    cpus = sum(node["Resources"].get("CPU", 0) for node in living_nodes())
     return ray.remote(function).options(num_cpus=min(1, cpus / at_once), **options)
 
 

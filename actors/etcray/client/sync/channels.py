@@ -33,6 +33,7 @@ from etcray.client.core.sockets import (
 from etcray.client.core.tls import WOULD_BLOCK, Tls, explain, reach_after, server_name
 from etcray.client.errors import CallError, Reach
 from etcray.protocol.http2_frames import Fault
+from etcray.support import timers
 from etcray_storage.errors import Code
 from etcray_storage.limits import KIB
 
@@ -55,7 +56,7 @@ class Connection:
         """Guards all state. Methods that begin with _ are called with it held."""
         self._is_polling = False
         """Whether a thread is polling the socket. It releases the lock for that."""
-        self._waiters: dict[Call, threading.Condition] = {}
+        self._waiters: dict[Call, timers.TimedCondition] = {}
         """The other waiting threads, by their call."""
         self._close_sockets = close_with(self, connected, self._wake_sender, self._wake_receiver)
 
@@ -160,7 +161,7 @@ class Connection:
 
     def _wait_for_poller(self, call: Call, seconds: float) -> None:
         """Wait until this call changes, or the polling thread hands over."""
-        changed = self._waiters[call] = threading.Condition(self._lock)
+        changed = self._waiters[call] = timers.Condition(self._lock)
         call.changed = changed.notify
         try:
             changed.wait(min(seconds, PING_SECONDS))

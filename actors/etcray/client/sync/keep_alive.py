@@ -12,6 +12,7 @@ from etcray.client.core.leases import KeepAliveSchedule, OwnedLease
 from etcray.client.core.retry import EndpointRotation
 from etcray.client.errors import CallError
 from etcray.client.sync.channels import Channels, Stream
+from etcray.support import timers
 from etcray_storage.limits import KEEP_ALIVE_LEASES_MAX
 
 
@@ -48,7 +49,7 @@ class _RenewalThread:
     """Runs while any of its clients has a lease. `changed` also guards their schedules."""
 
     def __init__(self) -> None:
-        self.changed = threading.Condition()
+        self.changed = timers.Condition()
         self._clients: set[LeaseRenewer] = set()
         self._thread: threading.Thread | None = None
 

@@ -30,6 +30,7 @@ from typing import Final, final
 from etcray.member.feeds.event_ring import EventRing
 from etcray.member.reads.values import FetchedRows, Values
 from etcray.member.work import Activity, Work
+from etcray.support import timers
 from etcray.support.waiters import Waiter
 from etcray_storage.commands import Answer, BatchAnswer
 from etcray_storage.machine.machine import INLINE_BYTES, StateMachine
@@ -114,7 +115,7 @@ class Applier:
         self.values = Values(lambda: self.machine, self.state, on_failure)
         self._changing = threading.Lock()
         """Guards the queue and the waiters."""
-        self._wakeup = threading.Condition(self._changing)
+        self._wakeup = timers.Condition(self._changing)
         self._queue: deque[_Committed] = deque()
         """Entries that are committed and durable, but not yet applied. The core bounds them: by
         UNCOMMITTED_BYTES_MAX on the leader, and by the append window on a follower."""

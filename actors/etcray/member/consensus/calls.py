@@ -57,6 +57,7 @@ from etcray.protocol.member import (
 )
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Role
+from etcray.support import timers
 from etcray.support.waiters import ReadWaiter, Steps, Wait
 from etcray_storage import errors
 from etcray_storage.commands import (
@@ -497,8 +498,8 @@ class Calls:
             valid = self._tokens.exchange(request.tokens, time.monotonic())
             return KeepAliveReply(Outcome.ANSWERED, state.leader, state.term, self._member, 0, [], [], valid)
         self.meter.calls += request.calls
-        # Not the timeouts' clock, which skips pauses: a successor may have been elected during one.
-        term, now = self._driver.soft_state.term, time.monotonic()
+        # This clock counts pauses and suspends, during which a successor may have been elected.
+        term, now = self._driver.soft_state.term, timers.since_boot()
         errors, is_recent = None, (term, now) <= self._renews_until
         if is_recent and self._leases.holds_all(request.leases):
             errors = renewal_errors(request, self._applier.read)

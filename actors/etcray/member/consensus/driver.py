@@ -47,6 +47,7 @@ from etcray.raft.errors import NotLeaderError
 from etcray.raft.messages import Message
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Cause, Ready, ReadyRecord, Role, SnapshotWanted, SoftState, Status
+from etcray.support import timers
 from etcray.support.waiters import ReadWaiter, Waiter
 from etcray_storage.log import Record
 from etcray_storage.types import (
@@ -139,7 +140,7 @@ class Driver:
         self._on_pause: Callable[[float], None]
         self._timer_due = -math.inf
         """When the timer wakes up next; minus infinity if there is no timer to wake."""
-        self._wake_timer = threading.Event()
+        self._wake_timer = timers.Event()
         """Set when a deadline has moved to before `_timer_due`."""
 
     def begin(self) -> None:

@@ -25,8 +25,6 @@ class SelfReport(NamedTuple):
     free_bytes: int
     is_unfit: bool = False
     is_leader_sought: bool = False
-    cpu_delay_seconds: float = 0.0
-    sent_at: float = 0.0
 
 
 class Fence:
@@ -92,7 +90,5 @@ class Fence:
                 versions.NEWEST,
                 report.is_unfit,
                 report.is_leader_sought,
-                report.cpu_delay_seconds,
-                report.sent_at,
             )
         )

@@ -34,6 +34,7 @@ from typing import Final, NamedTuple
 from etcray.member.consensus.fence import Fence
 from etcray.protocol.methods import Kind
 from etcray.raft.messages import AppendRequest, Message, PreVoteRequest, TimeoutNow, VoteRequest
+from etcray.support import timers
 from etcray.transport.link import Address, MemberUnreachableError, PeerTransport
 from etcray_storage.histogram import Histogram
 from etcray_storage.limits import OUTBOX_MESSAGES_MAX, STREAM_REQUEST_BYTES_MAX
@@ -186,7 +187,7 @@ class DriverMutex:
     """The driver's mutex. Releasing it sends the queued messages. Not re-entrant."""
 
     def __init__(self, flush: Callable[[], None]) -> None:
-        self._lock = threading.Lock()
+        self._lock = timers.Lock()
         self._flush = flush
 
     def __enter__(self) -> None:

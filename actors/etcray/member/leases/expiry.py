@@ -37,6 +37,7 @@ from etcray.member.leases.lessor import NOT_LOWERED, LeaseAtStart, Lessor
 from etcray.member.work import Activity, Work
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError
 from etcray.raft.ready import Role
+from etcray.support import timers
 from etcray.support.waiters import Steps, Wait, Waiter
 from etcray_storage.commands import (
     INTERNAL_SESSION,
@@ -120,7 +121,7 @@ class LeaseManager:
         self._sequences = sequences
         """Sequence numbers for session 0. They must differ between leaders, as a renewal may wait for one."""
         self.work = Work(Activity.LEASES)
-        self._closed = threading.Event()
+        self._closed = timers.Event()
         self._runner = threading.Thread(target=self._run, name="leases", daemon=True)
 
     def start(self) -> None:

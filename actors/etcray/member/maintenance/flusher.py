@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from etcray.member.work import Activity, Work
+from etcray.support import timers
 from etcray_storage.limits import FLUSH_INTERVAL_SECONDS
 
 LOG_MAINTAIN_SECONDS: Final = 0.1
@@ -52,8 +53,8 @@ class Flusher:
         self._poll = poll
         self._on_failure = on_failure
         self.work = Work(Activity.FLUSH)
-        self._closed = threading.Event()
-        self._woken = threading.Event()
+        self._closed = timers.Event()
+        self._woken = timers.Event()
         self._thread = threading.Thread(target=self._run, name="flusher", daemon=True)
 
     def start(self) -> None:

@@ -19,6 +19,7 @@ from etcray.member.work import Activity, Work
 from etcray.protocol import member as api
 from etcray.protocol.member import KeepAliveReply, KeepAliveRequest, Outcome, ProposeReply, ReadReply
 from etcray.protocol.methods import Kind
+from etcray.support import timers
 from etcray.support.waiters import ReadWaiter, Steps, Wait, Waiter, run
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import SESSION_EXPIRED
@@ -42,7 +43,7 @@ class _Forwarder:
     def __init__(self, forward: Callable[[MemberId, Merged], Finish | None], driver: Driver) -> None:
         self.forward = forward
         """Calls the leader. Returns None if it refuses; raises MemberUnreachableError."""
-        self.changed = threading.Condition()
+        self.changed = timers.Condition()
         """Guards the other attributes. No other lock is taken while it is held."""
         self.queue = MergeQueue()
         self.has_threads = False

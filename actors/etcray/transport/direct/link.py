@@ -14,6 +14,7 @@ from typing import Final
 
 from etcray.protocol.member import StreamAddress
 from etcray.protocol.methods import Kind
+from etcray.support import timers
 from etcray.transport.direct.frame_writer import FrameWriter
 from etcray.transport.direct.frames import Frame, FrameDecoder, FrameError
 from etcray.transport.direct.handshake import Credentials
@@ -51,7 +52,7 @@ class DirectLink:
         self._calls = MemberCalls(credentials, member, role, lambda: self._address)
         self._writer: FrameWriter | None = None
         """None while there is no connection."""
-        self._ended = threading.Event()
+        self._ended = timers.Event()
         self._thread: threading.Thread | None = None
         if observer is not None:
             name = f"link-{member:x}"

@@ -31,6 +31,7 @@ import msgspec
 
 from etcray.protocol.member import StreamAddress
 from etcray.protocol.methods import Kind
+from etcray.support import timers
 from etcray.support.waiters import ReadWaiter, Steps
 from etcray.transport.direct.frame_writer import FrameWriter
 from etcray.transport.direct.frames import Frame, FrameDecoder, FrameError, header
@@ -156,7 +157,7 @@ class StreamServer:
         self._lock = threading.Lock()
         self._connections: set[_Connection] = set()
         self._listeners: list[socket.socket] = []
-        self._closed = threading.Event()
+        self._closed = timers.Event()
         self.address = StreamAddress(hostname=socket.gethostname(), unix_path=str(path))
         """Replaced when it starts to listen on TCP."""
         self._unix = listen_unix(path)
