@@ -98,15 +98,23 @@ def preempt_the_leaders_host(churn: Churn) -> None:
 
 
 def cut_off_the_leaders_host(churn: Churn) -> None:
-    """Its member is replaced, although another host has a clone of its disk. Nor is there an error for a
-    client that was configured with the lost endpoint first."""
+    """No host is free, so only an operator replaces its member, and not by a clone of its disk. There is no
+    error for a client that was configured with the lost endpoint first."""
     (lost,) = (voter for voter in voters(churn.status()) if churn.host_of(voter) == 3)
     reader = churn.start(2, *PROGRAMS, "read_on", "10.99.0.3:2379", "10.99.0.1:2379")
     churn.clone(lost, 2)
-    churn.etcray("move-leader", lost["name"])
     assert reader.stdout.readline() == "begun\n"
+
+    def leads(now: Status) -> bool:
+        if now["leader"] != lost["id"]:
+            churn.etcray("move-leader", lost["name"])
+        return now["leader"] == lost["id"]
+
+    churn.until(leads, "the leader on host 3")
     churn.hosts.unplug(3)
     churn.live.remove(3)
+    churn.until(lambda now: "would give one machine a quorum" in now["membership"], "a wait for a host")
+    churn.etcray("member", "replace", lost["name"])
     status = churn.settle()
     assert lost["name"] not in voter_names(status)
     assert "one more failure would cost the quorum: the loss of node" in status["quorum_warning"]
@@ -211,9 +219,10 @@ def reboot(churn: Churn, number: int) -> None:
 
 
 def lose_until_replaced(churn: Churn, number: int) -> None:
+    (spare,) = set(WORKERS) - churn.live
     churn.kill(number)
-    churn.settle()
-    churn.boot(number)
+    churn.until(lambda now: "would give one machine a quorum" in now["membership"], "a wait for a host")
+    churn.boot(spare)
 
 
 def scale_up_and_down(churn: Churn, number: int) -> None:

@@ -3,8 +3,10 @@ the loss of everything but its disks."""
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -121,6 +123,17 @@ def are_three_without(endpoint: str, lost: str) -> bool:
     return len(voters) == len(members) == 3 and lost not in voters
 
 
+def wait_for_a_sick_member(story: Story, before: dict[str, Any]) -> None:
+    """No node is free. The member's lock outlives its restart, as that of a process on a hung disk does."""
+    sick = next(member for member in before["members"] if member["id"] != before["leader"])
+    with open(Path(sick["data_directory"], "LOCK")) as lock:
+        os.kill(sick["process_id"], signal.SIGSTOP)
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        story.status_when(lambda now: "would give one machine a quorum" in now["membership"], "a wait")
+    after = story.status_when(lambda now: is_whole(now) and not now["membership"], "the member's return")
+    assert {one["id"] for one in after["members"]} == {one["id"] for one in before["members"]}
+
+
 def test_a_lost_node_is_replaced_and_lost_rays_are_survived(story: Story) -> None:
     story.begin(*NODES)
     launched = story.up("--nodes", "3", "--replace-after", "2")
@@ -151,6 +164,8 @@ def test_a_lost_node_is_replaced_and_lost_rays_are_survived(story: Story) -> Non
     story.status_when(
         lambda now: f"{victim['name']} on " in str(now["leftovers"]), "its directory in the status"
     )
+
+    wait_for_a_sick_member(story, after)
 
     # 2. Everything is lost but the disks, and of those the cluster's own file.
     story.lose_everything()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Any, NamedTuple
 
 from msgspec.msgpack import decode
@@ -201,7 +202,9 @@ def without_settings(cluster):
 
 
 def fill_supervisors_disk(cluster):
-    cluster.refuse(cluster.world, "save_spec")
+    refused = Future()
+    refused.set_exception(DataDirectoryError("it is refused"))
+    cluster.world.save_spec = lambda *_: refused
 
 
 def without_replica(cluster):
@@ -267,7 +270,7 @@ FAILURES = (
             "NoQuorum MemberDown GatewayDown HistoryCopiesMissing", "serving", NOT_READY, info=CHANGING),
     Failure("The Ray head fails", "silent head", delays(6, 0), 0, "RayHeadDown", "healing"),
     Failure("The Ray head fails", "blocked supervisor", delays(40, 40), 0, "RayHeadDown SupervisorStalled",
-            "healing backups"),
+            "healing backups", "is in an unknown state"),
     Failure("Loss of the Ray cluster", "started again", restart_ray, 15, ""),
     Failure("Two clusters have the same name", "found", join_with_other_data, 15, "UnusedData",
             host=lambda c: c.world.hosts[-1].name),
@@ -330,6 +333,8 @@ FAILURES = (
             "CertificateExpired", state="has a server certificate that clients refuse"),
     Failure("", "supervisor without answers", lambda c: restart_supervisor(c, c.victim, c.other), 20, "",
             "serving", "is starting", info="Starting ActorStarting HistoryStarting"),
+    Failure("", "hand-over", reports(Member, role="follower", leader=0), 2, "",
+            state="is changing its leader", info="LeaderChanging"),
     Failure("", "settings", without_settings, 35, "SettingsNotApplied"),
     Failure("", "cluster version", reports(Member, cluster_version=1), 63, "ClusterVersionPending"),
     Failure("", "resize", resize_without_success, 610, f"MemberDown {CHANGING}", "healing"),

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
-from etcray.health.starting import START_SECONDS
+from etcray.health import kinds
+from etcray.health.starting import HAND_OVER_SECONDS, START_SECONDS, HandOvers, Start
+from etcray.health.supervised import STALLED_SECONDS, with_delays
+from etcray_storage.progress import Progress
 from tests.health.failures import Cluster, end_all, restart_ray, restart_supervisor
 from tests.simulation.control_plane.actors import Gateway, Member
 
@@ -68,3 +72,38 @@ def test_a_failure_during_a_start_is_an_alarm_at_once(kind, wanted, monkeypatch)
     restart_supervisor(cluster)
     cluster.run(10)
     assert alarms(cluster.statuses[-1]) >= wanted
+
+
+def names_after(judge, found, status, now):
+    return {one.name for one in judge.without_false_alarms(found, status, now)}
+
+
+def test_a_slow_start_is_no_alarm_while_it_makes_progress(monkeypatch):
+    well, start = Cluster(monkeypatch).loop.status(), Start(0)
+    found = [kinds.NO_QUORUM.found(), *(kinds.MEMBER_DOWN.found("", one.name) for one in well.members)]
+    for now in range(0, 600, 30):
+        progress = Progress(doing="reads its tables", step=1, done=now, worked_seconds=now)
+        members = tuple(replace(one, phase="opening", opening=progress) for one in well.members)
+        status = replace(well, leader=0, members=members)
+        assert names_after(start, found, status, now) == {"Starting", "ActorStarting"}
+    assert names_after(start, found, status, now + START_SECONDS) == {"NoQuorum", "MemberDown"}
+
+
+def test_a_hand_over_is_an_alarm_only_if_it_lasts(monkeypatch):
+    well, judge = Cluster(monkeypatch).loop.status(), HandOvers()
+    found = [kinds.NO_LEADER.found(), kinds.NO_BACKUP_YET.found()]
+    emptied = replace(well, history=replace(well.history, backup_time_ms=0))
+    between = replace(emptied, leader=0, history=replace(emptied.history, name="history-9"))
+    assert not names_after(judge, [], well, 0)
+    assert names_after(judge, found[1:], emptied, 0) == {"NoBackupYet"}
+    assert names_after(judge, found, between, 1) == {"LeaderChanging"}
+    assert "NoLeader" in names_after(judge, [*found, kinds.MEMBER_DOWN.found()], between, 1)
+    assert names_after(judge, found, between, HAND_OVER_SECONDS) == {"NoLeader"}
+    assert names_after(judge, found, between, START_SECONDS) == {"NoLeader", "NoBackupYet"}
+
+
+def test_an_outdated_status_is_not_ready(monkeypatch):
+    well = Cluster(monkeypatch).loop.status()
+    outdated = with_delays(well, 0, STALLED_SECONDS, 0)
+    assert (well.ready, outdated.ready) == (True, False)
+    assert kinds.state_of(outdated.conditions) == "is in an unknown state"

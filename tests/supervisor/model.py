@@ -113,7 +113,9 @@ class Model:
             if isinstance(step, StartActor):
                 assert step.name not in self.actors, f"{step.name} has an actor already"
                 new = self.members[step.member]
-                if (node := node_for(self.facts(), self.facts().member(new.id))) is not None:
+                if (
+                    node := node_for(replace(self.facts(), goal=goal), self.facts().member(new.id))
+                ) is not None:
                     self.actors[step.name] = step.member
                     self.change(new, actor=step.name, place=node.id, place_name=node.id, zone=node.zone)
             else:

@@ -89,7 +89,7 @@ class Played:
         for _ in range(seconds):
             self.now, self.revision = self.now + 1, self.revision + 1
             for member in members_of(self.lifecycle.records):
-                member.status = msgspec.structs.replace(self._member_status, revision=self.revision)
+                member.status = msgspec.structs.replace(self._member_status, leader=1, revision=self.revision)
             for name, answer in self.answers.items():
                 self._answer(name, answer)
             self.histories.turn()

@@ -144,7 +144,8 @@ def test_a_member_moves_to_a_returning_node_and_goes_only_after_its_successor_vo
     model = placed("a b c")
     end(model, "c")
     model.now += DEADLINE
-    model.settle()
+    assert "would give one machine a quorum" in model.settle().doing
+    model.settle(Resize(3))
     assert places(model) == "a a b"
     model.log.clear()
     come_back(model, "c", "d")

@@ -141,7 +141,7 @@ SUPERVISOR_STALLED: Final = Kind(
     WARNING,
     "the supervisor's control loop is blocked, so nothing is restarted or replaced, and this status is "
     "outdated",
-    "Check the disk of its machine, and Ray's head",
+    "Check Ray's head, and the load on the supervisor's machine",
     (HEALING, BACKUPS),
 )
 BACKUP_FAILING: Final = Kind(
@@ -173,7 +173,7 @@ MEMBER_NOT_REPLACED: Final = Kind(
     "MemberNotReplaced",
     WARNING,
     "a voter is lost, and no replacement has begun",
-    "Add a Ray node that matches --members-on, and promote or remove any learner",
+    "Bring its machine back, or add one that matches --members-on. Promote or remove any learner",
     (HEALING,),
     15,
 )
@@ -367,6 +367,7 @@ STARTING: Final = Kind(
     degrades=(HEALING,),
     is_pending=True,
 )
+LEADER_CHANGING: Final = Kind("LeaderChanging", INFO, "all voters answer, and are changing their leader")
 ACTOR_STARTING: Final = Kind(
     "ActorStarting",
     INFO,
@@ -390,6 +391,13 @@ NO_BACKUPS_SCHEDULED: Final = Kind(
 STOPS_SERVING: Final = (NO_QUORUM.name, NO_LEADER.name, NO_GATEWAY.name, STARTING.name)
 """These conditions mean that linearizable reads fail, or may fail, at an endpoint that clients depend on."""
 
+_UNCERTAIN_STATES: Final = {
+    SUPERVISOR_STALLED.name: "is in an unknown state",
+    STARTING.name: "is starting",
+    LEADER_CHANGING.name: "is changing its leader",
+}
+"""With one of these conditions, the cluster has not failed, but is not known to be ready."""
+
 _RANKS: Final = {name: rank for rank, name in enumerate(KINDS)}
 _SEVERITIES: Final = tuple(Severity)
 
@@ -412,7 +420,7 @@ def serves(conditions: Iterable[Condition]) -> bool:
 
 
 def is_ready(conditions: Iterable[Condition]) -> bool:
-    return not any(one.severity is CRITICAL or one.name == STARTING.name for one in conditions)
+    return not any(one.severity is CRITICAL or one.name in _UNCERTAIN_STATES for one in conditions)
 
 
 def state_of(conditions: Sequence[Condition]) -> str:
@@ -420,7 +428,7 @@ def state_of(conditions: Sequence[Condition]) -> str:
     if is_ready(conditions):
         return "is ready"
     if conditions[0].severity is not CRITICAL:
-        return "is starting"
+        return next(_UNCERTAIN_STATES[one.name] for one in conditions if one.name in _UNCERTAIN_STATES)
     worst = KINDS.get(conditions[0].name)
     cut_off = ", ".join(one.subject for one in GATEWAY_CUT_OFF.among(conditions) if one.subject)
     if cut_off and worst in (GATEWAY_CUT_OFF, NO_GATEWAY):

@@ -21,7 +21,7 @@ from etcray_storage.types import NOBODY
 
 SILENT_SECONDS: Final = 5.0
 """An actor that leaves a poll unanswered for this long counts as down."""
-STALLED_SECONDS: Final = 30.0
+STALLED_SECONDS: Final = 15.0
 BEHIND_ENTRIES: Final = 10_000
 
 

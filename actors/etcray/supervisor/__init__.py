@@ -9,7 +9,8 @@ Guarantees
   member add`. A removed member's actor is stopped, and its directory is set aside.
 - A voter whose disk is damaged, or whose directory is missing for longer than a timeout, is replaced by a
   member with a new id and directory, on the node with the fewest members. Replacements go through the log one
-  at a time, and never make a quorum harder to reach.
+  at a time, and never make a quorum harder to reach. They wait rather than give one machine a quorum.
+- The control loop goes on while the disk of its own machine hangs or is full.
 - A drained node's leader hands over at once. Its member is replaced only if that keeps the spread.
 - No gateway opens before the Raft log has the settings of this start, whichever `cluster.json` it found.
 - Members are spread again when nodes join or return. The requested number of read replicas is kept.

@@ -27,6 +27,7 @@ from etcray.support.event_log import EventLog, beside
 from etcray.support.tick_clock import wall_ms
 
 EXIT_DEFECT: Final = 70
+LAST_WRITE_SECONDS: Final = 5.0
 
 
 class Supervisor:
@@ -136,7 +137,10 @@ class Supervisor:
             self._thread.join()
             self._loop.stop()
             self._log.note("closed")
-            self._log.close()
+            self._runtime.disk.finish(LAST_WRITE_SECONDS)
+            self._spec_store.write_behind()
+            self._runtime.disk.submit(self._log.close)
+            self._runtime.disk.finish(LAST_WRITE_SECONDS)
 
     # --- the loop -----------------------------------------------------------------------------
 
@@ -155,7 +159,8 @@ class Supervisor:
             # The state may be inconsistent. Ray restarts the supervisor, which rediscovers everything.
             reason = f"{type(error).__name__}: {error}"
             self._log.note("failed", reason=reason, traceback=traceback.format_exc())
-            self._log.write()
+            self._runtime.disk.submit(self._log.write)
+            self._runtime.disk.finish(LAST_WRITE_SECONDS)
             os._exit(EXIT_DEFECT)
 
     def _log_membership_step(self) -> None:

@@ -6,7 +6,7 @@ import dataclasses
 
 import msgspec
 
-from etcray.health.starting import Start
+from etcray.health.starting import HandOvers, Start
 from etcray.health.supervised import assess, conclude
 from etcray.health.timeline import Timeline
 from etcray.protocol.spec import ClusterSpec
@@ -50,10 +50,12 @@ class ControlLoop:
         self._links = Links(store.settings.timing.election_seconds)
         self._timeline = Timeline()
         self._start = Start(self.lifecycle.clock())
+        self._hand_overs = HandOvers()
         self._pusher = Pusher(self.lifecycle, store, self._histories)
 
     def turn(self, usage: Usage | None = None) -> None:
         """Do everything that is due. `usage` decides which machines are too idle for a gateway."""
+        self.spec_store.write_behind()
         self.settings.turn()
         self._histories.turn(is_current=self.settings.is_current)
         self._gateways.turn(usage)
@@ -91,6 +93,7 @@ class ControlLoop:
         )
         now = self.lifecycle.clock()
         found = self._start.without_false_alarms(assess(report, seen), report, now)
+        found = self._hand_overs.without_false_alarms(found, report, now)
         return conclude(report, self._timeline.update(found, now, wall_ms()))
 
     def stop(self) -> None:

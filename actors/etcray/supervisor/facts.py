@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from dataclasses import dataclass, replace
 from typing import Final
 
+from etcray.protocol.goals import Goal
 from etcray.protocol.spec import Intent
 from etcray_storage.types import NOBODY, MemberId
 
@@ -15,12 +17,14 @@ CAUGHT_UP_ENTRIES: Final = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A Ray node that may take a new member: it matches `--members-on`, and is not being drained."""
+    """A Ray node that may take a new member: it matches `--members-on`, and is neither drained nor sick."""
 
     id: str
     zone: str = ""
     is_fit: bool = True
     """This is False for a while after a new member failed to start on the node."""
+    machine: Hashable = None
+    """This is equal for nodes on one machine. None if the node is a machine of its own."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +48,7 @@ class ObservedMember:
     """The Ray node where the member runs, or last ran. Empty if it has none yet."""
     place_name: str = ""
     """The name or address of the member's node."""
+    machine: Hashable = None
     zone: str = ""
     is_quarantined: bool = False
     """The member's disk is damaged or lost, so it will not open again."""
@@ -100,6 +105,8 @@ class Facts:
     """The number of live Ray nodes."""
     intents: tuple[Intent, ...] = ()
     """All intents. Each is also in its `ObservedMember`, once the member is in the list."""
+    goal: Goal | None = None
+    """What an operator is waiting for."""
 
     @property
     def vacancy(self) -> MemberId:

@@ -157,7 +157,7 @@ class Lifecycle:
         if isinstance(record, MemberRecord):
             self.addresses_version += 1
 
-    def set_aside(self, member: MemberRecord, live_nodes: Collection[str]) -> None:
+    def set_aside(self, member: MemberRecord, live_nodes: Collection[str]) -> Future[Any] | None:
         """Rename the directory of a dismissed member, if its node is alive."""
 
         def note_failure(future: Future[Any]) -> None:
@@ -165,8 +165,11 @@ class Lifecycle:
                 self._note("trouble", reason=f"files of {member.name} remain: {problem_of(error)}")
 
         node = self.node if member.pin is None else member.placed_on or member.ray_node
-        if node == self.node or node in live_nodes:
-            self._runtime.set_aside(node, member.spec).add_done_callback(note_failure)
+        if node != self.node and node not in live_nodes:
+            return None
+        renamed = self._runtime.set_aside(node, member.spec)
+        renamed.add_done_callback(note_failure)
+        return renamed
 
     def stop(self, group: list[ActorRecord], seconds: float = STOP_CALL_SECONDS) -> None:
         """Give the actors `seconds` to stop cleanly, all at once, and then kill them."""

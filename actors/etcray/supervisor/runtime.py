@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent import futures
 from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -19,6 +20,7 @@ from etcray.supervisor.calls import Method
 from etcray.supervisor.placement.disks import inspector, remover
 from etcray.supervisor.placement.matching import check_directory
 from etcray.supervisor.records import ActorFactory, ActorRecord
+from etcray.support.disk_thread import DiskThread
 from etcray.support.event_log import output_of
 from etcray.support.processes import ProcessWatch, wait_until_gone
 from etcray.support.tick_clock import TickClock
@@ -28,6 +30,8 @@ TICK_SECONDS: Final = 0.5
 """A longer gap between two readings of the clock means that the process was paused; see `tick_clock`."""
 EXIT_SECONDS: Final = 5.0
 """The longest wait for killed processes to end."""
+READ_SECONDS: Final = 10.0
+"""How long a new supervisor waits for `cluster.json`, before it relies on the members' copies."""
 
 
 class Runtime(Protocol):
@@ -101,8 +105,9 @@ class Runtime(Protocol):
     def has_spec(self, directory: str, spec: ClusterSpec) -> bool:
         """Whether `cluster.json` has this version of the spec. The members' copies do not count."""
 
-    def save_spec(self, directory: str, spec: ClusterSpec) -> None:
-        """Replace `cluster.json` if this node has this cluster's. Raises DataDirectoryError."""
+    def save_spec(self, directory: str, spec: ClusterSpec) -> Future[None]:
+        """Replace `cluster.json` if this node has this cluster's. The result is done unless the disk is slow,
+        and may fail with DataDirectoryError."""
 
 
 class RayRuntime:
@@ -113,6 +118,8 @@ class RayRuntime:
         self._classes = classes
         self._clock = TickClock(time.monotonic, TICK_SECONDS)
         self._processes = ProcessWatch()
+        self.disk: Final = DiskThread()
+        """The only user of this node's data directory."""
 
     def now(self) -> float:
         return self._clock()
@@ -178,38 +185,41 @@ class RayRuntime:
         return self._run_on(node, inventory.scanner(), directory, is_last=True)  # leaves no idle worker
 
     def check_directory(self, member: MemberSpec) -> None:
-        check_directory(member)
+        checked = self.disk.submit(partial(check_directory, member))
+        if checked.done():  # otherwise the member finds out itself
+            checked.result()
 
     def set_aside(self, node: str, member: MemberSpec) -> Future[Any]:
         return self._run_on(node, remover(), member.data_directory, f"{member.id:x}")
 
     def load_spec(self, directory: str, name: str) -> ClusterSpec | None:
-        return state_file.load(Path(directory), name)
+        return self._read(partial(state_file.load, Path(directory), name))
 
     def has_spec(self, directory: str, spec: ClusterSpec) -> bool:
         try:
-            stored = state_file.read(Path(directory))
+            stored = self._read(partial(state_file.read, Path(directory)))
         except DataDirectoryError:
             return False
         return stored is not None and (stored.cluster_id, stored.age) == (spec.cluster_id, spec.age)
 
-    def save_spec(self, directory: str, spec: ClusterSpec) -> None:
+    def _read(self, read: Callable[[], ClusterSpec | None]) -> ClusterSpec | None:
+        stored = self.disk.submit(read, READ_SECONDS)
+        return stored.result() if stored.done() else None
+
+    def save_spec(self, directory: str, spec: ClusterSpec) -> Future[None]:
         spec_secrets.remember(Secrets(spec.token, spec.authority))  # the CA may have come from the log
-        path = Path(directory)
-        if os.path.exists(path / state_file.FILE_NAME) and not state_file.is_of_other_cluster(path, spec):
-            state_file.save(path, spec)
+        return self.disk.submit(partial(_save_if_present, Path(directory), spec))
 
     def _run_on(
         self, node: str, function: Callable[..., Any], *arguments: Any, is_last: bool = False
     ) -> Future[Any]:
-        """On the supervisor's own node this runs inline, which saves starting a worker."""
-        future: Future[Any]
-        if node != self.own_node:
-            future = ray_runtime.run_on(node, function, *arguments, is_last=is_last).future()
-            return future
-        future = Future()
-        try:
-            future.set_result(function(*arguments))
-        except OSError as error:
-            future.set_exception(error)
+        """On the supervisor's own node this needs no Ray task, which saves starting a worker."""
+        if node == self.own_node:
+            return self.disk.submit(partial(function, *arguments))
+        future: Future[Any] = ray_runtime.run_on(node, function, *arguments, is_last=is_last).future()
         return future
+
+
+def _save_if_present(path: Path, spec: ClusterSpec) -> None:
+    if os.path.exists(path / state_file.FILE_NAME) and not state_file.is_of_other_cluster(path, spec):
+        state_file.save(path, spec)

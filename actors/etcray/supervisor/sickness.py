@@ -31,6 +31,10 @@ class Sickness:
         self._restarted_at = 0.0
 
     @property
+    def is_sick(self) -> bool:
+        return self._since is not None
+
+    @property
     def was_restarted(self) -> bool:
         return self._restarted_until is not None
 

@@ -6,6 +6,7 @@ store them beside the settings of their own logs. No file decides a setting; see
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final
 
@@ -33,6 +34,9 @@ from etcray_storage.errors import DataDirectoryError
 
 COPIES_SECONDS: Final = 5.0
 """How long a restarted supervisor waits for the members' copies."""
+HUNG_SECONDS: Final = 10.0
+"""A write of `cluster.json` that takes this long is reported."""
+_NOT_SAVED: Final = "the supervisor keeps the cluster's state only with the members"
 FIRST_VERSION: Final = 1
 """The version of the spec with which a launch creates or restores a cluster."""
 _OF_GATEWAYS: Final = ("client_api", "client_tls", "placement")
@@ -46,9 +50,12 @@ class SpecStore:
         self.identity: Final = spec.identity
         self._hold(spec)
         self.problem = ""
-        """Why `cluster.json` is outdated, as on a full or read-only disk; empty if it is current. Healing
-        continues meanwhile, because the members still get their copies."""
+        """Why `cluster.json` is outdated, as on a full, hung or read-only disk; empty if it is current.
+        Healing continues meanwhile, because the members still get their copies."""
         self._runtime = runtime
+        self._write: Future[None] | None = None
+        self._write_began = 0.0
+        self._is_outdated = False
 
     @property
     def are_settings_logged(self) -> bool:
@@ -182,9 +189,22 @@ class SpecStore:
         self.spec, self.settings, self.hints, self.launch = spec, spec.settings, spec.hints, spec.launch
 
     def _save(self) -> None:
-        try:
-            self._runtime.save_spec(cluster_directory(self.spec), self.spec)
-        except DataDirectoryError as error:
-            self.problem = f"the supervisor keeps the cluster's state only with the members: {error}"
-        else:
-            self.problem = ""
+        self._is_outdated = True
+        self.write_behind()
+
+    def write_behind(self) -> None:
+        """Call this in every turn. While a write hangs, later changes wait for it in memory."""
+        self._check_write()
+        if self._is_outdated and self._write is None:
+            self._is_outdated, self._write_began = False, self._runtime.now()
+            self._write = self._runtime.save_spec(cluster_directory(self.spec), self.spec)
+            self._check_write()
+
+    def _check_write(self) -> None:
+        if self._write is None:
+            return
+        if self._write.done():
+            error, self._write = self._write.exception(), None
+            self.problem = f"{_NOT_SAVED}: {error}" if error else ""
+        elif self._runtime.now() >= self._write_began + HUNG_SECONDS:
+            self.problem = f"{_NOT_SAVED}: its disk does not respond"

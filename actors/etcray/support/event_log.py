@@ -224,7 +224,8 @@ def beside(cluster_directory: str, actor: str) -> Path:
     """The log path for an actor without its own directory. Creates the cluster's directory if needed."""
     directory = Path(cluster_directory)
     with suppress(OSError):  # then there is no log
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not directory.is_dir():  # on a frozen file system, even a needless `mkdir` hangs
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     return directory / f"{actor}.log"
 
 

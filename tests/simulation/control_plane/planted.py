@@ -12,7 +12,7 @@ from etcray.protocol import logged_settings
 from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import identity
 from etcray.supervisor.lifecycle import Lifecycle
-from etcray.supervisor.placement import locating
+from etcray.supervisor.placement import locating, spread
 from etcray.supervisor.spec_store import SpecStore
 
 
@@ -54,6 +54,9 @@ PLANTED = {
     "late founder": Planted(mock.patch.object(SpecStore, "formed", _formed_only_with_all), "did not heal"),
     "late volume": Planted(
         mock.patch.object(locating, "_awaits_volume", return_value=False), "before --replace-after"
+    ),
+    "shared host": Planted(
+        mock.patch.object(spread, "may_succeed", return_value=True), "a replacement gives"
     ),
     "early gateway": Planted(mock.patch.object(Lifecycle, "turn", _open_at_once), "setting is undone"),
     "outdated spec": Planted(

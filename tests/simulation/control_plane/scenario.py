@@ -192,6 +192,7 @@ class Scenario:
     def pursue(self, goal: Goal, seconds: float = 40.0) -> PendingGoal:
         pending, membership = PendingGoal(goal), self.loop.membership
         membership.submit(pending)
+        self.world.may_share |= not isinstance(goal, Lead)
         self.world.after(seconds, lambda: membership.withdraw(pending))
         return pending
 
@@ -553,6 +554,7 @@ def run_seed(seed: int) -> Scenario:
         if random.random() < 0.1:
             scenario.counts["read-only founder"] += 1
             random.choice(world.hosts[:3]).volume.is_read_only = True
+            world.after(60, lambda: scenario.add_host(scenario.head))
         scenario.replicas = int(random.random() < 0.2)
         if random.random() < 0.2:
             scenario.placement = Placement(leader_on=(random.choice(world.hosts).name,))

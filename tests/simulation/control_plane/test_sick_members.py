@@ -1,9 +1,12 @@
 """A member that stays sick is restarted, and then replaced on another machine."""
 
+from concurrent.futures import Future
+
 import pytest
 from msgspec.structs import replace
 
 from etcray.protocol import member as api
+from etcray.protocol.goals import Replace
 from etcray.supervisor.sickness import RESTART_AFTER_SECONDS
 from etcray_storage.errors import DataDirectoryInUseError
 from tests.simulation.control_plane.actors import Member
@@ -11,8 +14,8 @@ from tests.simulation.control_plane.test_stories import hosts_of_members, starte
 
 
 @pytest.fixture
-def scenario():
-    return started(hosts=4)
+def scenario(request):
+    return started(hosts=getattr(request, "param", 4))
 
 
 @pytest.fixture
@@ -83,3 +86,52 @@ def test_a_stall_that_all_members_share_restarts_none(scenario, monkeypatch):
     stall(monkeypatch, lambda member: True)
     scenario.run(100)
     assert not restarts(scenario)
+
+
+@pytest.mark.parametrize("scenario", [3], indirect=True)
+@pytest.mark.parametrize("then", ["it recovers", "a host joins", "the operator insists"])
+def test_without_a_spare_host_a_replacement_waits(scenario, sick, monkeypatch, then):
+    before, hung = hosts_of_members(scenario), {sick.host}
+    stall(monkeypatch, lambda member: member.host in hung)
+    scenario.run(200)
+    assert hosts_of_members(scenario) == before
+    assert f"waiting for {sick.name} to return, or for another machine" in scenario.loop.status().membership
+    if then == "it recovers":
+        hung.clear()
+    elif then == "a host joins":
+        scenario.add_host(None)
+    else:
+        scenario.pursue(Replace(sick.id, "member4"))
+    scenario.run(20)
+    hosts = set(hosts_of_members(scenario).values())
+    assert (scenario.missing_members(), hosts & hung) == ("", set())
+    assert len(hosts) == (2 if then == "the operator insists" else 3)
+
+
+@pytest.mark.parametrize("scenario", [3], indirect=True)
+def test_a_host_is_used_again_as_soon_as_its_disk_responds(scenario, sick, monkeypatch):
+    renamed = Future()
+    monkeypatch.setattr(scenario.world, "set_aside", lambda *_: renamed)
+    stall(monkeypatch, lambda member: member.host is sick.host and not renamed.done())
+    scenario.run(100)
+    scenario.pursue(Replace(sick.id, "member4"))
+    scenario.run(100)
+    assert sick.host not in hosts_of_members(scenario).values()
+    renamed.set_result(None)
+    scenario.run(20)
+    assert sick.host in hosts_of_members(scenario).values()
+
+
+def test_members_are_restarted_while_the_supervisors_disk_hangs(scenario, sick, monkeypatch):
+    world, hung = scenario.world, Future()
+    with monkeypatch.context() as frozen:
+        frozen.setattr(world, "save_spec", lambda *_: hung)
+        for _ in range(2):
+            next(one for one in world.running(Member) if one.id == sick.id).is_alive = False
+            scenario.run(15)
+    assert (restarts(scenario), scenario.missing_members()) == ({sick.name: 2}, "")
+    assert "its disk does not respond" in scenario.loop.status().warning
+    hung.set_result(None)
+    scenario.run(1)
+    assert world.host_of(world.own_node).disk.spec == scenario.loop.spec_store.spec
+    assert not scenario.loop.status().warning

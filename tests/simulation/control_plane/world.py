@@ -17,7 +17,7 @@ from etcray.history.links import NoAnswerError
 from etcray.protocol.spec import ClusterSpec, Intent, MemberSpec
 from etcray.supervisor.calls import Method
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord
-from etcray_storage.commands import MemberAdd
+from etcray_storage.commands import MemberAdd, MemberRemove
 from etcray_storage.errors import DataDirectoryError, OperatingError, QuarantinedError
 from tests.simulation.control_plane.actors import (
     Actor,
@@ -91,6 +91,9 @@ class World:
         self._timers: list[tuple[float, Callable[[], object]]] = []
         self._watched: dict[str, int] = {}
         self._ran_at: dict[int, float] = {}
+        self._ran_on: dict[int, Host] = {}
+        self.may_share = False
+        """Whether the operator has asked for a change of the voters."""
         self._drained: set[int] = set()
         """The members that have run on a draining node."""
 
@@ -167,7 +170,7 @@ class World:
     def _run_consensus(self) -> None:
         members: list[Member] = self.running(Member)
         for member in members:
-            self._ran_at[member.id] = self.time
+            self._ran_at[member.id], self._ran_on[member.id] = self.time, member.host
             member.peers = [
                 one
                 for one in members
@@ -247,12 +250,33 @@ class World:
 
     def check_change(self, leader: Member, command: Any) -> None:
         self.note("commits", leader=leader.name, command=command)
+        self._check_spread(leader, command)
         added = command.id if isinstance(command, MemberAdd) else None
         for old in [f"{one.replaces:x}" for one in self.intents() if one.member == added and one.replaces]:
             is_back = any(f"{one.id:x}" == old for one in self.running(Member))  # too lately to be known
             for directory in self.directories():
                 if f"{directory.member:x}" == old and self._is_awaited(directory) and not is_back:
                     raise ViolationError(f"{command.name} replaces an intact member before --replace-after")
+
+    def _check_spread(self, leader: Member, command: Any) -> None:
+        """No automatic replacement gives one host a quorum, if none had one."""
+
+        def has_one_host_a_quorum(voters: set[int]) -> bool:
+            return 2 * max(Counter(self._ran_on.get(one, one) for one in voters).values()) > len(voters)
+
+        if not isinstance(command, MemberRemove) or self.may_share:
+            return
+        voters, listed = set(leader.members.membership.voters), {one.id for one in leader.members.all}
+        has_no_choice = command.id in self._drained and 2 * len(voters - self._drained) <= len(voters)
+        for intent in self.intents():
+            if (
+                command.id in (intent.replaces, intent.moves)
+                and intent.member in listed
+                and not has_no_choice
+            ):
+                before, after = voters - {intent.member}, (voters | {intent.member}) - {command.id}
+                if has_one_host_a_quorum(after) and not has_one_host_a_quorum(before):
+                    raise ViolationError(f"a replacement gives {self._ran_on[intent.member].name} a quorum")
 
     def data_lost(self, host: Host, member: str) -> QuarantinedError:
         """The error for a missing directory, which makes the supervisor replace the member at once."""
@@ -396,9 +420,12 @@ class World:
         stored = self.host_of(self.own_node).disk.spec
         return stored is not None and (stored.cluster_id, stored.age) == (spec.cluster_id, spec.age)
 
-    def save_spec(self, directory: str, spec: ClusterSpec) -> None:
-        disk = self.host_of(self.own_node).disk
+    def save_spec(self, directory: str, spec: ClusterSpec) -> Future[None]:
+        disk, saved = self.host_of(self.own_node).disk, Future()
         if disk.spec is not None and disk.spec.cluster_id == spec.cluster_id:
             if disk.is_read_only:
-                raise DataDirectoryError("cannot write cluster.json")
+                saved.set_exception(DataDirectoryError("cannot write cluster.json"))
+                return saved
             disk.spec = spec
+        saved.set_result(None)
+        return saved

@@ -60,7 +60,7 @@ def open_screen(file: TextIO, data_directory: str, *, as_json: bool) -> Screen:
 
 
 class LineScreen:
-    """Plain lines: each step, the whole cluster once it serves, and then what changes."""
+    """Plain lines: each step, how to use the cluster once it serves, and then what changes."""
 
     def __init__(self, file: TextIO, data_directory: str) -> None:
         self._file = file
@@ -74,12 +74,13 @@ class LineScreen:
         self._print(text)
 
     def show(self, status: ClusterStatus) -> None:
+        status = without_routine(status)
         if status.serving and not self._told_all:
             self._told_all = True
-            for line in describe(status, self._data_directory):
+            for line in welcome(status, self._data_directory):
                 self._print(line)
         elif self._told_all:
-            for line in changes(self._was, status):
+            for line in changes(self._was, status, with_first_starts=False):
                 self._print(line)
         else:
             self._report_missing(describe_missing(status), time.monotonic())
@@ -145,7 +146,7 @@ class LiveScreen:
         self._live.refresh()
 
     def show(self, status: ClusterStatus) -> None:
-        self._live.update(self._render(status), refresh=True)
+        self._live.update(self._render(without_routine(status)), refresh=True)
 
     def close(self) -> None:
         self._live.stop()
@@ -155,7 +156,11 @@ class LiveScreen:
         from rich.text import Text
 
         parts: list[RenderableType] = [Text(headline(status), style="bold"), cluster_table(status)]
-        parts += [Text(condition_line(one), style=STYLES[one.severity]) for one in status.conditions]
+        parts += [
+            Text(condition_line(one), style=STYLES[one.severity])
+            for one in status.conditions
+            if one.needs_person
+        ]
         parts += [Text(death_line(one), style="dim") for one in status.deaths]
         parts += [Text(line, style="bold red") for line in deviations(status.tuning)]
         if status.serving:
@@ -356,6 +361,25 @@ def cluster_table(status: ClusterStatus) -> Table:
     return table
 
 
+def without_routine(status: ClusterStatus) -> ClusterStatus:
+    """Leaves out the membership steps of every start, unless they take so long that they need a person."""
+    is_late = any(one.needs_person for one in status.conditions)
+    is_changing = any(member.learner and not member.replica for member in status.members)
+    return status if is_late or is_changing else msgspec.structs.replace(status, membership="")
+
+
+def welcome(status: ClusterStatus, data_directory: str) -> list[str]:
+    """What `up` prints once the cluster serves."""
+    of_name = "" if status.name == "default" else f" --name {status.name}"
+    return [
+        f"{headline(status)}; data in {data_directory}",
+        *(condition_line(one) for one in status.conditions if one.needs_person),
+        *deviations(status.tuning),
+        *how_to_connect(status),
+        f"`etcray status{of_name}` shows the members",
+    ]
+
+
 def describe(status: ClusterStatus, data_directory: str) -> list[str]:
     """The whole cluster as plain lines."""
     rows = [list(MEMBER_TITLES), *(member_cells(member) for member in status.members)]
@@ -394,7 +418,7 @@ def deviations(tuning: Tuning) -> list[str]:
     return lines + ([WRITTEN_WARNING] if tuning.durability is Durability.WRITTEN else [])
 
 
-def changes(before: ClusterStatus | None, now: ClusterStatus) -> list[str]:
+def changes(before: ClusterStatus | None, now: ClusterStatus, *, with_first_starts: bool = True) -> list[str]:
     """One line for each change of phase, process, leader or condition. Counters are ignored."""
     lines: list[str] = []
     known = {actor.name: actor for actor in before.actors} if before else {}
@@ -402,6 +426,13 @@ def changes(before: ClusterStatus | None, now: ClusterStatus) -> list[str]:
     lines += [f"{name} is no longer part of the cluster" for name in sorted(gone)]
     for actor in now.actors:
         was = known.get(actor.name)
+        is_first_start = (
+            was is not None
+            and was.phase != "serving"
+            and not (was.problem or actor.problem or actor.restarts)
+        )
+        if is_first_start and not with_first_starts:
+            continue
         moved = was is not None and actor.process_id and was.process_id and actor.process_id != was.process_id
         if (
             was is None

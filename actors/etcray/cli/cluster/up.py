@@ -17,14 +17,15 @@ import os
 import queue
 import re
 import signal
+import stat
 import subprocess
 import sys
 import time
 from collections import deque
-from contextlib import suppress
+from contextlib import ExitStack, redirect_stderr, redirect_stdout, suppress
 from pathlib import Path
 from types import FrameType
-from typing import Final
+from typing import Final, TextIO, cast
 
 import typer
 
@@ -42,6 +43,7 @@ from etcray.launching.systemd import Notifier
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import run_file, state_file
 from etcray.runtime.ray_connection import RayDiedError
+from etcray.support.disk_thread import DiskThread, LossyOutput
 from etcray.support.job_paths import persistent_path
 from etcray_storage.compiled import is_compiled
 
@@ -55,6 +57,7 @@ RAY_RESTARTS_SECONDS: Final = 600.0
 """Ray is restarted at most `RAY_RESTARTS_MAX` times within this time."""
 ERROR_LINES_MAX: Final = 20
 """How many lines of a crashed background command's output are shown."""
+LAST_LINES_SECONDS: Final = 5.0
 EXIT_USAGE: Final = 2
 
 _STEP: Final = re.compile(r"\d\d:\d\d:\d\d ")
@@ -124,18 +127,28 @@ def run(options: LaunchOptions, as_json: bool) -> None:
     directory = cluster_directory(options)
     state_file.make_directory(directory)
     signals = _Signals()
-    terminal = sys.stdout
-    with open(directory / LOG_NAME, "a", buffering=1, opener=run_file.for_owner) as log:
+    with ExitStack() as stack:
+        log = stack.enter_context(open(directory / LOG_NAME, "a", opener=run_file.for_owner))
+        disk = DiskThread()
+        stack.callback(disk.finish, LAST_LINES_SECONDS)
+        terminal = _lossy_if_on_disk(sys.stdout, disk)
+        stack.enter_context(redirect_stderr(_lossy_if_on_disk(sys.stderr, disk)))
+        for_ray = _lossy_if_on_disk(log, disk) if terminal.isatty() or as_json else terminal
+        stack.enter_context(redirect_stdout(for_ray))
         screen = open_screen(terminal, _shown_directory(options), as_json=as_json)
-        if terminal.isatty() or as_json:
-            sys.stdout = log
+        stack.callback(screen.close)
         try:
             _run(options, screen, signals, Notifier())
         except _StopRequested:
             screen.step("stopped before the cluster was up")
-        finally:
-            screen.close()
-            sys.stdout = terminal
+
+
+def _lossy_if_on_disk(file: TextIO, disk: DiskThread) -> TextIO:
+    """The cluster ends with this process, so a full or hung disk may cost lines, but nothing more."""
+    with suppress(OSError):
+        if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+            return cast(TextIO, LossyOutput(file, disk))
+    return file
 
 
 def _run(options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier) -> None:

@@ -15,6 +15,7 @@ import asyncio
 import random
 import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from etcray.gateway.dispatch.keep_alives import KeepAlives
@@ -50,6 +51,7 @@ SLOW_PROBE_SECONDS: Final = 1.5
 answered within the shorter timeout."""
 LEADER_CONFIRMED_SECONDS = 1.0
 """For how long an answer of the leader proves that there is one. Not final, because tests shorten it."""
+LINKS_SECONDS: Final = 5.0
 IDLE_AFTER_SECONDS: Final = 5.0
 IDLE_TICK_SECONDS: Final = 0.5
 """The clock's tick once no request has waited for IDLE_AFTER_SECONDS."""
@@ -84,6 +86,7 @@ class Dispatcher:
         self.clock = TickClock(self._loop.time)
         """For all timeouts. It skips pauses of this process."""
         self._links = dict(links)
+        self._has_links = asyncio.Event()
         self.is_read_only = False
         """The cluster follows a source: clients may change neither keys nor leases."""
         self._relay_above = tuning.relay_above_gateways
@@ -210,6 +213,9 @@ class Dispatcher:
         are merely slow must not count as leaderless: their clients would all reconnect."""
         if self.leader_silence <= LEADER_CONFIRMED_SECONDS:
             return True
+        if not self._links:  # a gateway opens its port before it gets the members' addresses
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._has_links.wait(), LINKS_SECONDS)
         status = await self.status_of(self.router.relay(), SLOW_PROBE_SECONDS)
         if status is not None and status.leader != NOBODY:
             return True
@@ -228,6 +234,8 @@ class Dispatcher:
         to a silent member.
         """
         self._links = dict(links)
+        if links:
+            self._has_links.set()
         self._probed.clear()
         self.router.set_members(list(links))
         self._schedule_advance()

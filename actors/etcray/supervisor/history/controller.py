@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
+from math import inf
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -70,7 +71,8 @@ class HistoryController:
         self._machines = machines
         self._note = note
         self._now = lifecycle.clock()
-        self._starts_until = self._now + START_SECONDS
+        self._starts_until = inf
+        """The time counts from the first leader, without which no copy can become usable."""
         self._has_served = False
         self._new = set() if spec_store.hints.formed else {HISTORY_NAME}
         """Copies that had no directory when this supervisor first saw them."""
@@ -164,6 +166,8 @@ class HistoryController:
 
     def _sample_revision(self) -> None:
         statuses = [one.status for one in members_of(self._lifecycle.records) if one.status is not None]
+        if any(status.leader for status in statuses):
+            self._starts_until = min(self._starts_until, self._now + START_SECONDS)
         samples = self._revisions
         if statuses and (not samples or self._now >= samples[-1][0] + RETRY_SECONDS):
             samples.append((self._now, max(status.revision for status in statuses)))

@@ -6,6 +6,7 @@ a time, and the next is decided only after the list shows its effect."""
 from __future__ import annotations
 
 import threading
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
@@ -50,8 +51,8 @@ RETRY_SECONDS: Final = 0.5
 
 UNFIT_DEATHS: Final = 3
 UNFIT_SECONDS: Final = 600.0
-"""A node is avoided for this long after a new member was refused there, or died repeatedly before it
-opened, or after a member stayed sick there."""
+"""A node is avoided for this long after a new member fell sick there before its promotion. It is also
+avoided after one was refused there, or died repeatedly, until that member opens."""
 
 _TRANSIENT: Final = frozenset(
     {
@@ -102,6 +103,8 @@ class MembershipController:
         """Each member's zone, by name. It is kept while the member's node is away."""
         self._unfit_until: dict[str, float] = {}
         """Until when each Ray node gets no new member."""
+        self._sick_until: dict[str, Future[Any]] = {}
+        """The nodes of replaced sick members. Such a disk is well once it has renamed the directory."""
         self._failing_since: dict[str, float] = {}
         """Since when each member that never had a directory has been failing to open, by name."""
         self._joined_at: dict[str, float] = {}
@@ -170,6 +173,8 @@ class MembershipController:
             return
         now = self._lifecycle.clock()
         self._resolve_possible_voters(facts)
+        if self._unplaced in facts.removed:
+            self.problem, self._unplaced = "", None
         self.next_name = next_name(facts)
         pending = self._first_pending()
         decided = plan(facts, pending.goal if pending is not None else None)
@@ -209,11 +214,18 @@ class MembershipController:
         self._zones = {one.name: zones.get(one.placed_on, self._zones.get(one.name, "")) for one in members}
         self._joined_at = {node: self._joined_at.get(node, now) for node in zones}
         self._unfit_until = {node: until for node, until in self._unfit_until.items() if until > now}
+        self._sick_until = {
+            node: done for node, done in self._sick_until.items() if node in zones and not done.done()
+        }
+        for member in members:
+            if member.has_opened and member.name in self._failing_since:
+                self._unfit_until.pop(member.ray_node, None)
         unopened = {member.name for member in members if not member.has_opened}
         self._failing_since = {name: at for name, at in self._failing_since.items() if name in unopened}
         for member in members:
-            if member.sickness.missing_since is not None:
-                self._unfit_until[member.ray_node] = now + UNFIT_SECONDS
+            listed = self.facts and self.facts.member(member.spec.id)
+            if listed and listed.is_coming and member.sickness.is_sick:
+                self._unfit_until[listed.place] = now + UNFIT_SECONDS
             state = member.state
             has_failed = state.phase is Phase.REFUSED or state.deaths_in_a_row >= UNFIT_DEATHS
             if member.spec.joining and not member.has_opened and has_failed:
@@ -243,14 +255,32 @@ class MembershipController:
         placement, members = self._spec_store.settings.placement, members_of(self._lifecycle.records)
         if any(member.pin is None for member in self._spec_store.hints.members):
             return None
-        label, awaited = placement.zone_label, self._nodes_awaiting_volumes(members)
+        label, awaited = (
+            placement.zone_label,
+            self._nodes_awaiting_volumes(members) | self._sick_nodes(members),
+        )
         return tuple(
-            Node(node_id, str(node.get("Labels", {}).get(label, "")), node_id not in self._unfit_until)
+            Node(
+                node_id,
+                str(node.get("Labels", {}).get(label, "")),
+                node_id not in self._unfit_until,
+                pin_of(node),
+            )
             for node in suited(self._machines.staying, placement.members_on)
             if (node_id := node["NodeID"]) in self._joined_at
             if not any(self._may_bring_back(node_id, member) for member in members)
             if node_id not in awaited
         )
+
+    def _sick_nodes(self, members: list[MemberRecord]) -> set[str]:
+        """The nodes whose disk may hang. A member that works beside a sick one shows that it does not."""
+        sick = {
+            one.placed_on or one.ray_node
+            for one in members
+            if one.sickness.is_sick and not one.is_quarantined
+        }
+        well = {one.placed_on for one in members if not one.sickness.is_sick and self._answers(one)}
+        return (sick | self._sick_until.keys()) - well
 
     def _nodes_awaiting_volumes(self, members: list[MemberRecord]) -> set[str]:
         """The nodes of machines that have returned without a member, which is not given up yet. A new member
@@ -298,6 +328,7 @@ class MembershipController:
             replicas_wanted=settings.replicas,
             nodes=self._nodes(),
             node_count=len(self._machines.living),
+            goal=pending.goal if (pending := self._first_pending()) else None,
         ).with_intents(settings.intents)
 
     def _observe(self, member: Any, record: MemberRecord | None) -> ObservedMember:
@@ -314,6 +345,7 @@ class MembershipController:
             applied=status.applied_index if status is not None else 0,
             place=(record.placed_on or record.ray_node) if record is not None else "",
             place_name=record.pin.name if record is not None and record.pin else self._lifecycle.node_name,
+            machine=(record.pin or self._lifecycle.node) if record is not None else None,
             zone=self._zones.get(record.name, "") if record is not None else "",
             is_quarantined=record is not None and record.is_quarantined,
             gone_since=self._gone_since(record, member.is_learner) if record is not None else None,
@@ -325,7 +357,7 @@ class MembershipController:
         """A member that cannot create its directory counts as missing, like one whose directory is gone. A
         missing learner may be given up at once, so it counts only if another node could do better."""
         failing = self._failing_since.get(record.name)
-        if is_learner and failing is not None and not any(node.is_fit for node in self._nodes() or ()):
+        if is_learner and failing is not None and not self._has_better_node(record):
             failing = None
         return min(
             (
@@ -335,6 +367,12 @@ class MembershipController:
             ),
             default=None,
         )
+
+    def _has_better_node(self, record: MemberRecord) -> bool:
+        if self.facts is None or (member := self.facts.member(record.spec.id)) is None:
+            return False
+        best = spread.node_for(self.facts, member)
+        return best is not None and best.id not in self._unfit_until
 
     def _may_lead(self, record: MemberRecord) -> bool:
         words = self._spec_store.settings.placement.leader_on
@@ -392,6 +430,11 @@ class MembershipController:
         for node in self._machines.living:
             if chosen is not None and node["NodeID"] == chosen.id:
                 return node
+        if facts.nodes and chosen is None:
+            raise LookupError(
+                "it would give one machine a quorum. Add a machine, or accept that with "
+                f"`etcray resize {len(facts.voters) + (facts.member(member.predecessor) is None)}`"
+            )
         words = " or ".join(self._spec_store.settings.placement.members_on)
         raise LookupError(f"no live Ray node matches {words}" if words else "no Ray node is available")
 
@@ -411,7 +454,9 @@ class MembershipController:
         assert isinstance(record, MemberRecord), f"{name} is not a member"
         self._lifecycle.dismiss(name)
         self._spec_store.remove(name)
-        self._lifecycle.set_aside(record, [node["NodeID"] for node in self._machines.living])
+        renamed = self._lifecycle.set_aside(record, [node["NodeID"] for node in self._machines.living])
+        if renamed is not None and record.sickness.is_sick:
+            self._sick_until[record.placed_on or record.ray_node] = renamed
 
     def on_opened(self) -> None:
         """Store that a member has opened. The cluster is formed as soon as a majority of its founders has:

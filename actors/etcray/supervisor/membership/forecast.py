@@ -21,6 +21,7 @@ PLANS_MAX: Final = 100
 
 def forecast_for(facts: Facts, goal: Goal) -> Forecast:
     """The steps until the goal is reached, is refused, or has to wait."""
+    facts = replace(facts, goal=goal)
     steps: list[str] = []
     for _ in range(PLANS_MAX):
         decided = plan(facts, goal)
@@ -70,7 +71,7 @@ def _started(facts: Facts, start: Any) -> Facts:
     facts = replace(facts, actors=(*facts.actors, (start.name, start.member)))
     member = facts.member(start.member)
     if member is not None and (node := node_for(facts, member)) is not None:
-        facts = _with(facts, start.member, place=node.id, zone=node.zone)
+        facts = _with(facts, start.member, place=node.id, zone=node.zone, machine=node.machine)
     return _with(facts, start.member, actor=start.name, serves=True, applied=facts.commit)
 
 

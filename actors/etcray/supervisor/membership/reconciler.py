@@ -6,6 +6,7 @@ record the progress of a change, so a new supervisor continues where the last on
 
 Replacing a lost member:
 1. A voter is lost: its disk is damaged, or no Ray node has had its directory for longer than the deadline.
+   The next steps wait until there is a machine that `spread` allows.
 2. An intent says which voter a new id replaces. Then a learner with that id is added.
 3. An actor is created for it, on the node that `spread` chooses. It catches up.
 4. The lost voter is removed, and the learner is promoted.
@@ -82,6 +83,7 @@ class Plan:
 
 def plan(facts: Facts, goal: Goal | None) -> Plan:
     """The next steps. Call it whenever a fact may have changed."""
+    facts = replace(facts, goal=goal)
     actors = _actors_due(facts)
     if facts.leader == NOBODY:
         return Plan(actors=actors, doing="waiting for a leader" if goal else "")
@@ -105,7 +107,12 @@ def _next(facts: Facts, goal: Goal | None) -> Plan | None:
         case Replace():
             return _exchange(facts, goal)
     return (
-        _heal(facts) or _replicate(facts) or _place_leader(facts) or _respread(facts) or _await_drained(facts)
+        _heal(facts)
+        or _replicate(facts)
+        or _place_leader(facts)
+        or _respread(facts)
+        or _await_drained(facts)
+        or _await_machine(facts)
     )
 
 
@@ -232,7 +239,7 @@ def _give_up(facts: Facts, coming: ObservedMember) -> Plan | None:
         return Plan(_removal(coming, f"removing {coming.name}, whose node is drained or gone"))
     if coming.moves and not spread.is_worth_moving(facts, old, coming):
         return Plan(_removal(coming, f"removing {coming.name}: {old.name} is not moved after all"))
-    if coming.replaces and old.is_leaving and not spread.can_replace(facts, old, coming):
+    if coming.replaces and not spread.can_replace(facts, old, coming):
         return Plan(_removal(coming, f"removing {coming.name}, which would not keep the spread"))
     return None
 
@@ -255,6 +262,16 @@ def _await_drained(facts: Facts) -> Plan | None:
         return None
     return Plan(
         doing=f"waiting for the drained node of {names} to return, or for a node that keeps the spread"
+    )
+
+
+def _await_machine(facts: Facts) -> Plan | None:
+    lost = next(filter(facts.is_lost, facts.voters), None)
+    if lost is None or not facts.nodes:
+        return None
+    return Plan(
+        doing=f"waiting for {lost.name} to return, or for another machine: a replacement would give one "
+        f"machine a quorum. To accept that, run `etcray member replace {lost.name}`"
     )
 
 

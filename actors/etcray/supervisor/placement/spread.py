@@ -4,6 +4,9 @@ and which single failure would cost the quorum.
 
 Two spreads are compared by the numbers of voters per zone, largest first, and then by those per node. Every
 move makes these strictly smaller, so the moves terminate.
+
+No automatic change gives one machine a quorum of the voters, unless a machine has one already. That machine's
+disk alone could acknowledge writes, and its failure would stop the cluster, so waiting is safer.
 """
 
 from __future__ import annotations
@@ -11,7 +14,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
+from etcray.protocol.goals import Replace, Resize
 from etcray.supervisor.facts import Facts, Node, ObservedMember
+from etcray_storage.types import NOBODY, MemberId
 
 Crowding = tuple[list[int], list[int]]
 """Voters per zone and per node, largest first. Less is better."""
@@ -27,10 +32,36 @@ def _crowding(
 
 
 def _node_of(member: ObservedMember) -> Node:
-    return Node(member.place or member.name, member.zone)
+    return Node(member.place or member.name, member.zone, machine=member.machine)
 
 
-def _best_node(facts: Facts, beside: Sequence[ObservedMember], *, is_replica: bool = False) -> Node | None:
+def _has_one_machine_a_quorum(nodes: Sequence[Node]) -> bool:
+    """`nodes` has one entry for each voter."""
+    return any(2 * count > len(nodes) for count in Counter(one.machine or one.id for one in nodes).values())
+
+
+def _would_drains_cost_the_quorum(facts: Facts, old: ObservedMember) -> bool:
+    staying = [voter for voter in facts.voters if not voter.is_leaving]
+    return (
+        old.is_leaving and old.serves and len(staying) * 2 <= len(facts.voters) and facts.leaves_majority(old)
+    )
+
+
+def may_succeed(facts: Facts, old_id: MemberId, node: Node) -> bool:
+    """Whether a new voter on this node may take the place of an old one, which may have been removed."""
+    old = facts.member(old_id)
+    if isinstance(facts.goal, Resize) or (isinstance(facts.goal, Replace) and facts.goal.member == old_id):
+        return True
+    if old is not None and _would_drains_cost_the_quorum(facts, old):
+        return True
+    before = [_node_of(voter) for voter in facts.voters]
+    after = [node, *(_node_of(voter) for voter in facts.voters if voter.id != old_id)]
+    return _has_one_machine_a_quorum(before) or not _has_one_machine_a_quorum(after)
+
+
+def _best_node(
+    facts: Facts, beside: Sequence[ObservedMember], succeeds: MemberId = NOBODY, *, is_replica: bool = False
+) -> Node | None:
     """The least crowded node for one more member, given the members in `beside`."""
 
     def load(node: Node) -> tuple[bool, int, int, int, str]:
@@ -39,11 +70,12 @@ def _best_node(facts: Facts, beside: Sequence[ObservedMember], *, is_replica: bo
         first, second = (on_node, in_zone) if is_replica else (in_zone, on_node)
         return not node.is_fit, first, second, sum(one.place == node.id for one in facts.members), node.id
 
-    return min(facts.nodes or (), key=load, default=None)
+    allowed = [node for node in facts.nodes or () if not succeeds or may_succeed(facts, succeeds, node)]
+    return min(allowed, key=load, default=None)
 
 
 def _successor_node(facts: Facts, old: ObservedMember) -> Node | None:
-    return _best_node(facts, [voter for voter in facts.voters if voter.id != old.id])
+    return _best_node(facts, [voter for voter in facts.voters if voter.id != old.id], old.id)
 
 
 def node_for(facts: Facts, new: ObservedMember) -> Node | None:
@@ -51,19 +83,20 @@ def node_for(facts: Facts, new: ObservedMember) -> Node | None:
     if new.is_replica:
         return _best_node(facts, facts.members, is_replica=True)
     gone = (new.id, new.predecessor)
-    return _best_node(facts, [one for one in facts.members if not one.is_replica and one.id not in gone])
+    return _best_node(
+        facts, [one for one in facts.members if not one.is_replica and one.id not in gone], new.predecessor
+    )
 
 
 def can_replace(facts: Facts, old: ObservedMember, new: ObservedMember | None = None) -> bool:
     """Whether a lost or drained voter may be replaced, by `new` or on the best node. Replacing a drained
     voter must not worsen the spread, unless the drains would cost the quorum."""
     node = _node_of(new) if new is not None and new.place else _successor_node(facts, old)
-    if not old.is_leaving:
-        return node is not None or facts.nodes is None
     if node is None:
+        return facts.nodes is None and not old.is_leaving
+    if not may_succeed(facts, old.id, node):
         return False
-    staying = [voter for voter in facts.voters if not voter.is_leaving]
-    if old.serves and len(staying) * 2 <= len(facts.voters) and facts.leaves_majority(old):
+    if not old.is_leaving or _would_drains_cost_the_quorum(facts, old):
         return True
     return _crowding(facts.voters, old, node) <= _crowding(facts.voters)
 
@@ -79,7 +112,7 @@ def is_worth_moving(facts: Facts, old: ObservedMember, new: ObservedMember | Non
     node = _successor_node(facts, old)
     if new is not None and new.place:
         node = next((one for one in facts.nodes or () if one.id == new.place), None)
-    if node is None or not node.is_fit or not _is_steady(facts):
+    if node is None or not node.is_fit or not _is_steady(facts) or not may_succeed(facts, old.id, node):
         return False
     return _crowding(facts.voters, old, node) < _crowding(facts.voters)
 
