@@ -6,6 +6,7 @@ import math
 import re
 from datetime import datetime
 from fractions import Fraction
+from functools import cache
 from typing import Any, Final, Literal, TypeVar
 
 import msgspec
@@ -37,9 +38,15 @@ _SECONDS_MAX: Final = NUMBER_MAX // 10**6
 _BYTES: Final = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
+@cache
+def _defaults_of(kind: Any) -> dict[str, Any]:
+    """msgspec evaluates all annotations for each call."""
+    return {field.name: field.default for field in msgspec.structs.fields(kind)}
+
+
 def with_fields(stored: S, **given: Any) -> S:
     """Return `stored` with these fields changed. None keeps a field, and OFF resets it to its default."""
-    defaults = {field.name: field.default for field in msgspec.structs.fields(stored)}
+    defaults = _defaults_of(type(stored))
     new = {name: defaults[name] if one == OFF else one for name, one in given.items() if one is not None}
     return msgspec.structs.replace(stored, **new)
 
