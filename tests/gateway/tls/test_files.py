@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 from pathlib import Path
 
 import pytest
 
-from etcray.client import Client, UnavailableError
+from etcray.client import AsyncClient, Client, UnavailableError
+from etcray.client.core import http2, sharing
 from etcray.gateway.tls.context import server_context
 from etcray.protocol.spec import ClientTls
 from etcray.support.tls_files import TlsFileError
@@ -60,7 +62,8 @@ def test_a_client_reports_an_unusable_file_before_it_connects(server: Identity, 
         Client("127.0.0.1:1", cert=client.cert)
 
 
-def test_certificates_are_read_anew_for_new_connections(tmp_path: Path) -> None:
+def test_certificates_are_read_anew_for_new_connections(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(Client, "_shares_connections", False)
     old, new = Authority(tmp_path / "old"), Authority(tmp_path / "new")
     before, after = old.issue("server"), new.issue("server")
     cert, key = tmp_path / "cert.pem", tmp_path / "key.pem"
@@ -106,3 +109,28 @@ def test_versions_and_suites_are_those_that_were_chosen(server: Identity) -> Non
     names = {cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] != "TLSv1.3"}
     assert names == {"ECDHE-ECDSA-AES256-GCM-SHA384"}
     assert context.maximum_version.name == "TLSv1_2"
+
+
+@pytest.mark.parametrize("change", ["its own files", "the server's list"])
+def test_a_ray_workers_connection_does_not_hide_a_revoked_certificate(server, tmp_path, monkeypatch, change):
+    monkeypatch.setattr(sharing, "_registry", sharing._Registry())
+    monkeypatch.setattr(sharing, "outlives_clients", lambda: True)
+    authority = Authority(tmp_path)
+    good, bad = authority.issue("good"), authority.issue("bad")
+    files = {"trusted_ca_file": str(authority.cert), "crl_file": authority.revoke(bad)}
+    with ServingGateway(tls=ClientTls(cert_file=server.cert, key_file=server.key, **files)) as gateway:
+
+        def task():
+            kv = AsyncClient(gateway.address, server_cert=server.cert, cert=good.cert, key=good.key)
+            asyncio.run(kv.put("large", bytes(1_000_000)))
+
+        task()
+        task()
+        if change == "its own files":
+            shutil.copy(bad.cert, good.cert)
+            shutil.copy(bad.key, good.key)
+        else:
+            authority.revoke(good)
+            monkeypatch.setattr(http2, "HANDSHAKE_VALID_SECONDS", 0)
+        with pytest.raises(UnavailableError, match="revoked"):
+            task()

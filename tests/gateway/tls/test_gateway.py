@@ -102,6 +102,7 @@ def test_many_handshakes_do_not_stall_connected_clients(
     secure: ServingGateway, ca: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The handshakes are made slow, and connected clients must be served between them."""
+    monkeypatch.setattr(AsyncClient, "_shares_connections", False)
     shake_hands, steps = SecureConnection.shake_hands, 0
 
     def slowly(connection: SecureConnection) -> None:

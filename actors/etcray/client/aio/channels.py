@@ -84,8 +84,8 @@ class Connection:
         """Whether a call can begin here."""
         if is_new_client:
             self._read()  # the loop may not have run since the last client
-            if self._http2.is_in_doubt(time.monotonic()):
-                self._lose("the connection was idle")
+            self._http2.admit_client(time.monotonic())
+            self._flush()  # closes a connection that is out of use
         return self._http2.is_usable
 
     def begin(self, call: Call, request: bytes | None = None) -> None:

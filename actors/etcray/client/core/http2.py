@@ -38,6 +38,8 @@ PING_SECONDS: Final = 10.0
 PING_ANSWER_SECONDS: Final = 5.0
 FRESH_SECONDS: Final = 5.0
 """A client that is new to an idle connection uses it only if the server has sent something this recently."""
+HANDSHAKE_VALID_SECONDS: Final = 60.0
+"""A new client does not use an older TLS connection: a certificate may have been revoked, or have expired."""
 _PREFIX_BYTES: Final = 5
 """The prefix of a gRPC message: the compression flag and the length."""
 _read_head: Final = struct.Struct(">HBBBI").unpack_from
@@ -136,6 +138,7 @@ class Http2:
         """Decoded response headers, valid until the decoder's HPACK table changes."""
         self._block, self._block_flags = b"", 0
         """An incomplete header block, and the flags of its first frame."""
+        self._opened_at = now
         self._silent_since = now
         """When bytes last arrived, or the first call began after an idle time."""
         self._is_awaited = False
@@ -164,10 +167,14 @@ class Http2:
         """Whether no call is running, and none can start."""
         return self._is_leaving and not self._calls
 
-    def is_in_doubt(self, now: float) -> bool:
-        """Whether the connection is unused, and may have been lost without a sign. A write into it would get
-        no answer, whereas a new connection fails before the write is sent."""
-        return not self._calls and (self._was_given_up or now - self._silent_since > FRESH_SECONDS)
+    def admit_client(self, now: float) -> None:
+        """Call this before a client's first call. It takes the connection out of use if a new one is safer.
+
+        An unused connection may have been lost without a sign. A write into it would get no answer, whereas a
+        new connection fails before the write is sent."""
+        may_be_lost = not self._calls and (self._was_given_up or now - self._silent_since > FRESH_SECONDS)
+        if may_be_lost or (self._scheme == "https" and now - self._opened_at > HANDSHAKE_VALID_SECONDS):
+            self._leave(frames.STREAM_MAX, "the connection is being replaced")
 
     # --- calls ------------------------------------------------------------------------------------
 

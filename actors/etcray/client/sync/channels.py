@@ -80,7 +80,9 @@ class Connection:
             if not self._is_polling:
                 self._read()
                 self._check_keepalive()
-            return self._http2.is_usable and not (is_new_client and self._http2.is_in_doubt(time.monotonic()))
+            if is_new_client:
+                self._http2.admit_client(time.monotonic())
+            return self._http2.is_usable
 
     def begin(self, call: Call, request: bytes | None = None) -> None:
         """Start a call. Pass `request` for a unary one. Raises `CallError`."""
