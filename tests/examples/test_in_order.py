@@ -18,8 +18,13 @@ from tests.etcd_tools import require_etcdctl
 from tests.examples.blocks import example, examples
 from tests.examples.machine import ADDRESS, Machine
 from tests.gateway.postgres.serving import program
+from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
+
+FETCH_STATUS = (
+    'from urllib.request import *; print(urlopen("http://127.0.0.1:2379/cluster/status").read().decode())'
+)
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +39,9 @@ def machine(tmp_path_factory):
 
 
 def status(machine, options=""):
-    return json.loads(machine.run(f"etcray status --json {options} 2>/dev/null"))
+    if options:
+        return json.loads(machine.run(f"etcray status --json {options} 2>/dev/null"))
+    return wait_for(lambda: json.loads(machine.run(f"python -IS -c '{FETCH_STATUS}'"))["supervised"])
 
 
 def names(machine):
@@ -53,7 +60,8 @@ def test_readme(machine):
     (killed,) = re.findall(r"killed the leader, (\w+)\n", printed)
     assert "\n50 tasks finished\n" in printed
     assert re.search(r"(?s)mod_revision.*running.*done", machine.run(example("/README.md", "etcray sql")))
-    machine.retry("etcray status | grep 'restarted once' && etcray status --require healing")
+    wait_for(lambda: (now := status(machine))["healthy"] and any(m["restarts"] for m in now["members"]))
+    machine.retry("etcray status --require healing | grep 'restarted once'")
     restarts = {one["name"]: one["restarts"] for one in status(machine)["members"] if one["restarts"]}
     assert restarts == {killed: 1}
 
