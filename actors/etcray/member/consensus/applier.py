@@ -384,6 +384,8 @@ class Applier:
         self.compactable_index = max(self.compactable_index, entry.index)
         if changes <= EVENTS_FIRST_MAX:
             self.events.notify(only_watches=True)
+        for waiter, _ in resolved:  # a resent copy gets its turn as soon as the first is answered
+            waiter.is_in_log = True
         for waiter, answer in resolved:
             waiter.resolve(answer)
         for read in applied:
