@@ -60,6 +60,8 @@ _OWN_SETTINGS: Final = {
     # These reports are for other nodes and for an autoscaler. Ray sends them every 0.1 s and every second.
     "RAY_raylet_report_resources_period_milliseconds": "500",
     "RAY_gcs_pull_resource_loads_period_milliseconds": "10000",
+    # Ray's default of 1 s is less than a worker takes to start, so short tasks keep starting workers.
+    "RAY_idle_worker_killing_time_threshold_ms": "15000",
     # Ray's own processes use its bundled jemalloc. This makes the workers use it too.
     "RAY_LD_PRELOAD_ON_WORKERS": "1",
     # One arena, because the GIL serializes threads anyway. Freed memory is reused or soon returned to the OS.
