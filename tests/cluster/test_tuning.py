@@ -105,7 +105,12 @@ def test_a_number_is_given_once() -> None:
 def test_every_number_is_in_the_help_and_has_bounds_around_its_default() -> None:
     numbers = {name for name, value in msgspec.structs.asdict(DEFAULT_TUNING).items() if type(value) is int}
     assert numbers == KNOBS.keys()
-    assert all(name in OPTIONS["tune"].help for name in KNOBS)
+    assert all(name in OPTIONS["tune"].help for name in KNOBS.keys() - {"starved_leader_percent"})
+
+
+def test_the_hand_over_for_lack_of_cpu_is_accepted_and_says_that_it_has_no_effect() -> None:
+    assert tuned(DEFAULT_TUNING, None, {"starved_leader_percent": 0}) == DEFAULT_TUNING
+    assert "has no effect" in unused_choices(None, ["starved_leader_percent"])[0]
 
 
 def make_spec(directory: Path, tuning: Tuning) -> ClusterSpec:

@@ -51,6 +51,7 @@ SIMULATED: Final = {
     "a relay reads before it has applied the read index": "R11",
     "followers confirm a read in any term": "R11",
     "double apply on retry": "G3",
+    "a resent addition counts twice": "G3",
     "applied index apart from the data": "S1",
     "lease expiry by a follower": "L1",
     "two membership changes at once": "R16",

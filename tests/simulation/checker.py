@@ -32,7 +32,7 @@ from etcray_storage.commands import (
     decode_lease_expiry,
     decode_payload,
 )
-from etcray_storage.errors import SESSION_EXPIRED, TIMEOUT
+from etcray_storage.errors import MALFORMED_REQUEST, NOT_CAPABLE, SESSION_EXPIRED, TIMEOUT
 from etcray_storage.machine.clock import HELD_MS_MAX
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc import pair as pairs
@@ -274,6 +274,9 @@ class Checker:
         if TIMEOUT.number in answer.errors:
             self.counts["answers lost to a compaction"] += 1
             return
+        # A command above the cluster version is blank in the log; see `member.consensus.refusals`.
+        errors = [MALFORMED_REQUEST.number if one == NOT_CAPABLE.number else one for one in answer.errors]
+        answer = msgspec.structs.replace(answer, errors=errors)
         assert known == digest_of(answer), f"batch {answer.sequence} was answered with something else"
 
     def whole(self, pair: bytes) -> bytes:

@@ -60,6 +60,8 @@ DIFFERENCES = {
     ),
     # A new cluster starts at the newest version.
     "e5b45ba8": (r"Upkeep\(cluster_version=7\)",),
+    "33fda989": (r"Upkeep\(cluster_version=9\)",),
+    "6bae7a63": (r"Upkeep\(cluster_version=9\)",),
 }
 """Lines of a release that do not hold any more, each for a reason."""
 
