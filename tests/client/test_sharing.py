@@ -11,6 +11,7 @@ from etcray.client import AccessDeniedError, AsyncClient, Client
 from etcray.client.aio import channels as async_channels
 from etcray.client.core import http2, sharing
 from etcray.client.core.identity import Identity
+from etcray.client.core.steps import RECEIPTS, object_prefix
 from etcray.client.sync import channels
 from etcray.runtime import ray_private
 from etcray.testing import LocalServer
@@ -152,6 +153,17 @@ def test_a_queue_handle_passes_its_lease_on_unless_that_may_hold_an_item(endpoin
         for _ in range(4):
             task()
         assert kv.queue(prefix).stats().consumers == leases
+
+
+def test_concurrent_first_writes_take_one_lease(endpoint, prefix, monkeypatch):
+    monkeypatch.setattr("etcray.client.core.steps.GRANT_PAUSES_MAX", 10_000)
+
+    async def leases_of_receipts():
+        async with AsyncClient(endpoint) as kv:
+            await asyncio.gather(*(kv.counter(prefix).add() for _ in range(20)))
+            return {pair.lease for pair in await kv.get_prefix(object_prefix("counters", prefix) + RECEIPTS)}
+
+    assert len(asyncio.run(leases_of_receipts())) == 1
 
 
 def test_a_ray_that_does_not_name_its_task_causes_a_warning(monkeypatch):

@@ -48,6 +48,9 @@ RETRY_TIMEOUTS: Final = 6
 RETRY_PAUSE_SECONDS: Final = 0.05
 RECEIPT_LEASE_USE_SECONDS: Final = 60
 """A client attaches receipts to one lease for this long, and then takes a new one."""
+GRANT_PAUSE_SECONDS: Final = 0.005
+GRANT_PAUSES_MAX: Final = 200
+"""A request waits this often for the lease that another request has asked for, and then asks for its own."""
 SPARE_LEASES_MAX: Final = 256
 WAIT_SECONDS_MAX: Final = 60.0
 """A waiter reads again after this long: etcd may drop a delete event at the compacted revision."""
@@ -108,6 +111,7 @@ class Receipts:
         transactions."""
         self.lease = (0, 0.0)
         """The id of the receipts' lease, and the time until which new receipts are attached to it."""
+        self.is_granting = False
         self.lacks_add_until = 0.0
         """Until then, counters do not try the command ADD."""
         self.spare_leases: deque[SpareLease] = deque(maxlen=SPARE_LEASES_MAX)
@@ -335,12 +339,27 @@ def with_receipt(context: Context, prefix: bytes, write: Callable[[Receipt], Ste
         context.receipts.free_slots.append(slot)
 
 
-def _next_receipt(context: Context, prefix: bytes, slot: int) -> Steps[Receipt]:
-    lease, used_until = context.receipts.lease
-    if not lease or context.clock() >= used_until:
+def _receipt_lease(context: Context) -> Steps[int]:
+    receipts = context.receipts
+    for _ in range(GRANT_PAUSES_MAX):
+        lease, used_until = receipts.lease
+        if lease and context.clock() < used_until:
+            return lease
+        if not receipts.is_granting:
+            break
+        yield Pause(GRANT_PAUSE_SECONDS)
+    receipts.is_granting = True
+    try:
         ttl = RECEIPT_LEASE_USE_SECONDS + 2 * int(context.retry_seconds + 1)
         lease = (yield from send(context, calls.grant_lease(ttl, 0))).id
-        context.receipts.lease = (lease, context.clock() + RECEIPT_LEASE_USE_SECONDS)
+        receipts.lease = (lease, context.clock() + RECEIPT_LEASE_USE_SECONDS)
+    finally:
+        receipts.is_granting = False
+    return lease
+
+
+def _next_receipt(context: Context, prefix: bytes, slot: int) -> Steps[Receipt]:
+    lease = yield from _receipt_lease(context)
     return Receipt(prefix + RECEIPTS + b"%x-%d" % (lease, slot), b"%016d" % next(context.numbers), lease)
 
 
