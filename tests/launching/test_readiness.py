@@ -17,6 +17,7 @@ from etcray.launching.readiness import (
     Waiting,
     describe_missing,
 )
+from etcray.protocol.conditions import Condition, Severity
 from etcray.protocol.history import SourceStatus
 from etcray.protocol.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
 from etcray_storage.progress import Progress
@@ -199,6 +200,26 @@ def test_lines_of_a_start_say_what_is_missing_and_then_what_changes(monkeypatch:
     assert told[2].startswith("cluster c ")
     lines.show(cluster(member(1, "serving"), member(2, "waiting"), leader=1, serving=True))
     assert out.getvalue().splitlines()[-1].endswith(" member2 is waiting")
+
+
+def test_an_actor_that_was_reported_as_opening_is_reported_as_serving():
+    out = io.StringIO()
+    lines = screen.open_screen(out, "./data", as_json=False)
+    for added in ([], [member(2)], [member(2, "serving")]):
+        lines.show(cluster(member(1, "serving"), *added, leader=1, serving=True))
+    assert [line.split()[-1] for line in out.getvalue().splitlines() if "member2" in line] == [
+        "opening",
+        "serving",
+    ]
+
+
+def test_a_warning_is_repeated_for_a_new_cause_but_not_for_a_new_figure():
+    first, later, other = (
+        [Condition(name="MemberDown", severity=Severity.WARNING, message=message)]
+        for message in ("member1 is silent for 5 s", "member1 is silent for 6.5 s", "member1 has died")
+    )
+    assert screen.condition_changes(first, later) == []
+    assert screen.condition_changes(first, other) == [screen.condition_line(*other)]
 
 
 def copy_in(state: str, problem: str = "") -> ClusterStatus:

@@ -200,7 +200,7 @@ class LaunchOptions:
     )
     replace_after: float | None = option(
         types.SECONDS_OR_NEVER,
-        "Replace a member whose directory has been missing this long; 0 also disables moving members.",
+        "Replace a member that is missing this long, on a spare machine; 0 also disables moving members.",
         setting="replace_after_seconds",
     )
     members_on: str | Sequence[str] | None = option(

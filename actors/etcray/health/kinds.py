@@ -173,7 +173,7 @@ MEMBER_NOT_REPLACED: Final = Kind(
     "MemberNotReplaced",
     WARNING,
     "a voter is lost, and no replacement has begun",
-    "Bring its machine back, or add one that matches --members-on. Promote or remove any learner",
+    "Bring its machine back, add one, or run `etcray member replace`. `etcray status` says why it waits",
     (HEALING,),
     15,
 )
@@ -201,7 +201,7 @@ QUORUM_AT_RISK: Final = Kind(
     "QuorumAtRisk",
     WARNING,
     "one more failure would cost the quorum",
-    "Bring missing members back, or add Ray nodes to spread them over",
+    "Bring back any missing member, and add Ray nodes if members share one",
     (HEALING,),
 )
 LINK_BROKEN: Final = Kind(

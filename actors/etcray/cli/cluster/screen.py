@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final, Protocol, TextIO
 
 import msgspec
@@ -67,6 +68,7 @@ class LineScreen:
         self._data_directory = data_directory
         self._was: ClusterStatus | None = None
         self._told_all = False
+        self._first_actors: set[str] = set()
         self._missing = ""
         self._missing_reported_at = time.monotonic()
 
@@ -77,10 +79,11 @@ class LineScreen:
         status = without_routine(status)
         if status.serving and not self._told_all:
             self._told_all = True
+            self._first_actors = {actor.name for actor in status.actors}
             for line in welcome(status, self._data_directory):
                 self._print(line)
         elif self._told_all:
-            for line in changes(self._was, status, with_first_starts=False):
+            for line in changes(self._was, status, self._first_actors):
                 self._print(line)
         else:
             self._report_missing(describe_missing(status), time.monotonic())
@@ -418,8 +421,11 @@ def deviations(tuning: Tuning) -> list[str]:
     return lines + ([WRITTEN_WARNING] if tuning.durability is Durability.WRITTEN else [])
 
 
-def changes(before: ClusterStatus | None, now: ClusterStatus, *, with_first_starts: bool = True) -> list[str]:
-    """One line for each change of phase, process, leader or condition. Counters are ignored."""
+def changes(
+    before: ClusterStatus | None, now: ClusterStatus, start_quietly: Collection[str] = ()
+) -> list[str]:
+    """One line for each change of phase, process, leader or condition. Counters are ignored, and so is the
+    first start of the actors in `start_quietly`."""
     lines: list[str] = []
     known = {actor.name: actor for actor in before.actors} if before else {}
     gone = known.keys() - {actor.name for actor in now.actors}
@@ -431,7 +437,7 @@ def changes(before: ClusterStatus | None, now: ClusterStatus, *, with_first_star
             and was.phase != "serving"
             and not (was.problem or actor.problem or actor.restarts)
         )
-        if is_first_start and not with_first_starts:
+        if is_first_start and actor.name in start_quietly:
             continue
         moved = was is not None and actor.process_id and was.process_id and actor.process_id != was.process_id
         if (
@@ -452,10 +458,18 @@ def changes(before: ClusterStatus | None, now: ClusterStatus, *, with_first_star
 
 
 def condition_changes(before: Sequence[Condition], now: Sequence[Condition]) -> list[str]:
-    """One line for each condition that has begun or ceased to need a person."""
+    """One line for each condition that has begun or ceased to need a person, or has another cause."""
     told = {(one.name, one.subject): one for one in before if one.needs_person}
     holding = {(one.name, one.subject): one for one in now if one.needs_person}
-    begun = [condition_line(one) for key, one in holding.items() if key not in told]
+    begun = [
+        condition_line(one)
+        for key, one in holding.items()
+        if key not in told or _without_figures(told[key].text) != _without_figures(one.text)
+    ]
     return begun + [
         f"resolved: {name} {subject}".rstrip() for name, subject in sorted(told.keys() - holding.keys())
     ]
+
+
+def _without_figures(text: str) -> str:
+    return re.sub(r"\b\d[\w.,]*", "", text)

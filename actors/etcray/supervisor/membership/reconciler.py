@@ -271,7 +271,8 @@ def _await_machine(facts: Facts) -> Plan | None:
         return None
     return Plan(
         doing=f"waiting for {lost.name} to return, or for another machine: a replacement would give one "
-        f"machine a quorum. To accept that, run `etcray member replace {lost.name}`"
+        "machine a quorum, so that its loss would stop the cluster. "
+        f"To accept that, run `etcray member replace {lost.name}`"
     )
 
 
