@@ -26,6 +26,7 @@ PARTS: Final = {
     "hosts": "campaigns in which four to six hosts come and go; .ci/run has one of them",
     "ray-failures": "campaigns with restarts of Ray's head, and its memory monitor; .ci/run has one restart",
     "churn": "soak runs on five hosts",
+    "busy": "soak runs on three nodes that occupy every core",
     "laboratory": "measurements: every experiment at one point",
     "experiments": "measurements: the manual's examples",
     "figures": "measurements: the commands behind the published figures",

@@ -33,13 +33,13 @@ FAST_HEALTH_CHECKS = {
 class RayNodes:
     """The program, seen from the test. Nothing here is connected to that Ray."""
 
-    def __init__(self, *names: str) -> None:
+    def __init__(self, *names: str, niceness: int = 0) -> None:
         self._program = subprocess.Popen(
             [sys.executable, "-m", "tests.cluster.ray_nodes", *names],
             stdout=subprocess.PIPE,
             text=True,
             # At Ray's default, nice 15, other tests can starve the members of CPU time.
-            env={**os.environ, **FAST_HEALTH_CHECKS, "RAY_worker_niceness": "0"},
+            env={**os.environ, **FAST_HEALTH_CHECKS, "RAY_worker_niceness": str(niceness)},
         )
         assert self._program.stdout is not None
         told = ""

@@ -10,7 +10,7 @@ A hand-over of the leadership, or of the active role of the history, leaves a sh
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Final
 
@@ -28,7 +28,7 @@ class Start:
     def __init__(self, now: float) -> None:
         self._serves_by = now + START_SECONDS
         self._opens_by: dict[str, float] = {}
-        self._progress: dict[str, object] = {}
+        self._progress: Mapping[str, object] = {}
         self._has_served = False
 
     def _note_progress(self, status: ClusterStatus, now: float) -> None:
