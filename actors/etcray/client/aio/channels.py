@@ -60,6 +60,10 @@ class Connection:
         """The timer of the keepalive check. It runs while a call or a ping is under way."""
         self._close_socket = close_with(self, connected)
 
+    def __del__(self) -> None:
+        """`close_with` does nothing once the interpreter is exiting."""
+        self._close_socket()
+
     def enter_loop(self, opened: set[Connection]) -> None:
         """Reads pending input first, to notice a connection that the server has closed."""
         self._loop, self._opened = asyncio.get_running_loop(), opened

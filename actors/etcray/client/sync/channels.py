@@ -60,6 +60,10 @@ class Connection:
         """The other waiting threads, by their call."""
         self._close_sockets = close_with(self, connected, self._wake_sender, self._wake_receiver)
 
+    def __del__(self) -> None:
+        """`close_with` does nothing once the interpreter is exiting."""
+        self._close_sockets()
+
     def await_preface(self, until: float) -> None:
         """Wait for the server's preface. Raises `CallError`."""
         with self._lock:
