@@ -2,8 +2,10 @@
 
 import asyncio
 import pickle
+import select
 import threading
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 
@@ -153,6 +155,35 @@ def test_a_queue_handle_passes_its_lease_on_unless_that_may_hold_an_item(endpoin
         for _ in range(4):
             task()
         assert kv.queue(prefix).stats().consumers == leases
+
+
+def test_a_write_avoids_a_closed_connection_that_the_watch_of_another_client_polls(monkeypatch):
+    is_polling, may_return = threading.Event(), threading.Event()
+
+    class LatePoll:
+        def register(self, *_):
+            pass
+
+        def poll(self, _):
+            is_polling.set()
+            may_return.wait()
+            return []
+
+    def poll():
+        is_late = threading.current_thread() is not writer and not may_return.is_set()
+        return LatePoll() if is_late else select.poll()
+
+    writer = threading.current_thread()
+    with LocalServer() as server, server.client() as kv, server.client().watch("/k") as events:
+        monkeypatch.setattr(channels, "select", SimpleNamespace(**vars(select) | {"poll": poll}))
+        try:
+            with Client(server.endpoint.replace("127.0.0.1", "localhost")) as unshared:
+                wait_for(lambda: unshared.put("/k", "old") and is_polling.is_set(), "the watch to poll")
+            server.break_connections()
+            kv.put("/k", "new")
+        finally:
+            may_return.set()
+        assert any(event.value == b"new" for event in events)
 
 
 def test_concurrent_first_writes_take_one_lease(endpoint, prefix, monkeypatch):

@@ -23,6 +23,7 @@ from etcray.client.aio.loops import PerLoop, Tasks, call_in, running_loop
 from etcray.client.core import forks, sharing
 from etcray.client.core.http2 import Call, Http2, Metadata, no_listener
 from etcray.client.core.sockets import (
+    PENDING_READS_MAX,
     STREAM_CONNECT_SECONDS_MAX,
     Address,
     authority,
@@ -87,7 +88,9 @@ class Connection:
     def is_usable(self, is_new_client: bool) -> bool:
         """Whether a call can begin here."""
         if is_new_client:
-            self._read()  # the loop may not have run since the last client
+            for _ in range(PENDING_READS_MAX):  # the loop may not have run since the last client
+                if not self._read():
+                    break
             self._http2.admit_client(time.monotonic())
             self._flush()  # closes a connection that is out of use
         return self._http2.is_usable
@@ -174,16 +177,17 @@ class Connection:
     def _is_in_this_loop(self) -> bool:
         return self._opened is not None and self._loop is running_loop()
 
-    def _read(self) -> None:
+    def _read(self) -> bool:
+        """Returns whether more input may be pending."""
         if self._loss:
-            return
+            return False
         try:
             if data := self._socket.recv(READ_BYTES):
                 self._http2.received(data, time.monotonic())
             else:
                 self._lose("the server has closed the connection")
         except WOULD_BLOCK:
-            return
+            return False
         except OSError as error:
             self._lose(explain(error))
         except Fault as fault:
@@ -191,6 +195,7 @@ class Connection:
         if self._http2.has_preface:
             self._is_settled.set()
         self._flush()
+        return not self._loss
 
     def _flush_soon(self) -> None:
         if not self._is_flush_scheduled and self._is_in_this_loop():

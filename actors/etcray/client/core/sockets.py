@@ -17,6 +17,8 @@ CONNECT_SECONDS_MAX: Final = 1.0
 """The timeout for one address, until the server's preface. Short, to find a restarted server soon."""
 SECURE_CONNECT_SECONDS_MAX: Final = 4.0
 """The same with TLS. Longer, because a server may have many handshakes queued, and a retry adds one."""
+PENDING_READS_MAX: Final = 16
+"""The reads before a call, to find out whether the end of the connection follows the unread input."""
 STREAM_CONNECT_SECONDS_MAX: Final = 5.0
 """The connect timeout, including name resolution, for calls without a deadline."""
 UNACKNOWLEDGED_MILLISECONDS_MAX: Final = 5_000

@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary, WeakSet
 from etcray.client.core import forks, sharing
 from etcray.client.core.http2 import PING_SECONDS, Call, Http2, Metadata, no_listener
 from etcray.client.core.sockets import (
+    PENDING_READS_MAX,
     STREAM_CONNECT_SECONDS_MAX,
     Address,
     authority,
@@ -81,8 +82,11 @@ class Connection:
         """Whether a call can start here. Reads pending input first, to notice a closed or silent
         connection before a write is sent into it."""
         with self._lock:
+            # A thread that polls may not have run since the input arrived.
+            for _ in range(PENDING_READS_MAX):
+                if not self._read():
+                    break
             if not self._is_polling:
-                self._read()
                 self._check_keepalive()
             if is_new_client:
                 self._http2.admit_client(time.monotonic())
@@ -213,22 +217,25 @@ class Connection:
 
     # --- the socket -------------------------------------------------------------------------------
 
-    def _read(self) -> None:
+    def _read(self) -> bool:
+        """Returns whether more input may be pending."""
         if self._loss:
             self._lose(self._loss)
-            return
+            return False
         try:
             data = self._socket.recv(READ_BYTES)
             if data:
                 self._http2.received(data, time.monotonic())
+                self._wake()
             if not data or self._http2.is_done:
                 self._lose("the server has closed the connection")
         except WOULD_BLOCK:
-            return
+            return False
         except OSError as error:
             self._lose(explain(error))
         except Fault as fault:
             self._lose(fault.text)
+        return not self._loss
 
     def _write(self) -> None:
         out = self._http2.out
