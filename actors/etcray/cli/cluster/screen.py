@@ -377,6 +377,7 @@ def welcome(status: ClusterStatus, data_directory: str) -> list[str]:
     return [
         f"{headline(status)}; data in {data_directory}",
         *(condition_line(one) for one in status.conditions if one.needs_person),
+        *map(death_line, status.deaths),
         *deviations(status.tuning),
         *how_to_connect(status),
         f"`etcray status{of_name}` shows the members",
