@@ -55,9 +55,13 @@ def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_p
     expected = stored.unpack(archive, tmp_path)
     login = ("root", PASSWORDS["root"]) if "auth" in expected else ()
     version = state_file.load(tmp_path / stored.NAME, stored.NAME).upkeep.cluster_version
+    moved = {}
+    if version >= 9:  # the Raft log has the settings, where `unpack` cannot replace their paths
+        paths = {"cert_file": "tls/cert.pem", "key_file": "tls/key.pem", "backup_dir": "backups"}
+        moved = {option: str(tmp_path / path) for option, path in paths.items()}
     with warnings.catch_warnings(record=True) as warned:
         warnings.filterwarnings("always", ".*ends the chance of a rollback", RuntimeWarning)
-        launched = Cluster.launch(name=stored.NAME, data_dir=str(tmp_path), listen="127.0.0.1:0")
+        launched = Cluster.launch(name=stored.NAME, data_dir=str(tmp_path), listen="127.0.0.1:0", **moved)
     with launched as cluster:
         assert bool(warned) == (version < versions.NEWEST)
         with cluster.client(30, *login) as kv:
