@@ -90,8 +90,16 @@ def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_p
 def test_a_backup_of_a_released_version_is_restored(archive: Path, tmp_path: Path) -> None:
     expected = stored.unpack(archive, tmp_path / "old")["backup"]
     backup = BackupMoment(str(tmp_path / "old" / "backups"))
+    moved = {}
+    if state_file.load(tmp_path / "old" / stored.NAME, stored.NAME).upkeep.cluster_version >= 9:
+        moved = {f"{kind}_file": str(tmp_path / f"old/tls/{kind}.pem") for kind in ("cert", "key")}
     with Cluster.launch(
-        nodes=1, name="restored", data_dir=str(tmp_path / "new"), listen="127.0.0.1:0", from_backup=backup
+        nodes=1,
+        name="restored",
+        data_dir=str(tmp_path / "new"),
+        listen="127.0.0.1:0",
+        from_backup=backup,
+        **moved,
     ) as cluster:
         with cluster.client(30, "root", PASSWORDS["root"]) as kv:
             assert stored.keys_of(kv) == expected["now"]
