@@ -173,7 +173,7 @@ MEMBER_NOT_REPLACED: Final = Kind(
     "MemberNotReplaced",
     WARNING,
     "a voter is lost, and no replacement has begun",
-    "Bring its machine back, add one, or run `etcray member replace`. `etcray status` says why it waits",
+    "Bring its machine back, or add one. `etcray status` says what the replacement waits for",
     (HEALING,),
     15,
 )

@@ -432,7 +432,8 @@ class MembershipController:
                 return node
         if facts.nodes and chosen is None:
             raise LookupError(
-                "it would give one machine a quorum. Add a machine, or accept that with "
+                "it would give one machine a quorum, so that its loss would stop the cluster. "
+                "Add a machine, or accept that with "
                 f"`etcray resize {len(facts.voters) + (facts.member(member.predecessor) is None)}`"
             )
         words = " or ".join(self._spec_store.settings.placement.members_on)
