@@ -65,7 +65,7 @@ from etcray_storage.types import MemberId
 if TYPE_CHECKING:
     from etcray.client import AsyncClient, Client
     from etcray.client.sql import Parameters, SqlResult
-    from etcray.maps.pool import RayAccess
+    from etcray.maps.workers.pool import RayAccess
     from etcray.protocol.history import BackupReply
 
 __all__ = ["Cluster", "Teller", "free_name"]
@@ -381,7 +381,7 @@ class Cluster(Membership, Programs):
             )
 
     def _ray_access(self, ray_options: Mapping[str, Any]) -> RayAccess:
-        from etcray.maps.pool import RayAccess
+        from etcray.maps.workers.pool import RayAccess
 
         if environment := self._task_environment(ray_options.get("runtime_env")):
             ray_options = {**ray_options, "runtime_env": environment}

@@ -32,7 +32,10 @@ import pytest
 from pyarrow import parquet
 
 from etcray.client import UnavailableError
-from etcray.maps import MapError, driver, folders, inputs, outputs, records, writer
+from etcray.maps import MapError, records
+from etcray.maps.folder import folders, writer
+from etcray.maps.opening import inputs
+from etcray.maps.running import driver, outputs
 from etcray_storage.errors import Code
 from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.gateway.serving import ServingGateway

@@ -20,19 +20,10 @@ from hypothesis import strategies as st
 from etcray.client import CodecError
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
-from etcray.maps import (
-    MapChangedError,
-    MapError,
-    driver,
-    files,
-    folders,
-    inputs,
-    moving,
-    outputs,
-    records,
-    space,
-    writer,
-)
+from etcray.maps import MapChangedError, MapError, records, space
+from etcray.maps.folder import files, folders, writer
+from etcray.maps.opening import inputs, moving
+from etcray.maps.running import driver, outputs
 from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.maps import recorded
 from tests.maps.describing import described

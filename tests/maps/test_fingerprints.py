@@ -12,8 +12,8 @@ import pytest
 import ray
 
 from etcray import client
-from etcray.maps import fingerprints as hashing
-from etcray.maps import format1
+from etcray.maps.identity import fingerprints as hashing
+from etcray.maps.identity import format1
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +24,7 @@ from random import uniform
 from numpy.random import rand
 import contextlib, numpy, helpers, ray, space.inner
 from etcray import Client
-from etcray.maps.fingerprints import of_code
+from etcray.maps.identity.fingerprints import of_code
 
 LIMIT, WORDS, PATTERN = 10, {"a", "b", "c", "d"}, re.compile("x+")
 WEIGHTS, lock, log = numpy.arange(3), threading.Lock(), logging.getLogger("job")

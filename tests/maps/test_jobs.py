@@ -27,7 +27,9 @@ from etcray.cli.main import app
 from etcray.client import CodecError, CompactedError
 from etcray.config.option_table import LaunchOptions
 from etcray.launching.launch import claim_name, first_facts
-from etcray.maps import MapChangedError, MapError, draining, driver, format1, space
+from etcray.maps import MapChangedError, MapError, space
+from etcray.maps.identity import format1
+from etcray.maps.running import draining, driver
 from etcray.runtime import run_file
 from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.waiting import wait_for

@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from etcray.maps import files, folders, writer
+from etcray.maps.folder import files, folders, writer
 from tests.gateway.serving import ServingGateway
 from tests.maps.model import played
 from tests.suites import seeds

@@ -19,7 +19,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyarrow import parquet
 
-from etcray.maps import MapError, driver, schemas, values, writer
+from etcray.maps import MapError
+from etcray.maps.folder import writer
+from etcray.maps.running import driver
+from etcray.maps.tables import schemas, values
 from tests.client.objects.inline import InlinePool
 from tests.maps import tables
 from tests.maps.describing import described

@@ -24,20 +24,13 @@ from hypothesis import strategies as st
 
 from etcray.client import CodecError
 from etcray.client.objects import codecs
-from etcray.maps import (
-    MapChangedError,
-    MapError,
-    arguments,
-    batches,
-    causes,
-    columns,
-    driver,
-    encoding,
-    files,
-    schemas,
-)
-from etcray.maps.inputs import Inputs
+from etcray.maps import MapChangedError, MapError, encoding
+from etcray.maps.folder import files
+from etcray.maps.opening.inputs import Inputs
 from etcray.maps.records import Definition
+from etcray.maps.running import driver
+from etcray.maps.tables import columns, schemas
+from etcray.maps.workers import arguments, batches, causes
 from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.maps import values
 from tests.maps.describing import Box, described

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from etcray.client import Client, Queue, QueueStats
     from etcray.maps.errors import MapError
     from etcray.maps.options import Options
-    from etcray.maps.pool import RayAccess
+    from etcray.maps.workers.pool import RayAccess
 
 Item = TypeVar("Item")
 R = TypeVar("R")
@@ -293,9 +293,10 @@ class Programs:
         is_stream: bool,
     ) -> Generator[tuple[int, Any, Any], None, None]:
         """Checks the arguments at once, and runs the job when it is iterated."""
-        from etcray.maps import driver, records
-        from etcray.maps.inputs import Inputs
+        from etcray.maps import records
+        from etcray.maps.opening.inputs import Inputs
         from etcray.maps.options import check_function
+        from etcray.maps.running import driver
 
         check_function(function, ray_options or {})
         records.prefix_of(name)
@@ -351,8 +352,8 @@ class Programs:
         letters. `function` may be a class, and the options are those of `map`."""
         from etcray.client import Queue
         from etcray.client.core import steps
-        from etcray.maps import draining
         from etcray.maps.options import check_function
+        from etcray.maps.running import draining
 
         check_function(function, ray_options or {})
         if not isinstance(queue, Queue):

@@ -11,8 +11,9 @@ from etcray.client import Client, CodecError
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
 from etcray.client.objects import codecs, json_values, pickling
-from etcray.maps import folders, records
+from etcray.maps import records
 from etcray.maps.errors import MapError
+from etcray.maps.folder import folders
 from etcray_storage.errors import Code
 
 REFERENCE_MARK: Final = b"@"

@@ -10,10 +10,12 @@ from etcray.client.core import steps
 from etcray.client.generated.object_base import run
 from etcray.client.objects import codecs
 from etcray.client.values import prefix_end
-from etcray.maps import files, folders, moving, records
+from etcray.maps import records
 from etcray.maps.encoding import Decoder
 from etcray.maps.errors import MapError
-from etcray.maps.folders import LostFileError
+from etcray.maps.folder import files, folders
+from etcray.maps.folder.folders import LostFileError
+from etcray.maps.opening import moving
 from etcray.maps.records import FILES_FORMAT, OLDER_FILES_FORMAT, Definition, FileRecord
 
 RESULTS_PER_READ: Final = 100

@@ -12,8 +12,9 @@ from etcray.client.core import calls, steps
 from etcray.client.core.steps import when
 from etcray.client.generated.object_base import run
 from etcray.client.values import prefix_end
-from etcray.maps import folders, records
+from etcray.maps import records
 from etcray.maps.errors import MapError, warn
+from etcray.maps.folder import folders
 from etcray.maps.records import Job
 from etcray_storage.limits import MIB
 

@@ -20,7 +20,8 @@ from typer.testing import CliRunner
 
 from etcray.cli.main import app
 from etcray.config.settings import changes
-from etcray.maps import MapError, folders
+from etcray.maps import MapError
+from etcray.maps.folder import folders
 from etcray.protocol.spec import BackupPlan, ClusterSpec, HistorySpec
 from etcray_storage import urls
 from etcray_storage.object_store import ObjectStore, ObjectStoreError

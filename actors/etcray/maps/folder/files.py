@@ -24,13 +24,14 @@ import pyarrow as pa
 from pyarrow import compute, parquet
 from zlib_ng import zlib_ng
 
-from etcray.maps import columns, folders
-from etcray.maps.columns import Rows
 from etcray.maps.encoding import Decoder
 from etcray.maps.errors import MapError
-from etcray.maps.folders import LostFileError
+from etcray.maps.folder import folders
+from etcray.maps.folder.folders import LostFileError
 from etcray.maps.records import FILES_FORMAT, Definition
-from etcray.maps.schemas import Type
+from etcray.maps.tables import columns
+from etcray.maps.tables.columns import Rows
+from etcray.maps.tables.schemas import Type
 from etcray_storage.limits import MIB
 
 ROW_GROUP_BYTES: Final = 4 * MIB

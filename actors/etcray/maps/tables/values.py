@@ -18,8 +18,8 @@ from functools import lru_cache, reduce
 from typing import Any, Final
 
 from etcray.client.objects import json_values
-from etcray.maps import schemas
-from etcray.maps.schemas import NEGATIVE, NO_FLOAT, NO_NANOSECONDS, NULL, MisfitError, Type
+from etcray.maps.tables import schemas
+from etcray.maps.tables.schemas import NEGATIVE, NO_FLOAT, NO_NANOSECONDS, NULL, MisfitError, Type
 
 DEPTH_MAX: Final = 16
 NUMBERS: Final = {"|b1", "|i1", "<i2", "<i4", "<i8", "|u1", "<u2", "<u4", "<u8", "<f2", "<f4", "<f8"}

@@ -12,9 +12,10 @@ from typing import Any, Final
 
 import ray
 
-from etcray.maps import causes, printing, sources
 from etcray.maps.errors import MapError
+from etcray.maps.identity import sources
 from etcray.maps.options import is_worker_class
+from etcray.maps.workers import causes, printing
 
 RUNS_MAX: Final = 4
 IDLE_SECONDS: Final = 10.0

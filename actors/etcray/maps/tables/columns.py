@@ -16,10 +16,11 @@ import pyarrow as pa
 
 from etcray.client import CodecError
 from etcray.client.objects import codecs, pickling
-from etcray.maps import encoding, records, schemas, values
-from etcray.maps.fingerprints import ITEM_DIGEST_BYTES
-from etcray.maps.schemas import ENCODED, NULL, MisfitError, Type
-from etcray.maps.values import Encoded
+from etcray.maps import encoding, records
+from etcray.maps.identity.fingerprints import ITEM_DIGEST_BYTES
+from etcray.maps.tables import schemas, values
+from etcray.maps.tables.schemas import ENCODED, NULL, MisfitError, Type
+from etcray.maps.tables.values import Encoded
 from etcray_storage.errors import Code
 from etcray_storage.limits import MIB
 

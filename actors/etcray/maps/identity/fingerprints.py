@@ -28,7 +28,7 @@ from pickle import PickleBuffer
 from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final
 
-from etcray.maps import sources
+from etcray.maps.identity import sources
 from etcray.moved import former_name
 from etcray.runtime import ray_private
 

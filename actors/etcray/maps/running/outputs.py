@@ -20,14 +20,15 @@ import pyarrow as pa
 from etcray.client import Delete, EtcrayError, Put
 from etcray.client.core import steps
 from etcray.client.core.requests import Operation
-from etcray.maps import columns, records, schemas, space
+from etcray.maps import records, space
 from etcray.maps.errors import MapError
-from etcray.maps.folders import LostFileError
-from etcray.maps.inputs import Entry
-from etcray.maps.jobs import OpenJob
+from etcray.maps.folder.folders import LostFileError
+from etcray.maps.folder.writer import Writer
+from etcray.maps.opening.inputs import Entry
+from etcray.maps.opening.jobs import OpenJob
 from etcray.maps.records import FileRecord, Timing
-from etcray.maps.task import COMMIT_SECONDS, Outcome
-from etcray.maps.writer import Writer
+from etcray.maps.tables import columns, schemas
+from etcray.maps.workers.task import COMMIT_SECONDS, Outcome
 from etcray_storage.limits import MIB
 
 TASK_BYTES_MAX: Final = 8 * MIB

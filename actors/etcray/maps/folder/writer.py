@@ -24,12 +24,14 @@ from pyarrow import compute
 from zlib_ng import zlib_ng
 
 from etcray.client import CodecError
-from etcray.maps import columns, files, folders, records, schemas
-from etcray.maps.columns import Rows
+from etcray.maps import records
 from etcray.maps.errors import MapError, warn
-from etcray.maps.files import Catalog, File
-from etcray.maps.folders import LostFileError
+from etcray.maps.folder import files, folders
+from etcray.maps.folder.files import Catalog, File
+from etcray.maps.folder.folders import LostFileError
 from etcray.maps.records import Definition
+from etcray.maps.tables import columns, schemas
+from etcray.maps.tables.columns import Rows
 from etcray_storage import urls
 from etcray_storage.limits import MIB
 

@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 from etcray.client import Client, FencedError, Message, Queue, QueueStats
 from etcray.maps.errors import MapError, warn
 from etcray.maps.options import DEFERRED
-from etcray.maps.pool import Lost, Pool, RayAccess
+from etcray.maps.workers.pool import Lost, Pool, RayAccess
 
 TASK_SECONDS: Final = 5.0
 """A task takes no further message after so long, so that other tasks of the cluster get their turn."""

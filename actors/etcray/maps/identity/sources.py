@@ -30,7 +30,7 @@ NOT_RELOADED: Final = "not reloaded"
 """Replaces the hash of a module whose file differs from the code that the driver has loaded."""
 
 _OWN_PACKAGES: Final = (
-    os.path.dirname(os.path.dirname(__file__)) + os.sep,
+    os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep,
     os.path.dirname(etcray_storage.__file__) + os.sep,
 )
 

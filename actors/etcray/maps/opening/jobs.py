@@ -20,15 +20,18 @@ from etcray.client import Client, Delete, EtcrayError, ModRevision, Put
 from etcray.client.core import calls, steps
 from etcray.client.core.steps import Context, Steps, Wait, when
 from etcray.client.generated.object_base import run
-from etcray.maps import files, fingerprints, folders, format1, moving, records, sources, space
+from etcray.maps import records, space
 from etcray.maps.encoding import Decoder
 from etcray.maps.errors import MapChangedError, MapError, warn
-from etcray.maps.files import Catalog
-from etcray.maps.fingerprints import ITEM_DIGEST_BYTES
-from etcray.maps.inputs import Inputs, Piece
+from etcray.maps.folder import files, folders
+from etcray.maps.folder.files import Catalog
+from etcray.maps.folder.writer import Writer
+from etcray.maps.identity import fingerprints, format1, sources
+from etcray.maps.identity.fingerprints import ITEM_DIGEST_BYTES
+from etcray.maps.opening import moving
+from etcray.maps.opening.inputs import Inputs, Piece
 from etcray.maps.options import Options
 from etcray.maps.records import CHUNK_BYTES, FILES_FORMAT, OLDER_FILES_FORMAT, Definition, Driver, Job
-from etcray.maps.writer import Writer
 from etcray.support.processes import process_lives, process_started
 from etcray_storage import urls
 

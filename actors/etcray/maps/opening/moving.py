@@ -16,16 +16,18 @@ from etcray.client import Client, CodecError, Range
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
 from etcray.client.values import prefix_end
-from etcray.maps import columns, folders, records, values
-from etcray.maps.columns import Rows
+from etcray.maps import records
 from etcray.maps.encoding import Decoder
 from etcray.maps.errors import MapError
-from etcray.maps.files import Catalog, File, Head
-from etcray.maps.fingerprints import ITEM_DIGEST_BYTES
-from etcray.maps.folders import LostFileError
+from etcray.maps.folder import folders
+from etcray.maps.folder.files import Catalog, File, Head
+from etcray.maps.folder.folders import LostFileError
+from etcray.maps.folder.writer import Writer
+from etcray.maps.identity.fingerprints import ITEM_DIGEST_BYTES
 from etcray.maps.records import Definition, FileRecord, Job
-from etcray.maps.schemas import Type
-from etcray.maps.writer import Writer
+from etcray.maps.tables import columns, values
+from etcray.maps.tables.columns import Rows
+from etcray.maps.tables.schemas import Type
 from etcray_storage.limits import MIB
 
 MOVED_BYTES_MAX: Final = 8 * MIB

@@ -16,11 +16,13 @@ from typing import Any, Final, NamedTuple, NoReturn
 from etcray.client import Client, CodecError, ExhaustedError, NotAnsweredError, UnavailableError
 from etcray.client.core import steps
 from etcray.client.generated.object_base import run
-from etcray.maps import arguments, batches, causes, columns, encoding, records
+from etcray.maps import encoding, records
 from etcray.maps.errors import MapError
 from etcray.maps.options import Options
 from etcray.maps.records import Job, Timing
-from etcray.maps.schemas import Type
+from etcray.maps.tables import columns
+from etcray.maps.tables.schemas import Type
+from etcray.maps.workers import arguments, batches, causes
 from etcray_storage.errors import Code
 
 COMMIT_SECONDS: Final = 1.0

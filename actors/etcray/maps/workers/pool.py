@@ -20,9 +20,10 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from etcray.errors import ClusterNotFoundError
-from etcray.maps import actor, causes, printing, sources
 from etcray.maps.errors import MapError, warn
+from etcray.maps.identity import sources
 from etcray.maps.options import is_worker_class
+from etcray.maps.workers import actor, causes, printing
 
 TASKS_PER_CPU: Final = 2
 """The number of tasks submitted at once for each CPU. The surplus keeps workers busy, and signals demand to

@@ -21,15 +21,18 @@ from rich.text import Text
 from etcray.client import Client, EtcrayError, ExhaustedError, Put
 from etcray.client.core import steps
 from etcray.client.core.requests import Operation
-from etcray.maps import causes, folders, jobs, records, task
-from etcray.maps.arguments import Packer
+from etcray.maps import records
 from etcray.maps.errors import MapError
-from etcray.maps.inputs import Entry, Inputs, Piece
+from etcray.maps.folder import folders
+from etcray.maps.opening import jobs
+from etcray.maps.opening.inputs import Entry, Inputs, Piece
 from etcray.maps.options import Options
-from etcray.maps.outputs import FileOutput, Finished, StoreOutput
-from etcray.maps.pool import WAIT_SECONDS, Lost, Pool, RayAccess
 from etcray.maps.records import Failure, RunStats
-from etcray.maps.task import Failed, Outcome
+from etcray.maps.running.outputs import FileOutput, Finished, StoreOutput
+from etcray.maps.workers import causes, task
+from etcray.maps.workers.arguments import Packer
+from etcray.maps.workers.pool import WAIT_SECONDS, Lost, Pool, RayAccess
+from etcray.maps.workers.task import Failed, Outcome
 
 BATCH_SECONDS: Final = 0.5
 BATCH_ITEMS_MAX: Final = 1_000

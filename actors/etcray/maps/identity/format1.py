@@ -16,8 +16,8 @@ from functools import cache
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
-from etcray.maps.fingerprints import hash_of
-from etcray.maps.sources import nested_codes
+from etcray.maps.identity.fingerprints import hash_of
+from etcray.maps.identity.sources import nested_codes
 from etcray.moved import former_name
 
 _HANDLE_PACKAGES: Final = ("ray", "etcray")

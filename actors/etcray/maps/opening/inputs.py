@@ -9,11 +9,12 @@ from collections.abc import Callable, Collection, Iterable, Sized
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from etcray.maps import fingerprints, records
-from etcray.maps.arguments import Argument, Packer
-from etcray.maps.fingerprints import ITEM_DIGEST_BYTES
+from etcray.maps import records
+from etcray.maps.identity import fingerprints
+from etcray.maps.identity.fingerprints import ITEM_DIGEST_BYTES
 from etcray.maps.options import Key
 from etcray.maps.records import CHUNK_ITEMS
+from etcray.maps.workers.arguments import Argument, Packer
 
 KEY_BYTES_MAX: Final = 1_024
 READ_SECONDS_MAX: Final = 0.1
