@@ -119,6 +119,14 @@ install_programs() {
     PATH=$PATH:$tools:$pyright/node_modules/.bin
 }
 
+# The .pth file has no effect once $work is removed.
+speed_up_imports() {
+    local packages
+    packages=$(.venv/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))') &&
+        cp -r .ci/python "$work/python" && echo "$work/python" >"$packages/ci.pth"
+    export OPENBLAS_NUM_THREADS=1 # NumPy's idle threads spin after each import
+}
+
 build_wheel() {
     .venv/bin/pip wheel -q --no-deps --no-build-isolation --wheel-dir "$work" . &&
         .venv/bin/pip install -q --no-deps --root-user-action=ignore --target "$work/wheel" "$work"/etcray-*.whl

@@ -159,4 +159,5 @@ def pytest_collection_finish() -> None:
     """Modules and tests stay to the end: no collection of garbage has to look through them again."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(10_000)  # the default of 700 collects many times within one request
     gc.enable()

@@ -65,6 +65,7 @@ def test_installation_and_rolling_upgrade(checkout):
     assert checkout.run("etcray get greeting") == "greeting\nhello\n"
 
 
+IMPORTED_BY_ACTORS = ("ray.dag", "etcray.member.opened", "etcray.supervisor.actor", "etcray.cluster")
 NOTIFICATIONS = """
 import os, socket
 server = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -84,6 +85,8 @@ def test_the_service(checkout):
         checkout.run(f"mkdir /var/{folder}-{{upper,work}} && mount -t overlay overlay -o {layers} /{folder}")
     checkout.run(f"cp /var/hosts /etc/hosts\n{WITHOUT_COMPILER}\nPATH=/usr/bin:$PATH")
     checkout.run(example("deployment.md", "useradd"), seconds=INSTALL_SECONDS)
+    # The service's user cannot write bytecode, so each of its processes would compile Ray again.
+    checkout.run(f"/opt/etcray/bin/python -c 'import {', '.join(IMPORTED_BY_ACTORS)}'")
 
     unit = configparser.ConfigParser()
     unit.read_string(example("deployment.md", "[Unit]"))
