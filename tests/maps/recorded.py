@@ -30,3 +30,10 @@ OF_EVERY_TYPE = [
     None,
 ]
 """In `maps_format_4.json`."""
+
+OF_NO_COMMON_TYPE = [
+    *({"any": one} for one in ("text", 2**70, *OF_EVERY_TYPE)),
+    {"title": float("nan"), "boxes": numpy.array([]), "spans": [{"end": 1}, {"end": 0.5, "pair": ["a", 1]}]},
+    {"title": "a", "boxes": numpy.ones((1, 4)), "top": [{f"t{n}": -0.5} for n in range(20)]},
+]
+"""In `maps_format_5.json`."""

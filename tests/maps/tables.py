@@ -89,6 +89,12 @@ JOBS = _jobs(
     )
 )
 """The results of a job."""
+MIXED = st.recursive(
+    st.one_of(st.none(), st.just(math.nan), *EXACT),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.sampled_from("aAb"), inner),
+    max_leaves=5,
+)
+"""Values that `map` returns as they were, and that need not fit one column."""
 
 
 def as_data(value, *, lacks_durations=False):

@@ -8,7 +8,7 @@ import json
 import os
 import shutil
 import zlib
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from pathlib import Path
 
 import duckdb
@@ -27,6 +27,8 @@ from etcray.maps.running import driver, outputs
 from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.maps import recorded
 from tests.maps.describing import described
+
+WIDENS_TO_JSON = pytest.mark.filterwarnings("ignore:.*as JSON text:RuntimeWarning")
 
 
 @pytest.fixture
@@ -181,8 +183,58 @@ def test_a_job_follows_its_folder_and_is_copied_to_an_empty_one(jobs, tmp_path):
         assert compute("new") == expected
     assert jobs.map_files("j") == on_disk(tmp_path / "new")
     assert compute("new", version=2, on_change="restart") != expected
-    jobs.delete_map("j")
+    with pytest.warns(RuntimeWarning, match=r"earlier results .* are still in .*moved/j. Pass storage="):
+        jobs.delete_map("j")
     assert on_disk(tmp_path) == before
+
+
+@pytest.mark.parametrize("event", ["new store", "moved folder"])
+@pytest.mark.parametrize("is_warned_first", [False, True])
+def test_a_deletion_warns_if_it_may_leave_results(jobs, local, tmp_path, event, is_warned_first):
+    jobs.map(abs, [-1], name="j", version=1, storage=(storage := tmp_path / "a"))
+    if event == "new store":
+        local.delete("/etcray/maps/", prefix=True)
+    else:
+        storage = storage.rename(tmp_path / "b")
+    if is_warned_first:
+        with pytest.warns(RuntimeWarning, match="Pass storage= to delete a job by its folder"):
+            jobs.delete_map("j")
+    with pytest.raises(MapError, match="pass its parent"):
+        jobs.delete_map("j", storage=storage / "j")
+    jobs.delete_map("j", storage=storage)
+    assert jobs.map(str, [-1], name="j", version=1, storage=storage) == ["-1"]
+
+
+@pytest.mark.parametrize("has_files", [False, True])
+def test_a_deletion_by_folder_leaves_the_results_in_other_places(jobs, tmp_path, has_files):
+    jobs.map(abs, [-1], name="j", storage=tmp_path / "today" if has_files else None)
+    with pytest.warns(RuntimeWarning, match=r"still has results in (the store|.*today/j)"):
+        jobs.delete_map("j", storage=tmp_path / "yesterday")
+    assert list(jobs.map_results("j")) == [(0, 1)]
+
+
+@pytest.mark.parametrize("has_files", [False, True])
+@pytest.mark.parametrize(("key", "current"), [(int, [9, 2, 5]), (None, [0, 1, 2])])
+def test_pruning_leaves_exactly_the_current_items(
+    jobs, tmp_path, monkeypatch, capsys, has_files, key, current
+):
+    def stored():
+        return sorted(int(item) for item, _ in jobs.map_results("j"))
+
+    monkeypatch.setattr(records, "KEYS_PER_READ", 2)
+    monkeypatch.setattr(writer, "FILE_BYTES", 1)
+    options = {"name": "j", "key": key, "storage": tmp_path if has_files else None, "on_change": "keep"}
+    jobs.map(abs, range(7), **options)
+    jobs.map(abs, current, **options)
+    assert f"not in this input ({len({*range(7)} - {*current})}). prune=True" in capsys.readouterr().err
+    with pytest.raises(ValueError, match="would delete all results"):
+        jobs.map(abs, [], prune=True, **options)
+    with closing(jobs.imap(abs, current, prune=True, **options)) as unfinished:
+        next(unfinished)
+    assert stored() == sorted({*range(7), *current})
+    assert jobs.map(str, current, prune=True, **options) == current
+    assert stored() == sorted(current)
+    assert not has_files or len(duckdb.read_parquet(f"{tmp_path}/j/*.parquet")) == len(current)
 
 
 def test_a_folder_does_not_displace_another_job_in_the_store(jobs, local, tmp_path):
@@ -401,18 +453,18 @@ def test_a_file_of_format_3_stays_if_a_restored_store_does_not_know_its_items(jo
     assert set(before) < set(on_disk(tmp_path))
 
 
-def test_older_results_that_share_no_json_column_move_as_pickles(jobs, tmp_path, monkeypatch):
+@WIDENS_TO_JSON
+def test_older_results_that_json_lacks_move_unchanged(jobs, tmp_path, monkeypatch):
     results = [{"day": datetime.date(2020, 1, 2)}, {"day": "unknown"}]  # format 3 accepted them
     options = {"name": "j", "version": 1, "storage": tmp_path}
     jobs.map(abs, range(2), name="j", version=1)
     monkeypatch.setattr(
         moving, "_in_store", lambda *_: zip(map(records.index_id, range(2)), results, strict=True)
     )
-    with pytest.raises(MapError, match=r'cannot move to files.*codec="pickle", with on_change="keep"'):
-        jobs.map(abs, range(2), **options)
-    assert jobs.map(abs, range(2), codec="pickle", on_change="keep", **options) == results
+    assert jobs.map(abs, range(2), **options) == results
 
 
+@WIDENS_TO_JSON
 def test_results_of_several_types_move_from_the_store_into_one_column(jobs, tmp_path):
     results = [{"n": 1, "mixed": 1}, {"n": 2.5, "mixed": "a"}, {"mixed": [1, 2.5]}, {"n": 4, "mixed": True}]
     jobs.map(results.__getitem__, range(3), name="j", version=1)
@@ -421,6 +473,7 @@ def test_results_of_several_types_move_from_the_store_into_one_column(jobs, tmp_
     assert in_sql(jobs) == [(0, 1, "1"), (1, 2.5, '"a"'), (2, None, "[1,2.5]"), (3, 4, "true")]
 
 
+@WIDENS_TO_JSON
 def test_a_job_of_format_3_with_several_layouts_becomes_one_table(jobs, local, tmp_path):
     restore(local, "maps_format_3_layouts.json", tmp_path)
     assert len(jobs.map_files("mixed")) > 2
@@ -441,10 +494,16 @@ def test_jobs_of_format_4_resume(jobs, local, tmp_path, has_store):
     assert jobs.map(str, "cab", name="pickled", key=str, codec="pickle", **options) == ["c", {"a"}, {"b"}]
 
 
+def test_a_job_of_format_5_resumes(jobs, local, tmp_path):
+    restore(local, "maps_format_5.json", tmp_path)
+    found = jobs.map(str, range(len(recorded.OF_NO_COMMON_TYPE)), name="mixed", version=1)
+    assert described(found) == described(recorded.OF_NO_COMMON_TYPE)
+
+
 def test_a_file_of_a_newer_format_stops_the_job(jobs, tmp_path, monkeypatch):
     jobs.map(abs, [1], name="j", storage=tmp_path)
     before = on_disk(tmp_path)
-    monkeypatch.setattr(files, "FILES_FORMAT", 3)
-    with pytest.raises(MapError, match="has format 4, which needs a newer etcray"):
+    monkeypatch.setattr(files, "FILES_FORMAT", 4)
+    with pytest.raises(MapError, match="has format 5, which needs a newer etcray"):
         jobs.map(str, [1], name="j", on_change="restart")
     assert on_disk(tmp_path) == before

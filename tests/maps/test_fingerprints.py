@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 
@@ -69,7 +70,8 @@ def make(offset):
         return [Model().apply(x) + offset + LIMIT + depth(x) + helpers.shift(w) for w in WORDS], WEIGHTS
     return work
 
-print(of_code(functools.partial(make(7), scale=3)).digest)
+code = of_code(functools.partial(make(7), scale=3))
+print(code.digest + code.declarations)
 """
 HELPERS = (
     "def shift(w): return len(w)\ndef unused(): return 1\ndef scale(n): return 110\ndef deep(): return 120"
@@ -124,6 +126,84 @@ def test_a_function_has_one_fingerprint_in_all_processes_until_it_is_edited():
     assert [edit for edit, other in zip(EDITS, others, strict=True) if other == original] == []
     moved = ("# a comment\n\n" + SCRIPT, HELPERS.replace("unused(): return 1", "unused(): return 2"))
     assert fingerprints([moved], seed=2) == [original]
+
+
+DECLARED = """
+import dataclasses, enum, pickle, typing, pydantic
+from typing import Annotated, Literal
+from etcray.maps.identity.fingerprints import of_code
+
+Label = Literal["good", "WORD"]
+Name = typing.NewType("Name", Literal["WORD"])
+HINT = "WORD"
+
+class Inner(pydantic.BaseModel):
+    "WORD"
+    more: list["Inner"] = pydantic.Field([], description="WORD")
+
+{head}
+    "List the WORD."
+{body}
+
+def ask(text: Annotated[str, "WORD"]) -> Inner:
+    return Answer
+
+def shown():
+    code = of_code(ask)
+    return code.digest + code.declarations
+
+before = shown()
+typing.get_type_hints(Answer), Inner.model_json_schema(), pickle.dumps(Inner())
+assert shown() == before, "using the classes has changed their fingerprint"
+print(before)
+"""
+FIELDS = """
+    label: Label
+    name: Name | None
+    parts: dict[str, list[Literal["WORD"]]]
+    text: Annotated[str, HINT, "WORD"]
+"""
+METHODS = """
+    __prompt__ = ("WORD", {"a", "b", "c"})
+    def tool(self, city: Literal["WORD"]): "WORD"
+    size = property(len, doc="WORD")
+"""
+CLASSES = {
+    "class Answer:": FIELDS + METHODS,
+    "@dataclasses.dataclass(kw_only=len('WORD') > 4)\nclass Answer:": FIELDS + METHODS,
+    "class Answer(typing.TypedDict, total=len('WORD') > 4):": FIELDS,
+    "class Answer(typing.NamedTuple):": FIELDS,
+    "class Answer(pydantic.BaseModel, title='WORD'):": f"""{FIELDS}{METHODS}
+    _private: str = "WORD"
+    @pydantic.field_validator("WORD", check_fields=False)
+    def check(cls, value): return value
+""",
+    "class Answer(enum.Enum):": f"""{FIELDS}{METHODS}
+    def __new__(cls, value, description):
+        member = object.__new__(cls)
+        member._value_, member.description = value, description
+        return member
+    WORD = 1, "WORD"
+""",
+}
+
+
+def test_every_edit_to_what_code_can_read_of_a_class_changes_the_fingerprint():
+    """Each WORD in each kind of class is edited by itself, with evaluated and with quoted annotations."""
+    originals = [
+        future + DECLARED.format(head=head, body=body)
+        for head, body in CLASSES.items()
+        for future in ("", "from __future__ import annotations")
+    ]
+    edited = [
+        f"{text[: word.start()]}EDITED{text[word.end() :]}"
+        for text in originals
+        for word in re.finditer("WORD", text)
+    ]
+    found = fingerprints([(text, "") for text in originals + edited], seed=1)
+    before, after = found[: len(originals)], found[len(originals) :]
+    assert [text for text, digest in zip(edited, after, strict=True) if digest in before] == []
+    assert fingerprints([(f"# moved\n{text}", "") for text in originals], seed=2) == before
 
 
 def fingerprint(item):

@@ -7,17 +7,19 @@ import itertools
 import json
 import math
 import os
+import random
 import re
 import subprocess
 import threading
 import time
 import weakref
-from collections import Counter
+from collections import Counter, deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy
 import pytest
@@ -109,8 +111,11 @@ def test_an_error_names_the_code_that_changed_and_a_version_replaces_the_hash(jo
         return names["work"], [names["Item"]()]
 
     for key in (None, lambda item: 1):
-        jobs.delete_map("j")
-        assert jobs.map(*script(), name="j", key=key) == jobs.map(*script(), name="j", key=key) == [2]
+        assert (
+            jobs.map(*script(), name="j", key=key, on_change="restart")
+            == jobs.map(*script(), name="j", key=key)
+            == [2]
+        )
         for edit, named in [
             ({"limit": 2}, "LIMIT"),
             ({"body": "-n"}, "function helper"),
@@ -125,6 +130,23 @@ def test_an_error_names_the_code_that_changed_and_a_version_replaces_the_hash(jo
     with pytest.raises(MapChangedError, match="version='1' then, '2' now"):
         jobs.map(*script(), name="j", key=key, version=2)
     assert jobs.map(*script(limit=5), name="j", key=key, version=2, on_change="restart") == [6]
+
+
+@pytest.mark.parametrize("place", ["function", "instance in the items", "class in the items"])
+def test_a_changed_prompt_is_noticed_also_in_a_job_of_an_earlier_release(jobs, local, place):
+    def ask(prompt):
+        kind = type("Answer", (), {"__doc__": prompt})
+        if place == "function":
+            return jobs.map(lambda _: kind.__doc__, [1], name="j")
+        return jobs.map(lambda item: item.__doc__, [kind() if "instance" in place else kind], name="j")
+
+    assert ask("persons") == ["persons"]
+    older = json.loads(local.get("/etcray/maps/j/job").value) | {"item_classes": {}}
+    del older["declarations_hash"]
+    local.put("/etcray/maps/j/job", json.dumps(older))
+    assert ask("persons") == ["persons"]
+    with pytest.raises(MapChangedError, match=r"docstring.* Answer|Answer .*docstring"):
+        ask("places")
 
 
 def test_failing_items_are_retried_with_growing_pauses_or_collected_and_run_again(jobs, local):
@@ -192,8 +214,8 @@ def test_the_items_of_a_failed_batch_are_tried_again_as_they_were(jobs):
 
 
 def test_the_command_deletes_one_job_with_its_files(jobs, local, tmp_path):
-    def remove(name):
-        return CliRunner().invoke(app, ["map", "rm", name, "--endpoints", local.endpoints[0]])
+    def remove(*words):
+        return CliRunner().invoke(app, ["map", "rm", *words, "--endpoints", local.endpoints[0]])
 
     jobs.map(bytes, [50_000], name="j", codec="pickle", storage=tmp_path)
     jobs.map(abs, [-1], name="j/2")
@@ -201,6 +223,10 @@ def test_the_command_deletes_one_job_with_its_files(jobs, local, tmp_path):
     assert not [*tmp_path.iterdir(), *local.get_prefix("/etcray/maps/j/")]
     assert list(jobs.map_results("j/2")) == [(0, 1)]
     assert remove("j").exit_code != 0 != remove("").exit_code
+    jobs.map(abs, [1], name="j", storage=tmp_path)
+    local.delete("/etcray/maps/", prefix=True)
+    assert [remove("j", "--storage", str(tmp_path)).exit_code != 0 for _ in range(2)] == [False, True]
+    assert not [*tmp_path.iterdir()]
 
 
 async def awaits(item):
@@ -340,6 +366,32 @@ def test_a_deletion_compacts_only_when_asked_or_when_space_is_short(jobs, local,
     assert not deleted(compact=False)
     with pytest.warns(RuntimeWarning, match="watches of older revisions will fail"):
         assert deleted()
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:over half of the store's quota")
+@pytest.mark.parametrize("seed", range(4))
+def test_the_space_of_deleted_jobs_stops_no_job(jobs, local, monkeypatch, seed):
+    """The store's figure lags by `seed` readings. Each job fits below 70 % of the quota by itself."""
+    rng, sizes, readings = random.Random(seed), {}, deque([0] * (seed + 1), seed + 1)
+
+    def note():
+        sizes.update(((pair.key, pair.mod_revision), len(pair.value)) for pair in local.get_prefix("/"))
+
+    def status(client):
+        note()
+        readings.append(sum(sizes.values()))
+        return SimpleNamespace(db_size_quota=100_000, db_size_in_use=readings[0], errors=[])
+
+    monkeypatch.setattr(space, "_status", status)
+    monkeypatch.setattr(space, "_compact", lambda client, revision: sizes.clear() or True)
+    monkeypatch.setattr(space, "time", SimpleNamespace(monotonic=itertools.count().__next__, sleep=float))
+    for version in range(8):
+        items = ["x" * 5_000] * rng.randint(5, 11)
+        assert jobs.map(str, items, name="j", version=version, on_change="restart", progress=False) == items
+        note()
+        if rng.random() < 0.7:
+            jobs.delete_map("j")
 
 
 @pytest.mark.parametrize(

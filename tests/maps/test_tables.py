@@ -19,7 +19,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyarrow import parquet
 
-from etcray.maps import MapError
 from etcray.maps.folder import writer
 from etcray.maps.running import driver
 from etcray.maps.tables import schemas, values
@@ -37,7 +36,7 @@ pytestmark = pytest.mark.slow
 
 def computed(jobs, storage, results, **options):
     """In two runs, of which the first knows only half of the results."""
-    jobs.delete_map("j")
+    jobs.delete_map("j", storage=storage)
     options |= {"name": "j", "version": 1, "storage": storage, "progress": False, "on_change": "keep"}
     jobs.map(results.__getitem__, range(len(results) // 2), **options)
     return jobs.map(results.__getitem__, range(len(results)), **options)
@@ -81,6 +80,10 @@ def test_ray_data_finds_what_the_function_returned(own_ray, jobs, tmp_path, monk
         assert found_in(rows, results) == list(map(as_data, results))
 
     check()
+    with pytest.warns(RuntimeWarning, match="as JSON text"):
+        computed(jobs, tmp_path, [1, ("cat", 0.5)])
+    rows = ray.data.read_parquet(str(tmp_path / "j")).take_all()
+    assert {row["result"] for row in rows} == {"1", '["cat",0.5]'}
 
 
 def test_a_result_keeps_its_own_type_in_a_wider_column(jobs, tmp_path, is_long):
@@ -96,20 +99,16 @@ def test_a_result_keeps_its_own_type_in_a_wider_column(jobs, tmp_path, is_long):
 
 
 @settings(max_examples=300, deadline=None)
-@given(st.lists(TYPED | VALUES, min_size=2, max_size=4), st.sampled_from([None, "pickle"]))
+@given(st.lists(TYPED | VALUES, min_size=2, max_size=4), st.sampled_from(["json", "pickle"]))
 def test_a_wider_schema_takes_in_every_narrower_one(results, codec):
-    """Otherwise the driver would refuse a task's results for ever."""
+    """Otherwise a run would rewrite its files for ever."""
     types, schema = [], schemas.NULL
     for result in results:
-        with suppress(schemas.MisfitError):
-            kind = values.Converter(None).result(result)[0]
-            wider = schemas.widened(schema, kind, codec)
-            types, schema = [*types, schema, kind], wider
-    assert all(schemas.widened(schema, one, codec) == schema for one in types)
-    assert (
-        reduce(lambda one, other: schemas.widened(one, other, codec), [*types, schema], schemas.NULL)
-        == schema
-    )
+        with suppress(values.MisfitError):
+            kind = schemas.as_column(values.Converter(codec, {}).result(result)[0])
+            types, schema = [*types, schema, kind], schemas.widened(schema, kind)
+    assert all(schemas.widened(schema, one) == schema for one in types)
+    assert reduce(schemas.widened, [*types, schema], schemas.NULL) == schema
 
 
 def test_records_with_optional_keys_are_one_table(jobs, tmp_path):
@@ -134,45 +133,66 @@ def test_keys_that_are_data_become_a_map(jobs, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "text"),
+    ("first", "second", "texts"),
     [
-        ({"price": 1}, {"price": "n/a"}, "the field 'price' has both integers and str values"),
-        ({"a": [{"b": True}]}, {"a": [{"b": 1}]}, "the field 'a.b' has both bool values and integers"),
-        (1, {"a": 1}, "the result has both integers and dictionaries"),
-        (-1, 2**63, "both negative integers and very large integers"),
-        (0.5, numpy.int64(2**53 + 1), "both floats and very large integers"),
-        (1, 2**64, "has an integer of more than 64 bits"),
-        (dt.datetime(2020, 1, 1), dt.datetime(2020, 1, 1, tzinfo=dt.UTC), "and times with a zone"),
-        (dt.datetime(1, 1, 1), pandas.Timestamp(1), "and times without a zone in nanoseconds"),
-        (decimal.Decimal(10**30), decimal.Decimal("1e-30"), "decimals of the form (31, 0)"),
-        ({"pair": None}, {"pair": ("cat", 0.5)}, "the field 'pair' has both str values and floats"),
-        ({"tags": ["a"]}, {"tags": {"a"}}, "the field 'tags' has a set that no column can hold"),
-        ({"a": 1}, {"A": "x"}, "the keys ['a', 'A'], which SQL cannot tell apart"),
-        (collections.Counter("a"), {"a": "x"}, "both integers and str values"),
+        (1, "n/a", '1 "n/a"'),
+        (1, {"a": b"x"}, '1 {"a":"eA=="}'),
+        (-1, 2**63, f"-1 {2**63}"),
+        (0.5, numpy.int64(2**53 + 1), f"0.5 {2**53 + 1}"),
+        (1, 2**64, f"1 {2**64}"),
+        (dt.date(2020, 1, 1), dt.datetime(2020, 1, 1, tzinfo=dt.UTC), '"2020-01-01" "2020-01-01T00:00:00Z"'),
+        (dt.datetime(1, 1, 1), pandas.Timestamp(1), '"0001-01-01T00:00:00" "1970-01-01T00:00:00.000000001"'),
+        (decimal.Decimal(10**30), decimal.Decimal("1e-9"), f'"{10**30}" "0.000000001"'),
+        ([], ["cat", 0.5], '[] ["cat",0.5]'),
+        ({"a": 1}, {"A": "x"}, '{"a":1} {"A":"x"}'),
+        (collections.Counter("a"), numpy.eye(1, dtype="f4"), '{"a":1} [[1.0]]'),
     ],
 )
-def test_a_value_that_fits_no_common_type_is_refused_and_the_advice_works(
-    jobs, tmp_path, first, second, text
-):
+def test_a_field_whose_values_fit_no_common_type_becomes_json(jobs, tmp_path, first, second, texts):
+    results = [{"n": 1, "x": {"y": one, "z": 2}} for one in (first, second)]
+    with pytest.warns(RuntimeWarning, match=r"the values of 'x(\.y)?' fit no single Parquet type"):
+        assert repr(computed(jobs, tmp_path, results)) == repr(results)
+    assert repr([one for _, one in jobs.map_results("j")]) == repr(results)
+    field = "x->'y'" if second.__class__ is int and second >= 2**64 else "x.y"
+    assert in_sql(jobs, what=f"sum(n), string_agg({field}, ' ' ORDER BY item_index)") == [(2, texts)]
+    assert len(pandas.read_parquet(tmp_path / "j")) == 2
+
+
+@pytest.mark.parametrize(
+    ("results", "column"),
+    [
+        ([float("nan"), "a title"], "VARCHAR"),
+        ([numpy.array([]), numpy.ones((2, 4))], "DOUBLE[][]"),
+        ([[{"a": 1}, {"b": "x"}], [{"a": 0.5, "b": None}]], "STRUCT(a DOUBLE, b VARCHAR)[]"),
+        ([[{f"token {n}": 0.5} for n in range(50)], []], "MAP(VARCHAR, DOUBLE)[]"),
+    ],
+)
+def test_missing_values_and_varying_keys_keep_a_typed_column(jobs, tmp_path, results, column):
+    for ordered in (results, results[::-1]):
+        assert repr(computed(jobs, tmp_path, ordered)) == repr(ordered)
+        assert repr([one for _, one in jobs.map_results("j")]) == repr(ordered)
+        assert in_sql(jobs, what="typeof(result)") == [(column,)] * 2
+
+
+def test_a_value_that_only_pickle_holds_is_refused_and_the_advice_works(jobs, tmp_path):
     options = {"name": "j", "version": 1, "storage": tmp_path, "progress": False}
-    results = [first, second, first]
+    results = [{"tags": ["a"]}, {"tags": {"a"}}, {"tags": []}]
     found = jobs.map(results.__getitem__, range(3), on_error="collect", **options)
-    assert found[::2] == [first, first]
-    assert text in str(found[1])
+    assert found[::2] == results[::2]
+    assert "the field 'tags' has a set that no column can hold" in str(found[1])
     assert 'use codec="pickle", with on_change="keep"' in str(found[1])
     for _ in range(2):
-        found = jobs.map(results.__getitem__, range(3), codec="pickle", on_change="keep", **options)
-        assert repr(found) == repr(results)
+        assert jobs.map(results.__getitem__, range(3), codec="pickle", on_change="keep", **options) == results
     assert len(in_sql(jobs)) == 3
 
 
-def test_of_two_tasks_with_different_types_only_the_items_at_fault_fail(jobs, tmp_path, monkeypatch):
+def test_two_tasks_with_different_types_share_a_column(jobs, tmp_path, monkeypatch):
     monkeypatch.setattr(InlinePool, "size", 2)
     monkeypatch.setattr(InlinePool, "has_room", lambda self, backlog: self.running < 2)
     results = [1, "a", 2, "b", None]
-    found = jobs.map(results.__getitem__, range(5), name="j", storage=tmp_path, on_error="collect")
-    assert [isinstance(one, MapError) for one in found] == [False, True, False, True, False]
-    assert in_sql(jobs) == [(0, 1), (2, 2), (4, None)]
+    with pytest.warns(RuntimeWarning, match="as JSON text"):
+        assert jobs.map(results.__getitem__, range(5), name="j", storage=tmp_path) == results
+    assert in_sql(jobs) == list(enumerate(["1", '"a"', "2", '"b"', None]))
 
 
 def test_the_classes_of_pickles_are_in_the_folder(jobs, local, tmp_path):

@@ -11,6 +11,7 @@ import copy
 import datetime
 import json
 import pickle
+import random
 import threading
 import time
 
@@ -32,7 +33,7 @@ from etcray.maps.running import driver
 from etcray.maps.tables import columns, schemas
 from etcray.maps.workers import arguments, batches, causes
 from tests.client.objects.inline import InlinePool, InlinePrograms
-from tests.maps import values
+from tests.maps import tables, values
 from tests.maps.describing import Box, described
 from tests.maps.values import SOURCES, VALUES
 
@@ -62,13 +63,13 @@ def test_each_call_gets_what_ray_would_give_it_when_its_item_is_read(jobs):
         expected = [described(through_ray(item)) for item in source(parts)]
         function = values.describe_and_spoil_all if batch_size else values.describe_and_spoil
         options = {"name": "j", "version": 1, "batch_size": batch_size, "progress": False}
-        jobs.delete_map("j")
         if is_stream:
             for item, _ in jobs.imap(function, source(parts), **options):
                 values.spoil(item)
         else:
             jobs.map(function, source(parts), **options)
         assert [result for _, result in jobs.map_results("j")] == expected
+        jobs.delete_map("j")
 
     check()
 
@@ -166,7 +167,7 @@ def through_files(results, codec, per_task=2):
 
 
 def as_parquet(rows):
-    return files.decoded(files.encoded(rows, Definition(function="f", codec="json", format=4), None))
+    return files.decoded(files.encoded(rows, Definition(function="f", codec="json", format=5), None))
 
 
 def is_same_data(value, read):
@@ -177,7 +178,7 @@ def is_same_data(value, read):
         named = {
             key if isinstance(key, str) else json.dumps(key, default=int): one for key, one in value.items()
         }
-        return named.keys() <= read.keys() and all(is_same_data(named.get(key), read[key]) for key in read)
+        return list(named) == list(read) and all(is_same_data(named.get(key), read[key]) for key in read)
     if isinstance(value, list | tuple) or getattr(value, "ndim", 0):
         return len(value) == len(read) and all(map(is_same_data, value, read))
     if value is None or read is None:
@@ -206,6 +207,27 @@ def test_values_of_one_type_are_not_converted(column, is_record, per_task):
     assert [described(found[index]) for index in range(len(results))] == [
         described(copy.deepcopy(one)) for one in results
     ]
+
+
+def test_what_the_store_returns_comes_back_equal_from_files(is_long):
+    for seed in range(3_000 if is_long else 150):
+        make = values.maker_of_results(random.Random(seed))
+        results = [make() for _ in range(4)]
+        found = list(through_files(results, "json", 1 + seed % 3).values())
+        expected = json.dumps(read_back(results, "json"))
+        assert json.dumps(found, default=lambda one: one.tolist()) == expected, seed
+
+
+def test_a_result_keeps_its_own_type_beside_any_other(is_long):
+    def text(results):  # a decimal column has no negative zero
+        return [described(copy.deepcopy(one)).replace("'-0.", "'0.") for one in results]
+
+    @settings(max_examples=3_000 if is_long else 150)
+    @given(st.lists(tables.MIXED, min_size=1, max_size=4), st.integers(1, 3))
+    def check(results, per_task):
+        assert text(through_files(results, "json", per_task).values()) == text(results)
+
+    check()
 
 
 def test_a_result_is_stored_as_it_was_when_its_call_returned(jobs, tmp_path):

@@ -6,6 +6,7 @@ import collections
 import datetime
 import decimal
 import enum
+import functools
 
 import numpy
 import pandas
@@ -85,6 +86,36 @@ TYPES = st.one_of(
 """Strategies, each for the values of one column of a file."""
 TYPED = TYPES.flatmap(lambda values: values)
 COLUMNS = TYPES.flatmap(lambda values: st.lists(st.none() | values, min_size=1, max_size=6))
+
+
+JSON_LEAVES = [
+    *(None, True, 0, -1, 2**63, 2**70, 0.5, float("nan"), float("inf"), "", "ü", [], {}, [0.5, 1.5]),
+    *(numpy.float32("nan"), numpy.int8(3), numpy.str_("a"), collections.Counter("ab")),
+    *(numpy.ones(shape, dtype) for dtype in ("?", "i4", "f8") for shape in (0, 2, (0, 2), (2, 0), (1, 2))),
+    functools.reduce(lambda inner, _: [inner], range(17), 1),
+]
+KEY_SETS = ["a", "ab", "aA", ["item_index", "a"], ["", 1, None], [f"t{n}" for n in range(40)]]
+
+
+def maker_of_results(rng, depth=3):
+    """Returns a function that makes the results of one job, as the store takes them. They mostly have one
+    shape, so that their differences are deep inside."""
+    kind = rng.choice(["leaf", "list", "list", "tuple", "dict", "dict", "either"]) if depth else "leaf"
+    if kind == "leaf":
+        return functools.partial(rng.choice, rng.sample(JSON_LEAVES, rng.randint(1, 3)))
+    one, other, keys = (
+        maker_of_results(rng, depth - 1),
+        maker_of_results(rng, depth - 1),
+        rng.choice(KEY_SETS),
+    )
+    return {
+        "list": lambda: [one() for _ in range(rng.choice([0, 1, 2, 3, 14]))],
+        "tuple": lambda: (one(), other()),
+        "dict": lambda: {
+            key: (one if key == "a" else other)() for key in rng.choices(keys, k=rng.randint(0, 4))
+        },
+        "either": lambda: rng.choice([one, other])(),
+    }[kind]
 
 
 def records_of(values):

@@ -58,6 +58,7 @@ class MapKeywords(TypedDict, Generic[Item], total=False):
     codec: Literal["json", "pickle"]
     storage: str | PathLike[str] | None
     on_change: Literal["error", "restart", "keep"]
+    prune: bool
     retries: int
     retry_exceptions: bool | Sequence[type[BaseException]]
     retry_delay: float
@@ -154,6 +155,7 @@ class Programs:
         codec: Literal["json", "pickle"] = "json",
         storage: str | PathLike[str] | None = None,
         on_change: Literal["error", "restart", "keep"] = "error",
+        prune: bool = False,
         on_error: Literal["raise", "collect"] = "raise",
         retries: int = 3,
         retry_exceptions: bool | Sequence[type[BaseException]] = False,
@@ -175,7 +177,8 @@ class Programs:
         `key(item)` names an item, so that items can be added, removed and reordered; `version` names the
         code. By default, items and code are identified by their hashes. If they have changed since the job
         `name` was started, `on_change` decides: raise MapChangedError, "restart" from nothing, or "keep" the
-        results so far.
+        results so far. The results of items that have left the input stay, unless you pass `prune`: a run
+        then deletes them when it finishes.
 
         An item is retried `retries` times if its worker dies, or if it raises one of `retry_exceptions`
         (True: any). After an exception, the first retry waits `retry_delay` seconds, and each further one
@@ -196,6 +199,7 @@ class Programs:
             codec=codec,
             storage=storage,
             on_change=on_change,
+            prune=prune,
             on_error=on_error,
             retries=retries,
             retry_exceptions=retry_exceptions,
@@ -328,16 +332,25 @@ class Programs:
         with self._store(client) as store:
             return results.committed_files(store, name)
 
-    def delete_map(self, name: str, *, compact: bool | None = None, client: Client | None = None) -> None:
-        """Delete a job of `map` and its files. A run that is under way fails.
+    def delete_map(
+        self,
+        name: str,
+        *,
+        storage: str | PathLike[str] | None = None,
+        compact: bool | None = None,
+        client: Client | None = None,
+    ) -> None:
+        """Delete a job of `map` and its files. A run that is under way fails. With `storage`, delete the
+        job in that directory or URL, even if the store does not know it. Warns if results may be left.
 
         Its space is free once the whole store is compacted, which ends other clients' access to older
         revisions. By default that is done, with a warning, only if half of the quota is used; `compact`
         forces or forbids it."""
-        from etcray.maps import space
+        from etcray.maps import deleting, errors
 
         with self._store(client) as store:
-            space.delete(store, name, compact)
+            for warning in deleting.delete(store, name, compact, storage):
+                errors.warn(warning, stacklevel=2)
 
     def drain(
         self,

@@ -30,6 +30,7 @@ class Options:
     codec: codecs.Codec = "json"
     storage: str | PathLike[str] | None = None
     on_change: OnChange = "error"
+    prune: bool = False
     on_error: OnError = "raise"
     retries: int = 3
     retry_exceptions: bool | Sequence[type[BaseException]] = False
@@ -47,6 +48,8 @@ class Options:
             raise TypeError(f"version must be a str or an int, not {self.version!r}")
         if self.on_change not in get_args(OnChange):
             raise ValueError(f'on_change must be "error", "restart" or "keep", not {self.on_change!r}')
+        if not isinstance(self.prune, bool):
+            raise TypeError(f"prune must be True or False, not {self.prune!r}")
         if self.on_error not in get_args(OnError):
             raise ValueError(f'on_error must be "raise" or "collect", not {self.on_error!r}')
         for name in ("retries", "retry_delay"):

@@ -1,7 +1,7 @@
 # etcray: pure
 """The keys of a job, below /etcray/maps/NAME/. A job of format 2 has its results in the store. One of format
-4 has them in a folder, and its keys only show its progress. Format 1 had only the first three keys, and in
-format 3 the keys `files/` said which files count.
+4 or 5 has them in a folder, and its keys only show its progress. Format 1 had only the first three keys, and
+in format 3 the keys `files/` said which files count.
 
 job          the `Definition`. Each run writes it, and its mod revision fences the tasks of earlier runs
 results/ID   one result, never overwritten. ID is the item's key, or its index with ten digits
@@ -15,13 +15,15 @@ run          the `RunStats` of the last run
 driver       the `Driver` that is running the job, on its lease
 classes/ID   a class that pickled results refer to
 folders/ID   the path or URL of a folder that is deleted with the job
-files/NAME   format 4, in place of `results/`: a `FileRecord`
+former/ID    a folder that the job has left. Its files stay, so a deletion warns of them
+files/NAME   in place of `results/`: a `FileRecord`
 committed    written with each change of `files/`
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import hashlib
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
@@ -41,11 +43,15 @@ T = TypeVar("T")
 MAPS: Final = b"/etcray/maps/"
 STORE_FORMAT: Final = 2
 OLDER_FILES_FORMAT: Final = 3
-FILES_FORMAT: Final = 4
+FOLDER_FORMAT: Final = 4
+"""From this format on, the folder is the record of a job."""
+FILES_FORMAT: Final = 5
+FORMER_FOLDERS: Final = b"former/"
 CURRENT_FOLDER: Final = b"folders/current"
 CHUNK_ITEMS: Final = 100
 CHUNK_BYTES: Final = CHUNK_ITEMS * 8
 CHUNKS_PER_READ: Final = 1_000
+KEYS_PER_READ: Final = 1_000
 ERROR_CHARACTERS_MAX: Final = 8_000
 
 
@@ -58,6 +64,8 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     function: str
     function_hash: str = ""
     """The hash is empty if the job has a version."""
+    declarations_hash: str = ""
+    """See `identity.declarations`. Releases up to 6bae7a63 stored none."""
     version: str | None = None
     codec: str
     has_keys: bool = False
@@ -214,6 +222,29 @@ def discard_from(context: Context, job: Job, start: int, kept: bytes) -> Steps[N
     marker = job.prefix + b"discarded"
     only_once = when(ModRevision(marker) < job.revision).then(*deletes, Put(marker, b"%d" % start))
     yield from write(context, job, Nested(only_once))
+
+
+def discard_unless(context: Context, job: Job, is_kept: Callable[[bytes], bool]) -> Steps[int]:
+    """Delete the results whose ids are not kept, and return their number."""
+    start = folder = job.prefix + b"results/"
+    deleted = 0
+    while True:
+        (page,) = yield from read(
+            context, job, Range(start, prefix_end(folder), limit=KEYS_PER_READ, keys_only=True)
+        )
+        keys = [pair.key for pair in page if not is_kept(pair.key[len(folder) :])]
+        for batch in steps.batches(keys, len):
+            yield from write(context, job, *map(Delete, batch))
+        deleted += len(keys)
+        if not page.more:
+            return deleted
+        start = page.kvs[-1].key + b"\0"
+
+
+def former_folder_put(job: Job, folder: str) -> Put:
+    return Put(
+        job.prefix + FORMER_FOLDERS + hashlib.sha256(folder.encode()).hexdigest()[:16].encode(), folder
+    )
 
 
 def fetch(context: Context, job: Job, ids: Sequence[bytes], *, has_keys: bool) -> Steps[dict[bytes, bytes]]:

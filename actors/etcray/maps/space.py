@@ -1,22 +1,19 @@
-"""Keeps jobs from filling the store, deletes them, and gives their space back."""
+"""Keeps jobs from filling the store, and frees the space of deleted results."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from etcray.client import AccessDeniedError, Client, CompactedError, Delete, Range, StatusResult
+from etcray.client import AccessDeniedError, Client, CompactedError, ExhaustedError, Put, Range, StatusResult
 from etcray.client.core import calls, steps
 from etcray.client.core.steps import when
 from etcray.client.generated.object_base import run
-from etcray.client.values import prefix_end
 from etcray.maps import records
 from etcray.maps.errors import MapError, warn
-from etcray.maps.folder import folders
 from etcray.maps.records import Job
-from etcray_storage.limits import MIB
+from etcray_storage.limits import FLUSH_INTERVAL_SECONDS, MIB
 
 QUOTA_SHARE: Final = 0.5
 """Discarding results compacts the store if at least this share of the quota is used."""
@@ -35,6 +32,10 @@ STATUS_SECONDS: Final = 5.0
 REVISION_BYTES: Final = 57
 """What the quota counts for a revision, besides its key and value."""
 SAMPLE_RESULTS: Final = 10
+LAG_SECONDS_MAX: Final = 1.5 * FLUSH_INTERVAL_SECONDS
+"""The store's figure shows a compaction after the next flush has been counted."""
+LAST_DELETION: Final = b"/etcray/maps-deleted"
+"""Written after results were deleted. A compaction at its revision frees their space."""
 
 
 class Budget:
@@ -45,7 +46,9 @@ class Budget:
     def __init__(self, client: Client, job: Job) -> None:
         self._client = client
         self._job = job
-        self._quota = self._reported = self._added = 0
+        self._quota = self._reported = self._added = self._at_start = 0
+        self._freed_through = 0
+        """The revision of the last deletion whose space this run has freed."""
         self._ask()
         self._at_start = self._reported
         sample = Range(job.prefix + b"results/", prefix=True, limit=SAMPLE_RESULTS)
@@ -57,8 +60,31 @@ class Budget:
     def _ask(self) -> None:
         self._asked_at = time.monotonic()
         with suppress(AccessDeniedError):
-            status = run(self._client, steps.send(self._client._objects, calls.status()))
+            status = _status(self._client)
+            if status.db_size_in_use < self._reported:  # the figure at the start is outdated
+                self._at_start = status.db_size_in_use - self._added
             self._quota, self._reported = status.db_size_quota, status.db_size_in_use
+
+    @property
+    def _used(self) -> int:
+        return max(self._reported, self._at_start + self._added)
+
+    @property
+    def _is_spent(self) -> bool:
+        is_small = self._earlier + self._added < self._quota * SMALL_JOB_SHARE
+        return self._used >= self._quota * STOP_SHARE and not is_small
+
+    def _free_deleted_results(self) -> None:
+        revision = _last_deletion(self._client)
+        if revision <= self._freed_through:
+            return
+        self._freed_through = revision
+        _compact_unasked(self._client, revision, "deleted jobs")
+        deadline = time.monotonic() + LAG_SECONDS_MAX
+        while self._is_spent and time.monotonic() < deadline:
+            time.sleep(ALARM_POLL_SECONDS)
+            self._ask()
+        self._at_start = self._reported - self._added
 
     def count(self, item_id: bytes, data: bytes) -> None:
         self._added += self._key_bytes + len(item_id) + len(data)
@@ -69,8 +95,10 @@ class Budget:
             self._ask()
         if self._quota <= 0:
             return None
-        used, own = max(self._reported, self._at_start + self._added), self._earlier + self._added
-        if used >= self._quota * STOP_SHARE and own >= self._quota * SMALL_JOB_SHARE:
+        if self._is_spent:
+            self._free_deleted_results()
+        if self._is_spent:
+            used, own = self._used, self._earlier + self._added
             raise MapError(
                 f"the job {self._job.name!r} has stopped, to leave space for the store's other clients: "
                 f"{used / self._quota:.0%} of the quota of {self._quota / MIB:,.0f} MiB is used, about "
@@ -78,33 +106,6 @@ class Budget:
                 "moves its results to files and computes the rest. Or free space, or raise the quota"
             )
         return int(self._quota * RUNNING_SHARE / tasks)
-
-
-def delete(client: Client, name: str, compact: bool | None) -> None:
-    """Contains no put, so it works when the store is full. The folders' keys go last: if this is
-    interrupted, the next call still finds their files."""
-    prefix = records.prefix_of(name)
-    parts = (prefix + b"a", prefix + b"folders/"), (prefix_end(prefix + b"folders/"), prefix_end(prefix))
-    answer, is_resent = run(client, steps.commit(client._objects, when().then(*(Delete(*p) for p in parts))))
-    remove_folders(client, name, ())
-    if compact or is_resent or any(getattr(response, "deleted", 0) for response in answer.responses):
-        reclaim(client, name, compact)
-
-
-def remove_folders(client: Client, name: str, spared: Sequence[bytes]) -> None:
-    """Remove the job's folders, except those whose keys, relative to the job's, begin with one of
-    `spared`."""
-    prefix = records.prefix_of(name)
-    (found,) = run(client, steps.read(client._objects, Range(prefix + b"folders/", prefix=True)))
-    for pair in found:
-        if not pair.key[len(prefix) :].startswith(tuple(spared)):
-            try:
-                folders.remove_all(pair.text)
-            except MapError as error:
-                raise MapError(
-                    f"{error}. Try again, or delete the key {pair.key_text} to leave the files"
-                ) from None
-            run(client, steps.commit(client._objects, when().then(Delete(pair.key))))
 
 
 def _is_full(status: StatusResult) -> bool:
@@ -115,36 +116,68 @@ def _is_short(status: StatusResult) -> bool:
     return _is_full(status) or 0 < status.db_size_quota * QUOTA_SHARE <= status.db_size_in_use
 
 
+def _status(client: Client) -> StatusResult:
+    return run(client, steps.send(client._objects, calls.status()))
+
+
+def _last_deletion(client: Client) -> int:
+    with suppress(AccessDeniedError):
+        if pair := run(client, steps.get(client._objects, LAST_DELETION)):
+            return pair.mod_revision
+    return 0
+
+
+def free_if_full(client: Client) -> None:
+    """A run needs space to begin, and deleted results may hold it."""
+    with suppress(AccessDeniedError):
+        if (revision := _last_deletion(client)) and _is_full(_status(client)):
+            _compact_unasked(client, revision, "deleted jobs")
+
+
 def reclaim(client: Client, name: str, compact: bool | None) -> None:
     """Deleted keys count against the quota until the whole store is compacted. With `compact` None, that is
-    done only if space is short, and with a warning."""
+    done only if space is short: now, or when a later job would have to stop."""
     if compact is False:
         return
     context = client._objects
-    try:
-        status = run(client, steps.send(context, calls.status()))
-    except AccessDeniedError:
-        if compact:
-            raise
-        return
-    if not compact and not _is_short(status):
-        return
+    is_noted = _note_deletion(client)
     revision = run(client, steps.read(context, Range(records.prefix_of(name) + b"job")))[0].revision
-    if not compact:
-        warn(
-            f"over half of the store's quota is used, so it is compacted at revision {revision} to free the "
-            f"results of {name!r}: reads and watches of older revisions will fail with CompactedError",
-            stacklevel=4,
-        )
+    if compact:
+        _compact(client, revision)
+    else:
+        with suppress(AccessDeniedError):
+            if _is_short(_status(client)):
+                _compact_unasked(client, revision, repr(name))
+    if not is_noted:  # the store may have been full
+        _note_deletion(client)
+
+
+def _note_deletion(client: Client) -> bool:
+    with suppress(AccessDeniedError, ExhaustedError):
+        run(client, steps.commit(client._objects, when().then(Put(LAST_DELETION, b""))))
+        return True
+    return False
+
+
+def _compact_unasked(client: Client, revision: int, owner: str) -> None:
+    try:
+        if _compact(client, revision):
+            warn(
+                f"over half of the store's quota is used, so it was compacted at revision {revision} to free "
+                f"the results of {owner}: reads and watches of older revisions will fail with CompactedError"
+            )
+    except AccessDeniedError:
+        warn(f"this user may not compact the store, so the results of {owner} still count against its quota")
+
+
+def _compact(client: Client, revision: int) -> bool:
+    """Returns False if the store was already compacted so far."""
     time.sleep(WATCH_GRACE_SECONDS)
     try:
-        with suppress(CompactedError):  # another client was faster
-            run(client, steps.send(context, steps.repeatable(calls.compact(revision, True))))
-    except AccessDeniedError:
-        if compact:
-            raise
-        warn("this user may not compact the store: no space was freed", stacklevel=4)
-        return
+        run(client, steps.send(client._objects, steps.repeatable(calls.compact(revision, True))))
+    except CompactedError:
+        return False
     deadline = time.monotonic() + ALARM_SECONDS_MAX
-    while _is_full(run(client, steps.send(context, calls.status()))) and time.monotonic() < deadline:
+    while _is_full(_status(client)) and time.monotonic() < deadline:
         time.sleep(ALARM_POLL_SECONDS)
+    return True

@@ -55,6 +55,9 @@ nor the disk."""
 UNFLUSHED_BYTES_MAX: Final = 2 * FLUSH_BYTES
 """At this many unflushed bytes of rows, the applier waits for a flush."""
 
+UNFLUSHED_QUOTA_SHARE_MAX: Final = 0.05
+"""The size in use counts only flushed rows, and clients decide by it. So it may lag by this share at most."""
+
 FLUSH_BYTES_MIN: Final = 4 * MIB
 """The lowest flush threshold. The quota counts only flushed rows, so the threshold falls near the quota."""
 
@@ -217,7 +220,8 @@ class MemberStorage:
             return True  # puts are refused until the compaction is flushed
         most, quota = FLUSH_BYTES, self.quota_bytes
         if quota:
-            most = min(most, max(quota - tables.size_in_use_bytes, FLUSH_BYTES_MIN))
+            uncounted_max = min(quota - tables.size_in_use_bytes, int(quota * UNFLUSHED_QUOTA_SHARE_MAX))
+            most = min(most, max(uncounted_max, FLUSH_BYTES_MIN))
         return (
             machine.unflushed_rows + tables.staged_rows >= FLUSH_ROWS
             or machine.unflushed_bytes + tables.staged_bytes >= most

@@ -142,7 +142,7 @@ def run(cluster: Cluster, directory: Path, items: int, item_seconds: float, turn
             if (turn, side) == (0, "map"):
                 yield _footprint(cluster)
             _check(files, items)
-            cluster.delete_map(JOB)
+            cluster.delete_map(JOB, storage=folder)
             shutil.rmtree(folder)
         ratios.append(seconds["map"] / seconds["pool"])
     yield (

@@ -49,20 +49,34 @@ def list_maps(*, at: ClientOptions) -> None:
 @map_app.command(name="rm")
 def remove_map(
     name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the job.", show_default=False)],
+    storage: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DIRECTORY|URL",
+            help="Delete the job in this storage, even if the store does not know it.",
+            show_default=False,
+        ),
+    ] = None,
     *,
     at: ClientOptions,
 ) -> None:
     """Delete a job with its results and files. A run that is under way fails. If half of the quota is used,
     the store is compacted."""
-    from etcray.maps import MapError, records, space
+    from etcray.maps import MapError, deleting, records
+    from etcray.maps.folder import folders
 
     if not name:
         raise OptionsError("the name of a job cannot be empty")
     with client_of(at) as client:
-        if not client.get_prefix(records.prefix_of(name), count_only=True).count:
-            raise CommandFailedError(f"there is no job {name!r}: `etcray map ls` lists them")
         try:
-            space.delete(client, name, compact=None)
+            has_files = storage is not None and deleting.may_have_results(folders.folder_in(storage, name))
+            if not has_files and not client.get_prefix(records.prefix_of(name), count_only=True).count:
+                raise CommandFailedError(
+                    f"there is no job {name!r}: `etcray map ls` lists those of the store, and --storage "
+                    "names the parent of a job's folder"
+                )
+            for warning in deleting.delete(client, name, None, storage):
+                typer.echo(f"warning: {warning.replace('storage=', '--storage')}", err=True)
         except MapError as error:
             raise CommandFailedError(str(error)) from error
     at.answer({"deleted": name}, [f"deleted the job {name!r}"])

@@ -1,4 +1,4 @@
-"""The Parquet files of a job with `storage`, and where each result is in them. Part of format 4 of jobs.
+"""The Parquet files of a job with `storage`, and where each result is in them. Part of format 5 of jobs.
 
 A file is never changed, and describes itself. Between its last row group and its footer, where Parquet's
 readers do not look, it has its `Head`, then for each row the item's id, the result's own type and the item's

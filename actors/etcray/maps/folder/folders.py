@@ -69,6 +69,11 @@ def storage_of(folder: str) -> str:
     return (base.rpartition("/")[0] or "/") + separator + options
 
 
+def check_storage(folder: str) -> None:
+    if listing(storage := storage_of(folder), RUNS):
+        raise MapError(f"storage={urls.shown(storage)!r} is the folder of a job: pass its parent")
+
+
 @lru_cache(FOLDERS_MAX)
 def _opened(folder: str) -> tuple[Any, str]:
     from pyarrow import fs

@@ -23,7 +23,6 @@ from msgspec.structs import replace
 from pyarrow import compute
 from zlib_ng import zlib_ng
 
-from etcray.client import CodecError
 from etcray.maps import records
 from etcray.maps.errors import MapError, warn
 from etcray.maps.folder import files, folders
@@ -32,7 +31,6 @@ from etcray.maps.folder.folders import LostFileError
 from etcray.maps.records import Definition
 from etcray.maps.tables import columns, schemas
 from etcray.maps.tables.columns import Rows
-from etcray_storage import urls
 from etcray_storage.limits import MIB
 
 FILE_BYTES: Final = 32 * MIB
@@ -52,8 +50,7 @@ class Writer:
     def __init__(self, folder: str, name: str) -> None:
         self.folder: Final = folder
         self._name = name
-        if folders.listing(storage := folders.storage_of(folder), folders.RUNS):
-            raise MapError(f"storage={urls.shown(storage)!r} is the folder of a job: pass its parent")
+        folders.check_storage(folder)
         self._run, self._written = "", 0
         self.catalog = files.catalog_in(folder)
         """The files as they were at the last listing."""
@@ -99,10 +96,7 @@ class Writer:
         codec: Any = self._definition.codec
         for rows in parts:
             self._widen(rows.schema)
-        try:
-            rows = columns.Builder(codec, {}, self.schema).joined(parts)
-        except CodecError as error:
-            raise MapError(f"the results of the job {self._name!r} have no common type: {error}") from None
+        rows = columns.Builder(codec, {}, self.schema).joined(parts)
         data = files.encoded(rows, self._definition, self._count)
         self._written += 1
         name = f"{self._run}-{self._written:07d}-{zlib_ng.crc32(data):08x}.parquet"
@@ -111,14 +105,15 @@ class Writer:
         return self.files[name], rows, data
 
     def _widen(self, other: schemas.Type) -> None:
-        had_columns = bool(self.schema.names)
-        try:
-            self.schema = schemas.widened(self.schema, other, None)
-        except schemas.MisfitError as error:  # only in what older releases or a replaced run have written
-            self.schema = schemas.widened(self.schema, other, self._definition.codec)
-            if self._definition.codec == "json":
-                warn(f"in the job {self._name!r}, {error}, so its column holds JSON text")
-        if had_columns and self.schema.kind == "map":
+        before, self.schema = self.schema, schemas.widened(self.schema, other)
+        if before == self.schema:
+            return
+        for field in sorted(schemas.json_fields(self.schema) - schemas.json_fields(before)):
+            warn(
+                f"in the job {self._name!r}, the values of {field or columns.RESULT_COLUMN!r} fit no single "
+                "Parquet type, so the files hold them as JSON text. The returned values are not affected"
+            )
+        if before.names and self.schema.kind == "map":
             warn(f"the keys of the job {self._name!r} cannot all be columns, so they are in the map `result`")
 
     def commit(self, parts: Sequence[Rows], old: Sequence[File] = ()) -> Rows:
@@ -193,7 +188,7 @@ class Writer:
             elif lost and lost.name == file.name:
                 unusable[file.name] = str(lost)
             else:
-                self._widen(file.head.schema)
+                self.schema = schemas.widened(self.schema, file.head.schema)
         for name, reason in unusable.items():
             warn(f"{reason}: it moves to {folders.SET_ASIDE}, and its results do not count")
             folders.set_aside(self.folder, name)
@@ -213,11 +208,14 @@ class Writer:
         """Merge all small files, and give every file the job's schema."""
         self.settle(change=partial(self._unify, len(Catalog(self.files.values()))))
 
-    def _unify(self, expected: int) -> bool:
+    def _require(self, expected: int) -> None:
         if len(self.catalog) < expected:
             raise MapError(
                 f"the job {self._name!r} has lost files: the same call computes their results again"
             )
+
+    def _unify(self, expected: int) -> bool:
+        self._require(expected)
         by_size, wanted = sorted(self.files.values(), key=_size), schemas.stored_as(self.schema)
         small = [file for file in by_size if _size(file) < FILE_BYTES]
         old = small if len(small) > 1 else []
@@ -233,20 +231,22 @@ class Writer:
                 group = []
         return bool(old)
 
-    def discard_from(self, start: int) -> None:
-        """Delete the results from this index on, at the user's request."""
-        self.settle(change=partial(self._cut, start))
+    def keep_only(self, is_kept: Callable[[bytes], bool]) -> None:
+        """Delete the results of all other ids, at the user's request."""
+        expected = sum(map(is_kept, columns.ids_of(Catalog(self.files.values()).ids)))
+        self.settle(change=partial(self._cut, is_kept))
+        self._require(expected)
 
-    def _cut(self, start: int) -> bool:
-        if not len(self.catalog) or self.catalog.ids[-1].as_py() < start:
-            return False
+    def _cut(self, is_kept: Callable[[bytes], bool]) -> bool:
+        is_changed = False
         for number, file in enumerate(self.catalog.files):
-            kept = [row for row, index in enumerate(file.ids.to_pylist()) if index < start]
+            kept = [row for row, item_id in enumerate(columns.ids_of(file.ids)) if is_kept(item_id)]
             if not kept:
                 self._remove([file])
             elif len(kept) < len(file.ids):
                 self.commit([self.catalog.rows(number, kept)], [file])
-        return True
+            is_changed |= len(kept) < len(file.ids)
+        return is_changed
 
 
 def _size(file: File) -> int:

@@ -28,7 +28,7 @@ from pickle import PickleBuffer
 from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final
 
-from etcray.maps.identity import sources
+from etcray.maps.identity import declarations, sources
 from etcray.moved import former_name
 from etcray.runtime import ray_private
 
@@ -51,6 +51,8 @@ class Code:
     """The fingerprint of a function or class."""
 
     digest: str
+    declarations: str
+    """The hash of what `declarations` finds. It is separate, because jobs of earlier releases lack it."""
     parts: dict[str, str]
     """Hashes of the functions and values in it, by name, to tell the user what has changed."""
     imported: dict[str, set[str]]
@@ -61,11 +63,14 @@ def of_code(thing: Any) -> Code:
     hasher = _Hasher()
     try:
         digest = hasher.digest(thing)
+        imported, hasher.imported = hasher.imported, {}
+        declared = hasher.declarations()
     except RecursionError:
         raise ValueError(
             "the function uses a value that is nested too deeply to hash: pass version="
         ) from None
-    return Code(digest.hex(), {name: part[:4].hex() for name, part in hasher.parts.items()}, hasher.imported)
+    parts = {name: part[:4].hex() for name, part in hasher.parts.items()}
+    return Code(digest.hex(), declared.hex(), parts, imported)
 
 
 class Items:
@@ -123,6 +128,7 @@ class _Hasher:
         self.cost = 0
         self.parts: dict[str, bytes] = {}
         self.imported: dict[str, set[str]] = {}
+        self._users_code: dict[int, FunctionType | type] = {}
         self._named_classes = named_classes
         self._is_in_code = named_classes is None
         self._known: dict[int, tuple[Any, bytes]] = {}
@@ -164,6 +170,20 @@ class _Hasher:
             del self._stack[position:]
         self._lowest = min(self._lowest, outer)
         return digest
+
+    def declarations(self) -> bytes:
+        """Hash the declarations of the user's code that was hashed so far, and of the code that they name."""
+        digests: dict[int, bytes] = {}
+        while new := [one for key, one in self._users_code.items() if key not in digests]:
+            for one in sorted(new, key=lambda one: one.__qualname__):
+                if isinstance(one, type):
+                    found = declarations.of_class(one, is_users_class)
+                else:
+                    found = declarations.of_function(one)
+                digests[id(one)] = self._named(
+                    f"the docstring, annotations or options of {one.__qualname__}", found
+                )
+        return hash_of(sorted(set(digests.values())))
 
     def forget_mutable(self) -> None:
         while self._mutable:
@@ -220,6 +240,7 @@ class _Hasher:
         if is_installed:  # made by a library, for example by a decorator around the user's function
             parts = self._all(module, code.co_qualname, function.__defaults__, function.__kwdefaults__)
         else:
+            self._users_code[id(function)] = function
             own = (code, function.__defaults__, function.__kwdefaults__)
             parts = [self._named(f"function {code.co_qualname}", own)]
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
@@ -249,10 +270,13 @@ class _Hasher:
     def _class(self, kind: type) -> list[bytes]:
         if not is_users_class(kind):
             return self._all(former_name(kind.__module__), kind.__qualname__)
+        self._users_code[id(kind)] = kind
+        if self._named_classes is not None:  # the hash of an item lacks the declarations
+            self._named_classes.add(kind)
         parts = self._all(kind.__name__, kind.__bases__, list(vars(kind).get("__annotations__", ())))
         for name, member in sorted(vars(kind).items()):
             # Python and libraries keep caches and addresses in special attributes that hold data.
-            is_special = name.startswith("__") and name.endswith("__") and not name.endswith("fields__")
+            is_special = declarations.is_special(name) and not name.endswith("fields__")
             if name in ("__dict__", "__weakref__", "_abc_impl") or (is_special and not _is_method(member)):
                 continue
             parts += self.digest(name), self._named(f"{kind.__name__}.{name}", member)

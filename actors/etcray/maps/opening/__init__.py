@@ -7,6 +7,7 @@ gathering     reads those facts
 deciding      resume, begin, restart or refuse (pure)
 wording       the error for each reason to refuse (pure)
 jobs          runs the three steps, and acts on the decision
+opened        a job that belongs to one run
 moving        copies results from the store, from format 3 or from another folder
 admitting     checks and records items before they run, also those that a stream gives later
 """

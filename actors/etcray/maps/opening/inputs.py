@@ -101,6 +101,10 @@ class Inputs:
             self.classes.update(filter(fingerprints.is_users_class, set(map(type, piece.items))))
         return piece
 
+    def has(self, item_id: bytes) -> bool:
+        """Whether an item with this id has been read."""
+        return int(item_id) < self._position if self._key is None else hash(item_id) in self._key_hashes
+
     def peek_all(self, first: Piece) -> list[Any]:
         """All items, given the first piece. Later reads are not affected."""
         rest = list(self._items)

@@ -91,9 +91,8 @@ def _in_store(client: Client, job: Job, decoder: Decoder) -> Iterator[tuple[byte
 
 
 def from_older_format(client: Client, job: Job, stored: Definition, writer: Writer) -> int:
-    """Copy the results of an older format into files. That format accepted results of mixed types, so the
-    codec stores those in one column. Returns the number of results that were skipped because a restored store
-    lacks the hashes of their items."""
+    """Copy the results of an older format into files. Returns the number of results that were skipped because
+    a restored store lacks the hashes of their items."""
     codec: Any = stored.codec
     context, decoder = client._objects, Decoder(client, job.name, codec)
     results = _in_store(client, job, decoder)
@@ -101,7 +100,7 @@ def from_older_format(client: Client, job: Job, stored: Definition, writer: Writ
         here = folders.folder_in(folders.storage_of(writer.folder), f"etcray-map-{stored.id}")
         committed = run(client, records.read_files(context, job))
         results = catalog_of_format_3(stored, committed, here).in_order(None, decoder)
-    builder, size, unknown = columns.Builder(codec, {}, writer.schema, keeps_all=True), 0, 0
+    builder, size, unknown = columns.Builder(codec, {}, writer.schema), 0, 0
     chunk_at = lru_cache(1)(lambda start: run(client, records.read_digests(context, job, start, start + 1)))
 
     def digest_of(index: int) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import random
+import sys
 import time
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence
@@ -21,11 +22,14 @@ from rich.text import Text
 from etcray.client import Client, EtcrayError, ExhaustedError, Put
 from etcray.client.core import steps
 from etcray.client.core.requests import Operation
-from etcray.maps import records
+from etcray.client.generated.object_base import run
+from etcray.maps import records, space
 from etcray.maps.errors import MapError
-from etcray.maps.folder import folders
-from etcray.maps.opening import jobs
+from etcray.maps.opening import gathering, jobs
+from etcray.maps.opening.admitting import Admission
 from etcray.maps.opening.inputs import Entry, Inputs, Piece
+from etcray.maps.opening.only_driver import as_only_driver
+from etcray.maps.opening.opened import OpenJob
 from etcray.maps.options import Options
 from etcray.maps.records import Failure, RunStats
 from etcray.maps.running.outputs import FileOutput, Finished, StoreOutput
@@ -50,22 +54,32 @@ PROGRESS_SECONDS: Final = 0.1
 def run_map(
     access: RayAccess, client: Client, function: Any, inputs: Inputs, name: str, options: Options
 ) -> Generator[Finished, None, None]:
-    folder = "" if options.storage is None else folders.folder_in(options.storage, name)
-    first = inputs.read()
-    definition = jobs.define(function, inputs, options)
+    call = gathering.call_of(name, function, inputs, options)
+    space.free_if_full(client)
     try:
-        with jobs.as_only_driver(client, name):
-            opened = jobs.OpenJob(client, name, definition, function, inputs, first, options, folder)
+        with as_only_driver(client, name):
+            opened = jobs.open_job(client, call)
             # Only the driver needs `key`, which may not be picklable, and `storage`.
             handler = partial(task.Handler, client, opened.job, replace(options, key=None, storage=None))
             output = FileOutput(opened, opened.writer) if opened.writer else StoreOutput(opened)
             pool = Pool(access, f"map:{name}", function, handler, options.max_tasks)
-            driver = _Run(opened, output, pool, inputs, first)
-            del first
+            driver = _Run(opened, output, pool, inputs, call.first)
+            del call  # so that the first items can be freed
             with closing(pool), closing(driver.finish()) as finished, _progress_bar(name, options) as bar:
                 yield from _counted(finished, bar, name, inputs)
+            if options.progress and not opened.is_new:
+                _mention_other_items(client, name)
     except ExhaustedError as error:
         raise task.store_is_full(name, error, has_storage=options.storage is not None) from error
+
+
+def _mention_other_items(client: Client, name: str) -> None:
+    job = run(client, records.summarize(client._objects, name))
+    if job is not None and job.total is not None and (others := job.done + job.errors - job.total) > 0:
+        sys.stderr.write(
+            f"map {name!r}: the job also has results of items that are not in this input ({others:,}). "
+            "prune=True deletes them\n"
+        )
 
 
 def _counted(
@@ -102,7 +116,7 @@ def _progress_bar(name: str, options: Options) -> bars.Progress:
 
 class _Run:
     def __init__(
-        self, opened: jobs.OpenJob, output: StoreOutput | FileOutput, pool: Pool, inputs: Inputs, first: Piece
+        self, opened: OpenJob, output: StoreOutput | FileOutput, pool: Pool, inputs: Inputs, first: Piece
     ) -> None:
         self._opened = opened
         self._job = opened.job
@@ -110,6 +124,7 @@ class _Run:
         self._inputs = inputs
         self._options = opened.options
         self._output = output
+        self._admission = Admission(opened, output.discard_from)
         self._packer = Packer()
         self._piece, self._offset = first, 0
         """The current piece of input, and the offset of its first unread item."""
@@ -143,8 +158,11 @@ class _Run:
     def finish(self) -> Generator[Finished, None, None]:
         try:
             with closing(self._output):
+                self._admission.admit(self._piece)
                 while self._has_work or self._output.holds_entries:
                     yield from self._turn()
+                if self._options.prune and not self._opened.is_new:
+                    self._output.keep_only(self._inputs.has)
                 self._output.finish()
         except MapError as error:
             try:
@@ -196,7 +214,7 @@ class _Run:
     def _read_ahead(self) -> Iterator[Finished]:
         if self._offset == len(self._piece.items):
             self._piece, self._offset = self._inputs.read(min(self._shortage, PIECE_ITEMS_MAX)), 0
-            self._opened.admit(self._piece, self._output.discard_from)
+            self._admission.admit(self._piece)
         piece, start = self._piece, self._offset
         self._offset = min(start + PIECE_ITEMS_MAX, len(piece.items))
         entries = map(piece.entry_at, range(start, self._offset))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -25,7 +25,7 @@ from etcray.maps.errors import MapError
 from etcray.maps.folder.folders import LostFileError
 from etcray.maps.folder.writer import Writer
 from etcray.maps.opening.inputs import Entry
-from etcray.maps.opening.jobs import OpenJob
+from etcray.maps.opening.opened import OpenJob
 from etcray.maps.records import FileRecord, Timing
 from etcray.maps.tables import columns, schemas
 from etcray.maps.workers.task import COMMIT_SECONDS, Outcome
@@ -81,6 +81,10 @@ class StoreOutput:
     def discard_from(self, start: int) -> None:
         pass
 
+    def keep_only(self, is_kept: Callable[[bytes], bool]) -> None:
+        if self._opened.run(records.discard_unless, is_kept):
+            space.reclaim(self._opened.client, self._opened.job.name, compact=None)
+
     def finish(self) -> None:
         pass
 
@@ -118,7 +122,6 @@ class FileOutput:
 
     def __init__(self, opened: OpenJob, writer: Writer) -> None:
         self._opened, self._job, self._writer = opened, opened.job, writer
-        self._fallback = "pickle" if opened.options.codec == "pickle" else None
         self.schema = writer.schema
         self._reported = opened.run(records.read_files)
         self._revision = opened.job.revision
@@ -151,10 +154,7 @@ class FileOutput:
     def accept(self, batch: Sequence[Entry], outcome: Outcome) -> None:
         if (rows := outcome.rows) is None:
             return
-        try:
-            self.schema = schemas.widened(self.schema, rows.schema, self._fallback)
-        except schemas.MisfitError:  # another task was first; the next one refuses only the items at fault
-            return
+        self.schema = schemas.widened(self.schema, rows.schema)
         entries, held = {entry.id: entry for entry in batch}, self._computed
         held.parts.append(rows._replace(table=pa.ipc.open_stream(rows.table).read_all()))
         held.size += len(rows.table)
@@ -242,8 +242,16 @@ class FileOutput:
         return list(held.entries.values())
 
     def discard_from(self, start: int) -> None:
+        self.keep_only(lambda item_id: int(item_id) < start)
+
+    def keep_only(self, is_kept: Callable[[bytes], bool]) -> None:
+        """The keys of the files go first, so that after a crash no deleted result seems to be lost."""
         self._wait()
-        self._writer.discard_from(start)
+        if all(all(map(is_kept, columns.ids_of(file.ids))) for file in self._writer.files.values()):
+            return
+        forget = Delete(self._job.prefix + b"files/", prefix=True)
+        self._revision, self._reported = self._opened.run(records.change_files, self._revision, [forget]), {}
+        self._writer.keep_only(is_kept)
         self._report()
 
     def finish(self) -> None:

@@ -1,4 +1,4 @@
-"""Results as Arrow tables, and back. Part of format 4 of jobs.
+"""Results as Arrow tables, and back. Part of format 5 of jobs.
 
 A result is a row. If the schema is a struct, each of its fields is a column; otherwise there is the one
 column `result`.
@@ -18,9 +18,9 @@ from etcray.client import CodecError
 from etcray.client.objects import codecs, pickling
 from etcray.maps import encoding, records
 from etcray.maps.identity.fingerprints import ITEM_DIGEST_BYTES
-from etcray.maps.tables import schemas, values
-from etcray.maps.tables.schemas import ENCODED, NULL, MisfitError, Type
-from etcray.maps.tables.values import Encoded
+from etcray.maps.tables import json_cells, schemas, values
+from etcray.maps.tables.json_cells import Encoded
+from etcray.maps.tables.schemas import ENCODED, NULL, Type
 from etcray_storage.errors import Code
 from etcray_storage.limits import MIB
 
@@ -66,19 +66,13 @@ def _has_columns(schema: Type) -> bool:
 
 
 class Builder:
-    """Collects results, and widens `schema` for them. Adds the classes that pickles need to `classes`.
+    """Collects results, and widens `schema` for them. Adds the classes that pickles need to `classes`."""
 
-    The pickle codec stores what has no column, and so does JSON if it `keeps_all`."""
-
-    def __init__(
-        self, codec: codecs.Codec, classes: dict[str, bytes], schema: Type, *, keeps_all: bool = False
-    ) -> None:
+    def __init__(self, codec: codecs.Codec, classes: dict[str, bytes], schema: Type) -> None:
         self.schema = schema
         self._codec: codecs.Codec = codec
         self._classes = classes
-        self._fallback = codec if keeps_all or codec == "pickle" else None
-        encode = self._fallback and (lambda value: (Type(codec), self._encoded(value, codec)))
-        self._converter = values.Converter(encode)
+        self._converter = values.Converter(codec, classes)
         self._types: dict[Type, int] = {}
         self._rows: list[tuple[bytes, bytes | None, Type, Any]] = []
 
@@ -87,15 +81,8 @@ class Builder:
         unchanged then."""
         try:
             kind, plain = self._converter.result(value)
-            schema = (
-                self.schema if kind in self._types else schemas.widened(self.schema, kind, self._fallback)
-            )
-        except MisfitError as error:
-            advice = (
-                'return another type, with on_change="restart" if the earlier results have the wrong one. Or '
-                'use codec="pickle", with on_change="keep" for the results so far'
-            )
-            encoding.encode(value, "pickle", {})  # its error is the better one
+        except values.MisfitError as error:
+            advice = 'convert it, or use codec="pickle", with on_change="keep" for the results so far'
             raise CodecError(Code.INVALID_ARGUMENT, f"{error}: {advice}") from None
         if (size := len(item_id) + self._converter.size) > RESULT_BYTES_MAX:
             raise CodecError(
@@ -103,28 +90,42 @@ class Builder:
                 f"the result is {size:,} bytes, and the limit is {RESULT_BYTES_MAX:,}: write it to a file, "
                 "and return the path",
             )
-        self._rows.append((item_id, digest, kind, self._fitted(kind, schema, plain)))
-        self._types.setdefault(kind, len(self._types))
-        self.schema = schema
+        self._rows.append((item_id, digest, kind, plain))
+        if kind not in self._types:
+            self._types[kind] = len(self._types)
+            self.schema = schemas.widened(self.schema, schemas.as_column(kind))
         return size
 
-    def _encoded(self, value: Any, codec: Any) -> Encoded:
-        return Encoded(encoding.encode(value, codec, self._classes))
-
     def _fitted(self, kind: Type, column: Type, plain: Any) -> Any:
-        """Encode a typed value, or its fields, where the column is one of a codec."""
+        """The plain value as a wider column holds it, which may be as JSON text, as a pickle, or as NULL."""
         if plain is None or type(plain) is Encoded or kind == column:
             return plain
-        if column.kind in ENCODED:
-            loads = pickling.Loader(self._classes.__getitem__).loads
-            value = values.restored(
-                kind, plain, lambda data: codecs.decode(data, self._codec, b"result", loads)
-            )
-            return self._encoded(value, column.kind)
-        if kind.kind != "struct" or not any(one.kind in ENCODED for one in column.items):
+        if kind.is_missing:
+            return plain if "f" in column.unit else None
+        if column.kind == "json":
+            return json_cells.encode(kind, plain)
+        if column.kind == "pickle":
+            return self._pickled(kind, plain)
+        return self._with_fitted_parts(kind, column, plain) if kind.items else plain
+
+    def _with_fitted_parts(self, kind: Type, column: Type, plain: Any) -> Any:
+        item = column.items[0]
+        if kind.kind == "struct":
+            wider = column.fields if column.names else {}
+            return {
+                name: self._fitted(own, wider.get(name, item), plain.get(name))
+                for name, own in kind.fields.items()
+            }
+        if kind.kind == "map":
+            return {name: self._fitted(own, item, plain[name]) for own, name in kind.with_types(plain)}
+        if hasattr(plain, "shape"):
             return plain
-        wider = column.fields if column.names else dict.fromkeys(kind.names, column.items[0])
-        return {name: self._fitted(own, wider[name], plain.get(name)) for name, own in kind.fields.items()}
+        return [self._fitted(own, item, one) for own, one in kind.with_types(plain)]
+
+    def _pickled(self, kind: Type, plain: Any) -> Encoded:
+        loads = pickling.Loader(self._classes.__getitem__).loads
+        value = values.restored(kind, plain, lambda data: codecs.decode(data, self._codec, b"result", loads))
+        return Encoded(encoding.encode(value, "pickle", self._classes))
 
     def _table(self, ids: Any, kinds: Iterable[Type], plains: Iterable[Any], last: Sequence[Any]) -> Any:
         schema = self.schema
@@ -136,7 +137,7 @@ class Builder:
         return pa.table([ids, *arrays, *last], [first, *names, "\ttype", "\tdigest"])
 
     def take(self) -> Rows | None:
-        """The results that were added since the last call. Raises CodecError."""
+        """The results that were added since the last call."""
         if not self._rows:
             return None
         ids, digests, kinds, plains = zip(*self._rows, strict=True)
@@ -148,7 +149,7 @@ class Builder:
         return Rows(self.schema, self._table(first, kinds, plains, last), self._classes)
 
     def joined(self, parts: Iterable[Rows]) -> Rows:
-        """The rows in one table of `schema`, which must hold them all. Raises CodecError."""
+        """The rows in one table of `schema`, which must hold them all."""
         tables = []
         for rows in parts:
             self._classes.update(rows.classes)

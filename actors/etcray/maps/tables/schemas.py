@@ -1,24 +1,27 @@
 # etcray: pure
-"""The types of results in files, and the rule by which a job's schema widens. Part of format 4 of jobs.
+"""The types of results in files, and the rule by which a job's schema widens. Part of format 5 of jobs.
 
 Each result has its own `Type`, which says exactly how it reads back. The schema is the `common` type of all
 results, and decides the columns. A job's schema only widens, and a wider one holds every value of a narrower.
+Any two types have a common one, because JSON text holds all values but pickles.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable
-from functools import lru_cache, partial, reduce
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator
+from functools import lru_cache, reduce
+from itertools import repeat
+from typing import Any, Final, NamedTuple
 
 COLUMNS_MAX: Final = 1_024
 """The most columns of a schema, with nested ones. Beyond that, its widest structs become maps."""
+OPTIONAL_KEYS_MAX: Final = 16
+"""If the dictionaries of a list have more keys than this that their largest lacks, the keys are data."""
 DIGITS_MAX: Final = 38
 TYPES_CACHED_MAX: Final = 256
 
 ENCODED: Final = ("json", "pickle")
-"""The kinds that hold any value, as that codec stores it. Only a whole result or its fields have them."""
+"""The widest kinds. In a schema, only a field or the whole result has one, never an element of a list."""
 
 NEGATIVE: Final = 1
 NO_FLOAT: Final = 2
@@ -44,28 +47,23 @@ class Type(NamedTuple):
     """The class that the value had, unless it was Python's own, and its dtype."""
     empty_shape: tuple[int, ...] | None = None
     """The shape of an array without elements, which nested lists do not keep."""
+    elements: tuple[Type, ...] = ()
+    """In a result's own list or map, the type of each element, if `items` would not read them back."""
+    is_missing: bool = False
+    """The value is NaN, or stands for the elements of an empty array. It fits a column of any type."""
 
     @property
     def fields(self) -> dict[str, Type]:
         return dict(zip(self.names, self.items, strict=True))
 
+    def with_types(self, elements: Iterable[Any]) -> Iterator[tuple[Type, Any]]:
+        """Pair the elements of a list, or the keys of a map, with the types of their values."""
+        return zip(self.elements or repeat(self.items[0]), elements, strict=False)
+
 
 NULL: Final = Type("null")
-
-
-class MisfitError(Exception):
-    """A value has no type, or none in common with the other values of its column."""
-
-    def __init__(self, problem: str, field: str = "") -> None:
-        super().__init__(problem, field)
-
-    def __str__(self) -> str:
-        problem, field = self.args
-        return f"the field {field!r} {problem}" if field else f"the result {problem}"
-
-    def below(self, name: str) -> MisfitError:
-        problem, field = self.args
-        return MisfitError(problem, f"{name}.{field}" if field else name)
+JSON: Final = Type("json")
+PICKLE: Final = Type("pickle")
 
 
 def stored_as(kind: Type) -> tuple[object, ...]:
@@ -81,55 +79,108 @@ def _most_fields(kind: Type) -> int:
     return max([len(kind.names), *map(_most_fields, kind.items)])
 
 
-def _as_map(names: tuple[str, ...], items: tuple[Type, ...]) -> Type:
-    try:
-        return Type("map", "", (reduce(common, items),))
-    except MisfitError:
-        counts = Counter(map(str.casefold, names))
-        odd = [name for name in names if counts[name.casefold()] > 1 or not name or not name.isprintable()]
-        problem = f"the keys {odd!r:.80}, which SQL cannot tell apart or use" if odd else "too many keys"
-        raise MisfitError(f"has {problem} as columns, and values of too many types for a map") from None
+def _levels(kind: Type) -> int:
+    return 1 + _levels(kind.items[0]) if kind.kind == "list" else 0
+
+
+def _has_pickle(kind: Type) -> bool:
+    return kind.kind == "pickle" or any(map(_has_pickle, kind.items))
+
+
+def json_fields(kind: Type, path: str = "") -> set[str]:
+    """The dotted names of the fields that are JSON text. The whole result has the empty name."""
+    if kind.kind == "json":
+        return {path}
+    paths = [f"{path}.{name}" if path else name for name in kind.names] or [path] * len(kind.items)
+    return set[str]().union(*map(json_fields, kind.items, paths))
+
+
+def _with_items(kind: Type, items: tuple[Type, ...]) -> Type:
+    """A list or map of encoded values is encoded as a whole."""
+    if kind.kind in ("list", "map") and items[0].kind in ENCODED:
+        return items[0]
+    return kind._replace(items=items, elements=())
+
+
+def as_column(kind: Type) -> Type:
+    """The narrowest column for a value of this type."""
+    return _with_items(kind, tuple(map(as_column, kind.items))) if kind.items else kind
+
+
+def _as_map(items: Iterable[Type]) -> Type:
+    return _with_items(Type("map"), (of_elements(items),))
 
 
 def _with_maps(kind: Type, fields: int) -> Type:
     """Replace the structs that have so many fields."""
     items = tuple(_with_maps(one, fields) for one in kind.items)
-    return _as_map(kind.names, items) if len(kind.names) == fields else kind._replace(items=items)
+    return _as_map(items) if len(kind.names) == fields else _with_items(kind, items)
 
 
 @lru_cache(TYPES_CACHED_MAX)
-def record(names: tuple[str, ...], items: tuple[Type, ...]) -> Type:
-    """A struct, or a map if the names cannot be columns. SQL ignores their case. Raises MisfitError."""
-    distinct = {name.casefold() for name in names if name and name.isprintable()}
+def can_be_columns(names: tuple[str, ...]) -> bool:
+    """SQL ignores the case of names."""
     return (
-        Type("struct", "", items, names)
-        if len(distinct) == len(names) <= COLUMNS_MAX
-        else _as_map(names, items)
+        len({name.casefold() for name in names if name and name.isprintable()}) == len(names) <= COLUMNS_MAX
     )
 
 
+def _record(fields: dict[str, Type]) -> Type:
+    names, items = tuple(fields), tuple(fields.values())
+    return Type("struct", "", items, names) if can_be_columns(names) else _as_map(items)
+
+
+def of_elements(types: Iterable[Type]) -> Type:
+    """Like `common`, for the columns of all elements of one list. Keys that are data make a map."""
+    distinct = [one for one in dict.fromkeys(types) if one.kind != "null"]
+    if len(distinct) < 2 or any(one.kind != "struct" for one in distinct):
+        return reduce(common, distinct, NULL)
+    fields: dict[str, list[Type]] = {}
+    for one in distinct:
+        for name, kind in one.fields.items():
+            fields.setdefault(name, []).append(kind)
+    if len(fields) > max(len(one.names) for one in distinct) + OPTIONAL_KEYS_MAX:
+        return _as_map(kind for one in distinct for kind in one.items)
+    return _record({name: of_elements(kinds) for name, kinds in fields.items()})
+
+
 def common(one: Type, other: Type) -> Type:
-    """The narrowest type that holds the values of both. Raises MisfitError."""
+    """The narrowest column that holds the values of two columns."""
     if one == other or other.kind == "null":
         return one
     if one.kind == "null":
         return other
     if one.kind == other.kind == "struct":
-        return _common_fields(one, other, common)
+        fields = one.fields
+        return _record(
+            fields | {name: common(fields.get(name, NULL), kind) for name, kind in other.fields.items()}
+        )
     if {one.kind, other.kind} == {"decimal", "number"} and "f" not in one.unit + other.unit:
         decimal, integer = sorted((one, other))
         digits = len(str(2**64 if integer.extent & NO_FLOAT else 2**53))
         return common(decimal, Type("decimal", "0", extent=digits))
     unit = _common_unit(one, other)
-    if unit is None:
-        raise MisfitError(f"has both {_described(one)} and {_described(other)}")
-    items = (reduce(common, one.items + other.items),) if one.items or other.items else ()
-    extent = max(one.extent, other.extent) if one.kind == "decimal" else one.extent | other.extent
-    kind = Type("map" if one.kind == "struct" else one.kind, unit, items, (), extent)
+    return _of_unrelated(one, other) if unit is None else _of_related(one, other, unit)
+
+
+def _of_unrelated(one: Type, other: Type) -> Type:
+    if one.is_missing or other.is_missing:
+        return one if other.is_missing else other
+    return PICKLE if _has_pickle(one) or _has_pickle(other) else JSON
+
+
+def _of_related(one: Type, other: Type, unit: str) -> Type:
+    kind = Type(
+        "map" if one.kind == "struct" else one.kind,
+        unit,
+        extent=max(one.extent, other.extent) if one.kind == "decimal" else one.extent | other.extent,
+        is_missing=one.is_missing and other.is_missing,
+    )
     shapes = {one.empty_shape, other.empty_shape} - {None}
-    if one.origin != other.origin or len(shapes) > 1:
-        return kind
-    return kind._replace(origin=one.origin, empty_shape=shapes.pop() if shapes else None)
+    if one.origin == other.origin and len(shapes) <= 1 and _levels(one) == _levels(other):
+        kind = kind._replace(origin=one.origin, empty_shape=next(iter(shapes), None))
+    items = one.items + other.items
+    return _with_items(kind, (reduce(common, items),)) if items else kind
 
 
 def _common_unit(one: Type, other: Type) -> str | None:
@@ -148,45 +199,11 @@ def _common_unit(one: Type, other: Type) -> str | None:
     return "<i8" if "<u8" not in units else None if flags & NEGATIVE else "<u8"
 
 
-def _common_fields(one: Type, other: Type, combine: Callable[[Type, Type], Type]) -> Type:
-    fields = one.fields
-    for name, kind in other.fields.items():
-        try:
-            fields[name] = combine(fields.get(name, NULL), kind)
-        except MisfitError as error:
-            raise error.below(name) from None
-    return record(tuple(fields), tuple(fields.values()))
-
-
-def widened(schema: Type, other: Type, codec: str | None) -> Type:
-    """Like `common`, for whole results. What has no common type is stored by the `codec`, if there is one."""
-
-    def or_encoded(combine: Callable[[Type, Type], Type], one: Type, other: Type) -> Type:
-        try:
-            return combine(one, other)
-        except MisfitError:
-            for kind in reversed(ENCODED):
-                if kind in (one.kind, other.kind, codec):
-                    return Type(kind)
-            raise
-
-    def whole(one: Type, other: Type) -> Type:
-        are_structs = one.kind == other.kind == "struct"
-        both = _common_fields(one, other, partial(or_encoded, common)) if are_structs else common(one, other)
-        while _columns(both) > COLUMNS_MAX:
-            both = _with_maps(both, _most_fields(both))
-        return both
-
-    return schema if schema == other else or_encoded(whole, schema, other)
-
-
-def _described(kind: Type) -> str:
-    if kind.kind == "number":
-        large = "very large " if kind.extent & NO_FLOAT else ""
-        signed = "negative " if kind.extent & NEGATIVE else large
-        return "floats" if "f" in kind.unit else f"{large or signed}integers"
-    if kind.kind == "decimal":
-        return f"decimals of the form ({kind.extent + int(kind.unit)}, {kind.unit})"
-    names = {"struct": "dictionaries", "map": "dictionaries", "list": "lists", "utc": "times with a zone"}
-    names["timestamp"] = "times without a zone"
-    return names.get(kind.kind, f"{kind.kind} values") + (" in nanoseconds" if kind.unit == "ns" else "")
+def widened(schema: Type, other: Type) -> Type:
+    """Like `common`, within the limit on the columns of a job."""
+    if schema == other:
+        return schema
+    both = common(schema, other)
+    while _columns(both) > COLUMNS_MAX:
+        both = _with_maps(both, _most_fields(both))
+    return both

@@ -1,4 +1,4 @@
-"""A result to its type and a plain copy, and back. Part of format 4 of jobs.
+"""A result to its type and a plain copy, and back. Part of format 5 of jobs.
 
 A plain value has only None, numbers, strings, lists, dictionaries and NumPy arrays of numbers. A date is its
 days since 1970, and any other time its nanoseconds. Nothing is left to Arrow's inference.
@@ -9,22 +9,28 @@ from __future__ import annotations
 import dataclasses
 import datetime as dt
 import decimal
+import math
 import sys
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum
-from functools import lru_cache, reduce
+from functools import lru_cache
 from typing import Any, Final
 
-from etcray.client.objects import json_values
-from etcray.maps.tables import schemas
-from etcray.maps.tables.schemas import NEGATIVE, NO_FLOAT, NO_NANOSECONDS, NULL, MisfitError, Type
+from etcray.client import CodecError
+from etcray.client.objects import codecs, json_values
+from etcray.maps import encoding
+from etcray.maps.tables import json_cells, schemas
+from etcray.maps.tables.json_cells import Encoded
+from etcray.maps.tables.schemas import NEGATIVE, NO_FLOAT, NO_NANOSECONDS, NULL, Type
 
 DEPTH_MAX: Final = 16
 NUMBERS: Final = {"|b1", "|i1", "<i2", "<i4", "<i8", "|u1", "<u2", "<u4", "<u8", "<f2", "<f4", "<f8"}
 
 _SCALARS: Final = {bool: Type("bool"), float: Type("number", "<f8"), str: Type("str"), bytes: Type("bytes")}
+_NAN: Final = _SCALARS[float]._replace(is_missing=True)
+_FLOATS: Final = Type("list", "", (_SCALARS[float],))
 _EPOCH: Final = dt.datetime(1970, 1, 1)
 _MICROSECOND: Final = dt.timedelta(microseconds=1)
 _DIGITS: Final = decimal.Context(prec=schemas.DIGITS_MAX)
@@ -32,44 +38,57 @@ _DIGITS: Final = decimal.Context(prec=schemas.DIGITS_MAX)
 Cell = tuple[Type, Any]
 
 
-class Encoded(bytes):
-    """The plain form of a value that a codec has stored."""
+class MisfitError(Exception):
+    """No typed column holds a value."""
+
+    def __init__(self, problem: str, field: str = "") -> None:
+        super().__init__(problem, field)
+
+    def __str__(self) -> str:
+        problem, field = self.args
+        return f"the field {field!r} {problem}" if field else f"the result {problem}"
+
+    def below(self, name: str) -> MisfitError:
+        problem, field = self.args
+        return MisfitError(problem, f"{name}.{field}" if field else name)
 
 
 class Converter:
-    """Converts results to column values. If `encode` is given, no lossy conversion is made: a field that
-    would not read back exactly is passed to `encode`, or else the whole result is."""
+    """Converts results to their types and plain forms. The job's codec encodes a field that has no type, or
+    else the whole result. With pickle, none of the conversions of `_converted` is made."""
 
-    def __init__(self, encode: Callable[[Any], Cell] | None) -> None:
+    def __init__(self, codec: codecs.Codec, classes: dict[str, bytes]) -> None:
         self.size = 0
         """The approximate size of the last result, in bytes."""
-        self._encode = encode
+        self._codec: codecs.Codec = codec
+        self._classes = classes
 
     def result(self, value: Any) -> Cell:
-        """Raises MisfitError, and what `encode` raises."""
+        """Raises MisfitError if only pickle would store the value, and CodecError if nothing would."""
         self.size = 0
         return self._or_encoded(value, 0)
 
     def _or_encoded(self, value: Any, depth: int) -> Cell:
         try:
             return self._cell(value, depth)
-        except MisfitError:
-            if self._encode is None:
-                raise
-        cell = self._encode(value)
-        self.size += len(cell[1])
-        return cell
+        except MisfitError as misfit:
+            try:
+                data = encoding.encode(value, self._codec, self._classes)
+            except CodecError:
+                encoding.encode(value, "pickle", {})
+                raise misfit from None
+        self.size += len(data)
+        return Type(self._codec), Encoded(data)
 
     def _cell(self, value: Any, depth: int) -> Cell:
         kind = type(value)
         self.size += 8
         if value is None:
             return NULL, None
+        if kind is float and value != value:
+            return _NAN, value
         if kind in _SCALARS:
-            try:
-                self.size += len(value.encode() if kind is str else value) if kind in (str, bytes) else 0
-            except UnicodeEncodeError:
-                raise MisfitError("has a string that is not valid Unicode") from None
+            self.size += _size_of(value) if kind in (str, bytes) else 0
             return _SCALARS[kind], value
         if kind is int:
             return _number("<i8" if value < 2**63 else "<u8", _flags(value, value)), value
@@ -79,6 +98,10 @@ class Converter:
             return self._list(value, depth)
         if kind in (dict, Counter) and all(type(name) is str for name in value):
             return self._dictionary(value, depth)
+        return self._of_library(value, depth)
+
+    def _of_library(self, value: Any, depth: int) -> Cell:
+        kind = type(value)
         if (numpy := sys.modules.get("numpy")) and kind.__module__ == "numpy":
             with suppress(OverflowError):
                 if kind is numpy.ndarray or isinstance(value, numpy.generic):
@@ -92,24 +115,17 @@ class Converter:
             if cell := _time_or_decimal(value):
                 return cell
         with suppress(TypeError, ValueError, OverflowError):
-            if self._encode is None:
+            if self._codec == "json":
                 converted = _converted(value)
                 return self._cell(converted, depth + (type(converted) not in (list, dict)))
         raise MisfitError(f"has a {kind.__name__} that no column can hold: {value!r:.60}")
 
-    def _common(self, types: list[Type]) -> Type:
-        distinct = dict.fromkeys(types)
-        both = reduce(schemas.common, distinct, NULL)
-        if self._encode is not None and not all(_reads_back_as(one, both) for one in distinct):
-            raise MisfitError("has elements of several types")
-        return both
-
     def _list(self, values: list[Any], depth: int) -> Cell:
         if set(map(type, values)) == {float}:
             self.size += 8 * len(values)
-            return Type("list", "", (_SCALARS[float],)), values.copy()
+            return _FLOATS, values.copy()
         cells = [self._cell(one, depth + 1) for one in values]
-        return Type("list", "", (self._common([kind for kind, _ in cells]),)), [plain for _, plain in cells]
+        return _container("list", [kind for kind, _ in cells]), [plain for _, plain in cells]
 
     def _dictionary(self, values: dict[str, Any], depth: int) -> Cell:
         types, plain, convert = [], {}, self._cell if depth else self._or_encoded
@@ -119,11 +135,12 @@ class Converter:
             except MisfitError as error:
                 raise error.below(name) from None
             types.append(kind)
-        if type(values) is dict and (kind := schemas.record(tuple(values), tuple(types))).kind == "struct":
-            return kind, plain
-        self._cell("".join(values), depth)  # the keys are data now
-        origin = None if type(values) is dict else ("Counter", "")
-        return Type("map", "", (self._common(types),), origin=origin), plain
+        if type(values) is dict and schemas.can_be_columns(names := tuple(values)):
+            return Type("struct", "", tuple(types), names), plain
+        self.size += _size_of("".join(values))
+        return _container("map", types)._replace(
+            origin=None if type(values) is dict else ("Counter", "")
+        ), plain
 
     def _array(self, origin: str, array: Any, depth: int) -> Cell:
         """Raises OverflowError if no column holds its dtype or its values."""
@@ -133,12 +150,14 @@ class Converter:
         self.size += array.nbytes
         if dtype.kind in "Mm":
             element, plain = _numpy_times(array)
-            if plain is None and self._encode is not None:
+            if plain is None and self._codec == "pickle":
                 raise MisfitError("is NaT")
         else:
             flags = _flags(int(array.min()), int(array.max())) if dtype.kind in "iu" and array.size else 0
             element = _SCALARS[bool] if dtype.kind == "b" else _number(dtype.str, flags)
             plain = array.copy() if shape else array.item()
+            if not array.size or (not shape and plain != plain):
+                element = element._replace(is_missing=True)
         return array_type(element, (origin, dtype.str), len(shape), None if array.size else shape), plain
 
 
@@ -162,9 +181,29 @@ def array_type(
     return kind._replace(origin=origin, empty_shape=empty)
 
 
+def _container(kind: str, types: list[Type]) -> Type:
+    distinct = dict.fromkeys(types)
+    both = schemas.of_elements(map(schemas.as_column, distinct))
+    are_alike = all(_reads_back_as(one, both) for one in distinct)
+    return Type(kind, "", (both,), elements=() if are_alike else tuple(types))
+
+
 def _reads_back_as(kind: Type, wider: Type) -> bool:
-    own, other = (one._replace(items=(), extent=0) for one in (kind, wider))
-    return kind == NULL or (own == other and all(map(_reads_back_as, kind.items, wider.items)))
+    if kind == wider:
+        return True
+    if kind == NULL:
+        return not wider.is_missing
+    if (kind.kind, wider.kind) == ("struct", "map"):
+        return all(_reads_back_as(one, wider.items[0]) for one in kind.items)
+    own, other = (one._replace(items=(), extent=0, is_missing=False) for one in (kind, wider))
+    return own == other and all(map(_reads_back_as, kind.items, wider.items))
+
+
+def _size_of(text: str | bytes) -> int:
+    try:
+        return len(text.encode() if isinstance(text, str) else text)
+    except UnicodeEncodeError:
+        raise MisfitError("has a string that is not valid Unicode") from None
 
 
 def _time(kind: str, unit: str, nanoseconds: int) -> Type:
@@ -236,30 +275,42 @@ def _converted(value: Any) -> Any:
 
 def restored(kind: Type, plain: Any, decode: Callable[[bytes], Any]) -> Any:
     """The value of this type. `plain` may come from a column of a wider one."""
+    if kind.is_missing:
+        plain = math.nan
     if kind.kind == "null" or plain is None:
         return None
     if type(plain) is Encoded:
-        return decode(plain)
+        if kind.kind in schemas.ENCODED or codecs.is_pickle(plain):
+            return decode(plain)
+        return restored(kind, json_cells.decode(kind, plain), decode)
     if kind.origin and kind.origin[0] != "Counter":
         return _from_numpy(kind, plain)
+    if kind.kind in ("struct", "map", "list"):
+        return _restored_container(kind, plain, decode)
+    return _restored_scalar(kind, plain)
+
+
+def _restored_container(kind: Type, plain: Any, decode: Callable[[bytes], Any]) -> Any:
+    if kind.kind == "struct":
+        pairs = zip(kind.names, kind.items, strict=True)
+        return {name: restored(own, plain.get(name), decode) for name, own in pairs}
+    if kind.kind == "map":
+        values = {name: restored(own, plain[name], decode) for own, name in kind.with_types(plain)}
+        return Counter(values) if kind.origin else values
+    if kind == _FLOATS and set(map(type, plain)) == {float}:
+        return list(plain)
+    return [restored(own, one, decode) for own, one in kind.with_types(plain)]
+
+
+def _restored_scalar(kind: Type, plain: Any) -> Any:
     match kind.kind:
-        case "struct":
-            pairs = zip(kind.names, kind.items, strict=True)
-            return {name: restored(own, plain.get(name), decode) for name, own in pairs}
-        case "map":
-            values = {name: restored(kind.items[0], one, decode) for name, one in plain.items()}
-            return Counter(values) if kind.origin else values
-        case "list" if kind.items[0] == _SCALARS[float] and set(map(type, plain)) == {float}:
-            return list(plain)
-        case "list":
-            return [restored(kind.items[0], one, decode) for one in plain]
         case "number":
             return float(plain) if "f" in kind.unit else int(plain)
         case "decimal":
             return decimal.Decimal(plain).quantize(decimal.Decimal(f"1e-{kind.unit}"), context=_DIGITS)
         case "date":
             return _EPOCH.date() + dt.timedelta(plain)
-        case _ if kind.unit == "ns":  # only in a list of mixed classes
+        case _ if kind.unit == "ns":  # in format 4, in a list of mixed classes
             dtype = "<m8[ns]" if kind.kind == "duration" else "<M8[ns]"
             return _from_numpy(kind._replace(origin=("pandas", dtype)), plain)
         case "duration":

@@ -1,0 +1,198 @@
+# etcray: pure
+"""Decides what a run does with the results of earlier runs. The manual shows this decision as a table.
+
+1. Results are discarded only with `on_change="restart"`, and only if something has changed.
+2. Results of other items are never kept. Results of other code are kept only with `on_change="keep"`.
+3. Results that may only be out of reach are not computed again without being asked for.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from msgspec.structs import replace
+
+from etcray.maps.opening.facts import Facts, OtherItem, OtherItems
+from etcray.maps.options import OnChange
+from etcray.maps.records import FILES_FORMAT, FOLDER_FORMAT, Definition
+
+# --- reasons ------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class NoDefinition:
+    """The job's key holds something else."""
+
+
+@dataclass(frozen=True, slots=True)
+class OtherKeys:
+    had_keys: bool
+
+
+@dataclass(frozen=True, slots=True)
+class OtherCodec:
+    before: str
+    can_keep: bool
+
+
+@dataclass(frozen=True, slots=True)
+class OtherCount:
+    before: int
+    now: int
+    may_grow: bool
+
+
+@dataclass(frozen=True, slots=True)
+class OtherCode:
+    before: Definition
+    now: Definition
+
+
+Change = NoDefinition | OtherKeys | OtherCodec | OtherItem | OtherItems | OtherCount | OtherCode
+
+
+@dataclass(frozen=True, slots=True)
+class NewerFormat:
+    format: int
+
+
+@dataclass(frozen=True, slots=True)
+class TwoJobs:
+    """The folder has one job, and the store has the results of another with the same name."""
+
+    folder: str
+    results: int
+
+
+@dataclass(frozen=True, slots=True)
+class MissingFiles:
+    folder: str
+    results: int
+
+
+Reason = Change | NewerFormat | TwoJobs | MissingFiles
+
+# --- outcomes -----------------------------------------------------------------------------------
+
+
+class Source(Enum):
+    """Where a resumed run finds the earlier results."""
+
+    IN_PLACE = auto()
+    FOLDER_ALONE = auto()
+    """The store does not know the job of the folder, so its keys are replaced."""
+    OTHER_FOLDER = auto()
+    OLDER_FORMAT = auto()
+    """They move into the folder, from the store or from the files of format 3."""
+
+
+@dataclass(frozen=True, slots=True)
+class Begin:
+    """There is no earlier job."""
+
+
+@dataclass(frozen=True, slots=True)
+class Restart:
+    change: Change
+
+
+@dataclass(frozen=True, slots=True)
+class Resume:
+    definition: Definition
+    source: Source
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    reason: Reason
+
+
+Decision = Begin | Restart | Resume | Refuse
+
+
+def decide(facts: Facts) -> Decision:
+    if (obstacle := _obstacle(facts)) is not None:
+        return Refuse(obstacle)
+    if not facts.is_in_store and facts.in_folder is None:
+        return Begin()
+    if (change := _change(facts)) is not None:
+        return Restart(change) if facts.on_change == "restart" else Refuse(change)
+    assert facts.earlier is not None, "a missing definition is a change"
+    if _are_all_files_missing(facts) and facts.on_change == "error":
+        return Refuse(MissingFiles(facts.earlier.folder, facts.reported_results))
+    return Resume(_continued(facts.earlier, facts.wanted), _source(facts))
+
+
+def _obstacle(facts: Facts) -> NewerFormat | TwoJobs | None:
+    stored, in_folder = facts.stored, facts.in_folder
+    if stored is None:
+        return None
+    if stored.format > FILES_FORMAT:
+        return NewerFormat(stored.format)
+    needs_store = stored.format < FOLDER_FORMAT and facts.reported_results > 0
+    if needs_store and in_folder is not None and in_folder.id != stored.id:
+        return TwoJobs(facts.folder, facts.reported_results)
+    return None
+
+
+def _change(facts: Facts) -> Change | None:
+    """The first difference from the earlier run that `on_change` does not accept."""
+    earlier, wanted, keeps = facts.earlier, facts.wanted, facts.on_change == "keep"
+    if earlier is None:
+        return NoDefinition()
+    if earlier.has_keys != wanted.has_keys:
+        return OtherKeys(earlier.has_keys)
+    reads_any_codec = wanted.codec == "pickle"
+    if earlier.codec != wanted.codec and not (reads_any_codec and keeps):
+        return OtherCodec(earlier.codec, reads_any_codec)
+    if not wanted.has_keys:
+        count = count_change(facts.count, facts.items_read, facts.on_change, may_grow=facts.has_more_items)
+        if (items := facts.difference or count) is not None:
+            return items
+    if keeps or facts.has_function_of_format_1 or is_same_code(earlier, wanted):
+        return None
+    return OtherCode(earlier, wanted)
+
+
+def count_change(before: int | None, now: int, on_change: OnChange, *, may_grow: bool) -> OtherCount | None:
+    if before is None or on_change == "keep" or now == before or (may_grow and now < before):
+        return None
+    return OtherCount(before, now, may_grow)
+
+
+def is_same_code(before: Definition, now: Definition) -> bool:
+    return (
+        (before.version, before.function_hash) == (now.version, now.function_hash)
+        and before.declarations_hash in ("", now.declarations_hash)
+        and not changed_names(before.item_classes, now.item_classes)
+    )
+
+
+def changed_names(before: dict[str, str], now: dict[str, str]) -> list[str]:
+    """The names that both have, with different hashes."""
+    return [name for name, digest in now.items() if before.get(name, digest) != digest]
+
+
+def _are_all_files_missing(facts: Facts) -> bool:
+    if facts.stored is None or facts.stored.format < FOLDER_FORMAT:
+        return False
+    return facts.reported_results > 0 and facts.in_folder is None and not facts.has_files_elsewhere
+
+
+def _continued(earlier: Definition, wanted: Definition) -> Definition:
+    if earlier.format == 1:  # it has no id
+        return wanted
+    classes = earlier.item_classes | wanted.item_classes
+    return replace(wanted, format=earlier.format, id=earlier.id, folder=earlier.folder, item_classes=classes)
+
+
+def _source(facts: Facts) -> Source:
+    stored, in_folder = facts.stored, facts.in_folder
+    if stored is None or (in_folder is not None and in_folder.id != stored.id):
+        return Source.FOLDER_ALONE
+    if not facts.folder:
+        return Source.IN_PLACE
+    if stored.format < FOLDER_FORMAT:
+        return Source.OLDER_FORMAT
+    return Source.IN_PLACE if stored.folder == facts.folder else Source.OTHER_FOLDER

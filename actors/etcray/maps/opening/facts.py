@@ -1,0 +1,58 @@
+# etcray: pure
+"""What is known of a job before its run changes anything."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcray.maps.options import OnChange
+from etcray.maps.records import Definition
+
+
+@dataclass(frozen=True, slots=True)
+class OtherItem:
+    index: int
+    shown: str
+
+
+@dataclass(frozen=True, slots=True)
+class OtherItems:
+    """Format 1 has one hash of all items, so the index of the difference is not known."""
+
+    count_before: int
+    count_now: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Facts:
+    # The call.
+    wanted: Definition
+    on_change: OnChange = "error"
+    folder: str = ""
+    """The folder of `storage`, or else the one that the job had. Empty if results go into the store."""
+    items_read: int = 0
+    has_more_items: bool = False
+
+    # The store.
+    is_in_store: bool = False
+    stored: Definition | None = None
+    """None if the job's key is missing, or holds something else."""
+    reported_results: int = 0
+    """It is read only for a job with a folder."""
+
+    # The files.
+    in_folder: Definition | None = None
+    has_files_elsewhere: bool = False
+    """Whether the folder that the store names has files of the job. It is read only if `folder` has none."""
+
+    # The earlier run, compared with this one.
+    count: int | None = None
+    """Its number of items, if that is known."""
+    difference: OtherItem | OtherItems | None = None
+    has_function_of_format_1: bool = False
+    """Whether the job has format 1, and the function has the hash that it stored."""
+
+    @property
+    def earlier(self) -> Definition | None:
+        """If the folder has files, they say what the job is, whatever the store says."""
+        return self.in_folder or self.stored

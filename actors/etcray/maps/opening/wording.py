@@ -1,0 +1,77 @@
+# etcray: pure
+"""The error for each reason to refuse a run."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from etcray.maps import records
+from etcray.maps.errors import MapChangedError, MapError
+from etcray.maps.opening import deciding
+from etcray.maps.opening.facts import OtherItem, OtherItems
+from etcray.maps.records import Definition
+from etcray_storage import urls
+
+NAMES_SHOWN_MAX: Final = 5
+
+_DISCARD: Final = 'use another name, or pass on_change="restart" to discard its results'
+_USE_KEYS: Final = "To add, remove or reorder items, start a job with key="
+
+
+def error_for(name: str, reason: deciding.Reason) -> MapError:
+    match reason:
+        case deciding.NewerFormat(found):
+            return MapError(f"the job {name!r} has format {found}, which needs a newer etcray")
+        case deciding.TwoJobs(folder, results):
+            return MapError(
+                f"{urls.shown(folder)} has a job {name!r}, and the store has another one with {results:,} "
+                f"results. To keep only the first, call delete_map({name!r}). Or pass another storage="
+            )
+        case deciding.MissingFiles(folder, results):
+            return MapError(
+                f"the files with {results:,} results of the job {name!r} are missing or damaged in "
+                f"{urls.shown(folder)}. If they have moved, pass their new storage=. Or "
+                'pass on_change="keep" to compute them again'
+            )
+    problem, advice = _change(name, reason)
+    advice = f"{advice}. Or {_DISCARD}" if advice else _DISCARD.capitalize()
+    return MapChangedError(f"{problem}. {advice}")
+
+
+def _change(name: str, change: deciding.Change) -> tuple[str, str]:
+    """What has changed, and the way to keep the results if there is one."""
+    started = f"the job {name!r} was started"
+    match change:
+        case deciding.NoDefinition():
+            return f"{records.prefix_of(name).decode()}job is not a job definition", ""
+        case deciding.OtherKeys(had_keys):
+            return f"{started} {'with' if had_keys else 'without'} key=", ""
+        case deciding.OtherCodec(codec, can_keep):
+            advice = 'Pass on_change="keep" to keep the results so far, as they were converted'
+            return f'{started} with codec="{codec}"', advice if can_keep else ""
+        case OtherItem(index, shown):
+            return f"{started} with other items (item {index} differs: {shown})", _USE_KEYS
+        case OtherItems(then, now):
+            return f"{started} with other items ({then:,} then, {now:,} now)", _USE_KEYS
+        case deciding.OtherCount(then, now, may_grow):
+            return (
+                f"{started} with other items ({then:,} then, {'at least ' if may_grow else ''}{now:,} now)",
+                'Pass on_change="keep" to keep the results of the common items',
+            )
+        case deciding.OtherCode(before, wanted):
+            advice = 'Pass on_change="keep" to compute only the missing results'
+            if wanted.version is None:
+                advice += ", and version= to say yourself when the code has changed"
+            what = _changed_code(before, wanted)
+            return f"the function of the job {name!r} ({before.function}) has changed: {what}", advice
+
+
+def _changed_code(before: Definition, now: Definition) -> str:
+    if before.version != now.version:
+        return f"version={before.version!r} then, {now.version!r} now"
+    classes = deciding.changed_names(before.item_classes, now.item_classes)
+    names = [f"the items' class {name}" for name in classes] + deciding.changed_names(before.parts, now.parts)
+    return (
+        ", ".join(names[:NAMES_SHOWN_MAX])
+        or "it is another one, or has other arguments, attributes or values"
+    )
