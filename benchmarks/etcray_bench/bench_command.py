@@ -30,7 +30,11 @@ EPILOG: Final = (
 class LoadOptions(Options):
     """The options of the load, and the output format."""
 
-    clients: int = typer.Option(64, help="Concurrent operations; with --rate, the maximum.")
+    clients: int | None = typer.Option(
+        None,
+        help="Concurrent operations. Default: 64; with --rate, as many as it needs, up to 16384.",
+        show_default=False,
+    )
     rate: float | None = typer.Option(
         None,
         help="Open loop: operations started per second. Latency is measured from the scheduled start.",

@@ -38,7 +38,7 @@ def commands(blocks):
 def test_experiments_and_reports(machine):
     require_etcd()
     assert "put-64" in machine.run(example("experiments.md", "experiment list"), seconds=HOURS)
-    machine.run(example("experiments.md", "experiment report"))
+    machine.run(example("experiments.md", "experiment report etcray-results"))
     assert "<svg" in (machine.home / "etcray-results.html").read_text()
     assert json.loads((machine.home / "report.json").read_text())
     assert "members" in machine.run(example("experiments.md", "experiment compare"), seconds=HOURS)
@@ -59,6 +59,13 @@ def test_the_experiment_of_the_readme(machine):
     assert "6 of 6 points done" in printed
     assert printed.count(" verified") == 6
     assert "<svg" in (machine.home / "etcray-results.html").read_text()
+
+
+@pytest.mark.long(part="experiments")
+def test_latency_against_load(machine):
+    require_etcd()
+    assert "10 of 10 points done" in machine.run(example("experiments.md", "rates.pdf"), seconds=HOURS)
+    assert (machine.home / "rates.pdf").read_bytes().startswith(b"%PDF")
 
 
 @pytest.mark.long(part="experiments")

@@ -16,7 +16,6 @@ from etcray_bench.results.records import Value
 from etcray_bench.systems.spec import ETCD, TRANSPORTS
 
 CLUSTERS: Final = (ETCD, *(f"{transport}-{gateways}" for transport in TRANSPORTS for gateways in (1, 3, 16)))
-CATCH_UP_SECONDS_MAX: Final = 300.0
 FAULT_SECONDS_MIN: Final = 12.0
 """This leaves time for several split votes, each of which takes etcd up to 2 s."""
 
@@ -74,13 +73,6 @@ def _options(point: PointValues) -> dict[str, Value]:
     return options | {"transport": found[1], "gateways": int(found[2])}
 
 
-def _await_history(trial: Trial) -> None:
-    """The history must not spend this row's time on the writes of the previous one."""
-    if trial.system.name != ETCD and trial.system.spec.history:
-        with trial.system.client(CATCH_UP_SECONDS_MAX) as client:
-            client.sql("SELECT 1", timeout=CATCH_UP_SECONDS_MAX)
-
-
 def _of_fault(trial: Trial) -> dict[str, float]:
     return {"failed_puts": failed_puts(trial)} if ROWS[trial.point["row"]].fault else {}
 
@@ -106,7 +98,6 @@ PERFORMANCE = _Performance(
     "performance",
     "How fast are the usual deployments of etcray, beside etcd?",
     options=_options,
-    setup=_await_history,
     measures=_of_fault,
     repetitions=5,
     plots=[

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from etcray_bench.catalog import faults
@@ -12,11 +11,9 @@ from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, R
 from etcray_bench.results.records import Sample, Value
 from etcray_bench.systems.spec import ETCD, ETCRAY, TRANSPORTS
 from etcray_bench.systems.system import System
-from etcray_storage.limits import FLUSH_INTERVAL_SECONDS
 
 SMALL_STORE: Final = 10_000
 LARGE_STORE: Final = 1_000_000
-MANY_WRITES: Final = 20_000
 
 LOADS: Final = (
     "put-1",
@@ -86,11 +83,7 @@ class VersusEtcd(Experiment):
             return faults.FAILOVER.measure(system, {"writers": 8}, settings, tell)
         if point["load"] == WATCH_CREATIONS:
             return measure_creations(system, parse_load(WATCH_CREATIONS)[1], settings)
-        sample = super().measure(system, point, settings, tell)
-        if system.name == ETCRAY and not settings.quick and _has_written_much(sample):
-            tell("waiting for the tables to be flushed")  # which would take the processor from etcd's turn
-            time.sleep(FLUSH_INTERVAL_SECONDS)
-        return sample
+        return super().measure(system, point, settings, tell)
 
     def parse_transports(self, text: str) -> tuple[str, ...]:
         """The systems to compare: etcd, and etcray with each of these transports. Raises LaboratoryError."""
@@ -109,10 +102,6 @@ class VersusEtcd(Experiment):
             known = ", ".join((*LOADS, *LONG_LOADS))
             raise LaboratoryError(f"unknown load {', '.join(unknown) or '(none given)'}; choose from {known}")
         return chosen
-
-
-def _has_written_much(sample: Sample) -> bool:
-    return sample.log_entries > 10 * sample.seconds and sample.requests > MANY_WRITES
 
 
 def parse_load(name: str) -> tuple[str, int]:

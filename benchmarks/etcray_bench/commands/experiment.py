@@ -21,7 +21,7 @@ experiment_app = Commands(
 
 Output = Annotated[
     Path | None,
-    typer.Option("--output", "-o", metavar="FILE", help="Output file (HTML).", show_default=False),
+    typer.Option("--output", "-o", metavar="FILE", help="Output file.", show_default=False),
 ]
 
 
@@ -159,7 +159,8 @@ Source = Annotated[
 def report(source: Source, output: Output = None) -> None:
     """Write an HTML report with plots and tables, by default beside the results file.
 
-    If --output ends with .json, all runs are written for the console, which shows two side by side.
+    If --output ends with .pdf or .svg, only the plots are written. With .json, all runs are written for the
+    console, which shows two side by side.
     """
     from etcray_bench.commands import running
 

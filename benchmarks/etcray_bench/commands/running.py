@@ -152,18 +152,29 @@ def versus_etcd(
 
 
 def report(source: str, output: Path | None) -> None:
-    from etcray_bench.report import contents, page
+    from etcray_bench.report import contents, figures, page
 
     path, run_id = parse_source(source)
     runs = read_source(source)
     target = output or path.with_suffix(".html")
-    _check_replaceable(target, is_named=output is not None)
-    if target.suffix == ".json":
+    if target.suffix.lower() in figures.SUFFIXES:
+        written = figures.files_of(runs, target)
+    elif target.suffix == ".json":
         all_runs = [run for run in read_runs(path, run_id) if run.points]
-        target.write_bytes(contents.report_json(all_runs, path.name))
+        written = {target: contents.report_json(all_runs, path.name)}
     else:
-        target.write_text(page.report_page(runs, path.name))
-    print(target)
+        _refuse_image(target, ".html, .pdf, .svg or .json")
+        written = {target: page.report_page(runs, path.name).encode()}
+    for file in written:
+        _check_replaceable(file, is_named=file == output)
+    for file, content in written.items():
+        file.write_bytes(content)
+        print(file)
+
+
+def _refuse_image(target: Path, supported: str) -> None:
+    if target.suffix.lower() in (".pdf", ".svg", ".png", ".jpg", ".jpeg", ".eps"):
+        raise LaboratoryError(f"this command cannot write {target.suffix}: let the name end in {supported}")
 
 
 def compare(before: str, after: str, output: Path | None) -> None:
@@ -177,6 +188,7 @@ def compare(before: str, after: str, output: Path | None) -> None:
     if output is not None:
         from etcray_bench.report import page
 
+        _refuse_image(output, ".html")
         _check_replaceable(output, is_named=True)
         output.write_text(page.comparison_page(found, before, after))
         print(output)

@@ -19,7 +19,7 @@ How a sweep runs
 - Each repetition is written to the results file when it is complete. An interrupted sweep resumes when the
   same command is run again; nothing is measured twice.
 - A failed point is stored with its error, its cluster is stopped, and the sweep continues.
-- The store is verified after each built-in workload.
+- The store is verified after each built-in workload. Then its keys are deleted and their space is freed.
 
     experiment    the class: variables, points, and one repetition
     variables     the options that can be varied; checking: reading and checking the chosen values
@@ -29,5 +29,6 @@ How a sweep runs
     measuring     one load on one system, as a sample, with elections and the machines' load
     sweep         the order of points, and their clusters
     runner        one run: its plan and its results file
+    scratch       temporary directories, and those that killed runs have left
     progress      the progress display
 """

@@ -75,12 +75,31 @@ def check(experiment: Experiment, points: Sequence[PointValues], settings: Setti
             _check_point(experiment, point, settings)
         except (OptionsError, LaboratoryError) as error:
             raise LaboratoryError(f"{name_of(point) or experiment.name}: {error}") from error
+    read_by_code = {one.name for one in experiment.variables} if has_code or experiment.measures else set()
+    for name, reasons in _ignored(experiment, points).items():
+        if all(reasons) and name not in read_by_code and len({point[name] for point in points}) > 1:
+            raise LaboratoryError(f"every value of {name} would measure the same: {reasons[0]}")
     for function in {id(one): one for one in map(experiment.function_at, points) if one}.values():
         try:
             inspect.signature(function).bind("client", "worker")
         except TypeError as error:
             raise LaboratoryError(f"a workload is called as workload(client, worker): {error}") from error
         pickled(function)
+
+
+def _ignored(experiment: Experiment, points: Sequence[PointValues]) -> dict[str, list[str]]:
+    """For each variable, `Load.why_ignored` at each point."""
+    if experiment.measures_alone or experiment.workload is None:
+        return {}
+    loads = [None if experiment.function_at(point) else _load_at(experiment, point) for point in points]
+    return {
+        name: [load.why_ignored(experiment.option_of(name)) if load else "" for load in loads]
+        for name in points[0]
+    }
+
+
+def _load_at(experiment: Experiment, point: PointValues) -> Load:
+    return Load(endpoints=("127.0.0.1:1",), **experiment.load(point))
 
 
 def own_variables(experiment: Experiment) -> list[str]:
@@ -110,7 +129,7 @@ def _check_point(experiment: Experiment, point: PointValues, settings: Settings)
         if experiment.workload is None:
             raise LaboratoryError("faults need a workload")
     if experiment.workload is not None:
-        Load(endpoints=("127.0.0.1:1",), **experiment.load(point))
+        _load_at(experiment, point)
     if experiment.function_at(point) is not None:
         readable = {variable.name for variable in experiment.variables} | {"workload", *own.OPTIONS}
         for name in table.of_kind(point, table.LOAD).keys() - readable:
@@ -121,6 +140,9 @@ def notes(experiment: Experiment, points: Sequence[PointValues], settings: Setti
     """Warnings about settings whose effect may surprise the user."""
     if not experiment.is_built_in and (names := own_variables(experiment)):
         yield f"variables that only your code uses: {', '.join(names)}"
+    for name, reasons in _ignored(experiment, points).items():
+        if given := [reason for reason in reasons if reason]:
+            yield f"warning: the load ignores {name} at {len(given)} of {len(points)} points: {given[0]}"
     options: list[Mapping[str, Value]] = [experiment.options_at(point) for point in points]
     if names := sorted({name for one in options for name in table.not_for_etcd(one)}):
         yield f"warning: etcd is measured without {', '.join(names)}"

@@ -76,10 +76,10 @@ class Variable:
 
 
 def shown(value: Value) -> str:
-    """A value as text for people: yes or no, and integers with thousands separators."""
+    """A value as text for people: yes or no, and numbers with thousands separators."""
     if isinstance(value, bool):
         return "yes" if value else "no"
-    return f"{value:,}" if isinstance(value, int) else str(value)
+    return value if isinstance(value, str) else f"{value:,}".removesuffix(".0")
 
 
 KINDS: Final = ("scaling", "bars", "heatmap", "tradeoff", "percentiles", "timeline", "distribution", "ratios")
@@ -256,6 +256,8 @@ class Experiment:
         fields = table.load_of(self.options_at(point))
         if self.function_at(point) is None:
             return fields
+        if fields.get("rate") is not None:
+            fields.setdefault("clients", own.OPEN_LOOP_CLIENTS)
         return {name: value for name, value in fields.items() if name in (*own.OPTIONS, "tolerate_failures")}
 
     def faults_at(self, point: PointValues) -> list[Fault]:
@@ -384,6 +386,13 @@ class Experiment:
             return
         for name, function in self.measures.items():
             trial.figures[name] = _call(f"the measure {name}", function, trial)
+
+    def clean_up(self, system: System, point: PointValues) -> None:
+        """Remove what a repetition's load has left, so that the next one does not depend on it."""
+        if self.function_at(point) is not None:
+            system.reset(None)
+        elif self.workload is not None:
+            system.reset(self.load(point).get("prefix", table.SETTINGS["prefix"].default))
 
     def measure_alone(self, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         """Replaces `measure` if `measures_alone` is set."""

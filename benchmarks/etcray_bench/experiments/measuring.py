@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from functools import partial
 from itertools import cycle
 from typing import Any, Final
+from urllib.parse import unquote
 
 from etcray.client import EtcrayError
 from etcray.client.core import calls
@@ -25,14 +26,16 @@ from etcray_bench.load import (
     Part,
     Progress,
     conclude,
+    flow,
     prepare,
     run_part,
 )
-from etcray_bench.load.own import OPTIONS, run_own_part
+from etcray_bench.load.own import OPEN_LOOP_CLIENTS, OPTIONS, run_own_part
 from etcray_bench.load.result import together
 from etcray_bench.results.records import ELECTION, PLACES, Event, RoleUse, Sample, Slice
 from etcray_bench.systems import machines
 from etcray_bench.systems.system import System
+from etcray_storage.errors import NO_SPACE
 from etcray_storage.proto import rpc_pb2
 
 POLL_SECONDS: Final = 0.2
@@ -94,9 +97,13 @@ def measure_load(
                 parts = system.generate(
                     load, partial(run_own_part, load, *own), at_edge, on_progress, is_foreign=True
                 )
-            result = together(load, parts, Checked(), 0)
+            result = together(load, parts, Checked(), 0, OPEN_LOOP_CLIENTS)
             if result.failed and not result.operations:
                 raise LoadError(f"every operation of the workload failed: {result.first_failure}")
+    if any(NO_SPACE.message in unquote(error) for error in result.failures):
+        raise LoadError("one repetition has filled the store: raise quota_backend_bytes, or measure less")
+    if result.limit and result.failed:  # the cluster may still be working on requests that have timed out
+        system.is_spent = True
     happened = [
         replace(event, at_seconds=min(max(0.0, event.at_seconds - result.started_monotonic), result.seconds))
         for event in (*events, *raft.elections)
@@ -109,7 +116,7 @@ def measure_load(
         log_entries=raft.indexes[-1] - raft.indexes[0],
         events=tuple(sorted(happened, key=lambda event: event.at_seconds)),
         figures={**_figures_of(result, parts), **machines.conditions(*readings)},
-        conditions=conditions,
+        conditions={**conditions, "processes": len(parts), **system.hardware()},
     )
 
 
@@ -125,7 +132,8 @@ def _figures_of(result: LoadResult, parts: Sequence[Part]) -> dict[str, float]:
         figures.update(part.counts)
     pause = {"pause_ms": result.longest_pause_ms} if result.load.tolerate_failures else {}
     busiest = max(part.cpu_seconds / part.seconds for part in parts)
-    return {**figures, **pause, f"{machines.PREFIX}generator_share": busiest}
+    counts = flow.as_figures(result.flow, result.limit)
+    return {**figures, **pause, **counts, f"{machines.PREFIX}generator_share": busiest}
 
 
 class RaftWatcher:

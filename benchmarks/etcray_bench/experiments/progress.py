@@ -11,6 +11,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, TextColumn, TimeElapsed
 from rich.progress import Progress as Bar
 
 from etcray_bench.experiments.experiment import PointValues, shown
+from etcray_bench.load import flow
 from etcray_bench.results.records import Point, Sample
 from etcray_bench.systems.machines import PREFIX
 
@@ -84,7 +85,13 @@ def describe(sample: Sample) -> str:
     parts += [
         f"{share} {sample.latency_ms[share]:.2f} ms" for share in ("p50", "p99") if share in sample.latency_ms
     ]
-    parts += [f"{name} {value:,.4g}" for name, value in sample.figures.items() if not name.startswith(PREFIX)]
+    parts += [
+        f"{name} {value:,.4g}"
+        for name, value in sample.figures.items()
+        if not name.startswith((PREFIX, flow.PREFIX))
+    ]
+    if limit := flow.limit_in(sample.figures):
+        parts.append(f"SATURATED ({limit})")
     if count := sample.verified_keys:
         parts.append(f"{count:,} key{'s' * (count > 1)} verified")
     if sample.failures:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import secrets
 import shlex
-import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
@@ -13,7 +12,7 @@ from typing import Final
 
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.etcd import EtcdNotFoundError, find_etcd
-from etcray_bench.experiments import checking
+from etcray_bench.experiments import checking, scratch
 from etcray_bench.experiments.experiment import Experiment, PointValues, Settings
 from etcray_bench.experiments.progress import Progress
 from etcray_bench.experiments.shipping import pickled
@@ -81,7 +80,7 @@ def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]]
     number = f"run {writer.run_id} in {request.results}"
     with (
         Progress() as progress,
-        tempfile.TemporaryDirectory(prefix="etcray-experiment-", dir=request.data_dir) as directory,
+        scratch.directory_in(request.data_dir, "etcray-experiment-") as directory,
     ):
         if writer.is_resumed:
             had = sum(canonical(point) in writer.done for point in points)
@@ -93,9 +92,7 @@ def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]]
         for note in checking.notes(experiment, points, settings):
             progress.line(note)
         try:
-            sweep(
-                experiment, points, replace(settings, etcd=etcd, directory=Path(directory)), writer, progress
-            )
+            sweep(experiment, points, replace(settings, etcd=etcd, directory=directory), writer, progress)
         except KeyboardInterrupt:
             progress.line("interrupted; run the same command to resume")
             raise

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
@@ -12,7 +11,7 @@ from typing import NamedTuple, Self
 
 from etcray_bench import failures
 from etcray_bench.errors import LaboratoryError
-from etcray_bench.experiments import variables
+from etcray_bench.experiments import scratch, variables
 from etcray_bench.experiments.experiment import Experiment, PointValues, Reporter, Settings
 from etcray_bench.experiments.progress import Progress
 from etcray_bench.load.access import using
@@ -100,6 +99,9 @@ def measure_once(
                 system.set_network(experiment.network_at(point))
             with using(system.access):
                 samples = (experiment.measure(system, point, settings, report),)
+            if not (is_spent or system.is_spent):
+                report("cleaning up")
+                experiment.clean_up(system, point)
             system.collect_failures()
             is_spent |= system.is_spent
         clusters.watch.check()
@@ -154,10 +156,8 @@ class Clusters(AbstractContextManager["Clusters"]):
             with ExitStack() as stack:
                 parent = Path(spec.data_dir).expanduser() if spec.data_dir else self.settings.directory
                 parent.mkdir(parents=True, exist_ok=True)
-                temporary = tempfile.TemporaryDirectory(
-                    prefix="experiment-", dir=parent, ignore_cleanup_errors=True
-                )
-                system = stack.enter_context(self._start(spec, Path(stack.enter_context(temporary))))
+                directory = stack.enter_context(scratch.directory_in(parent, "experiment-"))
+                system = stack.enter_context(self._start(spec, directory))
                 for warning in system.warnings:
                     self._warn(warning)
                 if spec.preload_keys:

@@ -23,6 +23,7 @@ from etcray.support.quantities import OFF, parse_bytes
 from etcray_bench import network
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.load import Load
+from etcray_bench.load.options import CLOSED_LOOP_CLIENTS
 from etcray_bench.results.records import Value, Variables
 from etcray_bench.systems import throttling
 from etcray_bench.systems.spec import ETCD, ETCRAY, SystemSpec
@@ -113,7 +114,8 @@ def _table() -> Iterator[tuple[str, Setting]]:
         if field.name not in RESERVED:
             parse = _size if "_bytes" in field.name else partial(_plain, field.type)
             is_open = field.default is None or field.name in ("seconds", "warmup_seconds")
-            yield field.name, Setting(LOAD, parse, "" if is_open else str(field.default).lower())
+            default = f"{CLOSED_LOOP_CLIENTS} without a rate" if field.name == "clients" else field.default
+            yield field.name, Setting(LOAD, parse, "" if is_open else str(default).lower())
     for kind, module in ((NETWORK, network), (CPU, throttling)):
         yield from ((name, Setting(kind, partial(_plain, type_))) for name, type_ in module.VARIABLES.items())
 

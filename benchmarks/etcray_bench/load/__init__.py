@@ -12,7 +12,9 @@ Method
 ------
 - Closed loop: N logical clients, each with one operation in flight. Read throughput and latency together.
 - Open loop (`rate`): operations start on a fixed schedule, and latency is measured from the scheduled time,
-  which avoids coordinated omission. Operations still queued at the end count with their waiting time.
+  which avoids coordinated omission. The generator uses as many clients as that takes, up to a limit.
+- Rates count the answers within the measured time. Latencies are those of the operations that were sent
+  within it, however late they end.
 - An operation may consist of several requests; its latency covers all of them. The warm-up is not measured.
 
 Verification
@@ -33,6 +35,7 @@ have happened.
     watching             watchers of all writes; watch_idle: memory use of idle watchers
     arrivals, driver     scheduling: closed loop, open loop, lost connections
     recorder, tally      recorded measurements; latency, histogram: their distribution
+    flow                 offered, sent and answered operations, and saturation
     ledger, check        the expected contents of the store, and their verification
     preparation          setup and teardown: delete, preload, revoke
     run, processes       one whole load, in one process or several; loops: running the event loop

@@ -110,8 +110,9 @@ class _Upload:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Connection(asyncio.Protocol):
-    """Start calls once `ready` is done. When the connection is lost, all calls fail and `lost` has the
-    reason. An exception of a stream's reader, or the end of any long-lived stream, closes the connection."""
+    """Start calls once `ready` is done. When the connection is lost, all calls fail, also later ones, and
+    `lost` has the reason. An exception of a stream's reader, or the end of any long-lived stream, closes the
+    connection."""
 
     def __init__(self, endpoint: str, token: str = "") -> None:
         self._fields = [(":authority", endpoint), ("te", "trailers"), ("content-type", "application/grpc")]
@@ -147,6 +148,7 @@ class Connection(asyncio.Protocol):
         self._decoder = hpack.Decoder()
         self._steady_headers: set[bytes] = set()
         self._fault: Exception | None = None
+        self.is_lost = False
         self._stream_credit = frames.WINDOW_BYTES
         """The initial stream window."""
         self.ready: asyncio.Future[None] = self._loop.create_future()
@@ -292,7 +294,9 @@ class Connection(asyncio.Protocol):
 
     def _flush(self) -> None:
         self._is_flush_scheduled = False
-        if len(self._out) and self._transport is not None:
+        if self.is_lost:
+            self._fail_all()
+        elif len(self._out) and self._transport is not None:
             self._transport.write(self._out.getvalue())
             self._out.truncate(0)
 
@@ -333,11 +337,15 @@ class Connection(asyncio.Protocol):
         self._transport.write(frames.PREFACE + windows + more)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._transport = None
-        lost = self._fault or error or ConnectionError("the server closed the connection")
+        self._transport, self.is_lost = None, True
+        self._fault = lost = self._fault or error or ConnectionError("the server closed the connection")
         for future in (self.ready, self.lost):
             if not future.done():
                 future.set_exception(lost)
+        self._fail_all()
+
+    def _fail_all(self) -> None:
+        self._out.truncate(0)
         calls = [*self._pending.values(), *(call for call, _, _ in self._parked)]
         self._pending.clear()
         self._parked.clear()
@@ -345,7 +353,7 @@ class Connection(asyncio.Protocol):
         now = perf_counter()
         for call in calls:
             call.parts.clear()
-            call.failed(f"connection lost: {lost}", now)
+            call.failed(f"connection lost: {self._fault}", now)
 
     def _lose(self, fault: Exception) -> None:
         """Abort an unusable connection."""

@@ -29,7 +29,7 @@ RECONNECT_SECONDS: Final = 0.1
 SWEEP_SECONDS: Final = 0.1
 DRAIN_SECONDS_MAX: Final = 30.0
 BACKLOG_MAX: Final = 1_000_000
-"""Operations of an open loop that wait for a client."""
+"""Operations of an open loop that wait for a client. Further ones are never sent."""
 
 
 class LogicalClient(Client):
@@ -51,6 +51,7 @@ class LogicalClient(Client):
         self.connection = self.link.connection
         self.sent = now = perf_counter()
         self.intended = intended or now
+        self._driver.recorder.sending(now)
         operation.begin(self)
 
     def send(self, path: str, message: bytes) -> None:
@@ -83,7 +84,7 @@ class LogicalClient(Client):
         assert operation is not None, f"client {self.number} waits for nothing"
         self._operation = None
         operation.failed(self, error)
-        driver.recorder.failure(error, now)
+        driver.recorder.failure(operation.name, self.intended, self.sent, now, error)
         driver.free_after_pause(self)
 
 
@@ -130,7 +131,7 @@ class Driver:
 
     def __init__(self, load: Load, clients: Sequence[int], part: int, parts: int) -> None:
         self.load = load
-        self.recorder = Recorder(is_open=load.rate is not None)
+        self.recorder = Recorder(is_open=load.rate is not None, timeout=load.request_seconds_max)
         self.connections_lost = 0
         wanted = min(len(clients), max(math.ceil(len(load.endpoints) / parts), load.connections // parts))
         self._links = [Link(self, part + parts * number) for number in range(wanted)]
@@ -140,7 +141,8 @@ class Driver:
         self._rate = None if load.rate is None else load.rate / parts
         self._generator = random.Random(f"arrivals/{load.seed}/{part}/{parts}")
         self._loop = asyncio.get_running_loop()
-        self._idle = list(reversed(self.clients))
+        self._idle = deque(self.clients)
+        """They take turns, so that an open loop does not prefer the endpoints that answer first."""
         self._backlog: deque[float] = deque()
         self._schedule: Schedule | None = None
         self._alarm: Alarm | None = None
@@ -161,20 +163,27 @@ class Driver:
         """Start the load. An open loop's schedule begins at `start`, by perf_counter."""
         self._sweep()
         if self._rate is None:
-            clients, self._idle = self._idle, []
-            for client in reversed(clients):
+            clients, self._idle = self._idle, deque()
+            for client in clients:
                 self.start(client, 0.0)
             return
         self._schedule = Schedule(self._rate, self.load.arrivals, start, self._generator)
         self._alarm = Alarm(self._loop, self._arrive)
         self._alarm.set(self._schedule.next)
 
+    def measure_from(self, since: float) -> None:
+        """Operations that became due during the sampling before are skipped: they would arrive as a burst."""
+        self.recorder.begin(since, self.load.seconds)
+        while self._schedule is not None and self._schedule.next < since:
+            self._schedule.step()
+
     def start(self, client: LogicalClient, intended: float) -> None:
         """Begin its next operation, as soon as there is a connection."""
         if self._stopping:
             self.free(client)
             return
-        if client.link.connection is None:
+        connection = client.link.connection
+        if connection is None or connection.is_lost:
             client.link.waiting.append((client, intended))
             return
         try:
@@ -189,13 +198,13 @@ class Driver:
         assert alarm is not None, "an arrival without an alarm"
         now = perf_counter()
         while schedule.next <= now and not self._stopping:
+            self.recorder.offer(schedule.next, now)
             if self._idle:
-                self.start(self._idle.pop(), schedule.next)
+                self.start(self._idle.popleft(), schedule.next)
             elif len(self._backlog) < BACKLOG_MAX:
                 self._backlog.append(schedule.next)
             else:
-                self.abort(LoadError(f"{BACKLOG_MAX} operations are queued: --rate is far too high"))
-                return
+                self.recorder.never_began(schedule.next)
             schedule.step()
         if not self._stopping:
             alarm.set(schedule.next)
@@ -250,14 +259,13 @@ class Driver:
         if self._schedule is not None:
             self._arrive()  # operations that became due while this process was descheduled still count
         self._stopping = True
-        now = perf_counter()
         for intended in self._backlog:
-            self.recorder.never_began(intended, now)
+            self.recorder.never_began(intended)
         self._backlog.clear()
         for link in self._links:
             for client, intended in link.waiting:
                 if self._rate is not None:
-                    self.recorder.never_began(intended, now)
+                    self.recorder.never_began(intended)
                 self._idle.append(client)
             link.waiting.clear()
         self._check_drained()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Set
 from typing import Final, Literal
 
 import msgspec
@@ -43,6 +44,22 @@ _UNWRITTEN: Final = frozenset({"put", "txn", "create", "lease-grant", "lease-kee
 _CLOSED_ONLY: Final = frozenset({"lease", "lease-keep-alive", "watch"})
 _LEASES: Final = frozenset({"lease-grant", "lease-keep-alive", "lease"})
 
+_CHOOSING_KEYS: Final = WORKLOADS.keys() - {*_LEASES, "create", "delete", "kubernetes"}
+_WORKLOADS_USING: Final[dict[str, Set[str]]] = {
+    "read_ratio": {"mixed", "txn-mixed"},
+    "keys_per_range": {"range", "serializable-range"},
+    "lease_ttl_seconds": _LEASES,
+    "watchers_per_stream": {"watch", "kubernetes"},
+    "distribution": _CHOOSING_KEYS,
+    "zipfian_theta": _CHOOSING_KEYS,
+}
+
+AUTOMATIC: Final = -(2**31)
+CLOSED_LOOP_CLIENTS: Final = 64
+IN_FLIGHT_MAX: Final = 16_384
+IN_FLIGHT_BYTES_MAX: Final = 256 * 2**20
+"""By default, an open loop has at most so many operations in flight, with values of at most this size."""
+
 STAMP_BYTES: Final = 20
 """Each value starts with a stamp: the key, the writer and the writer's sequence number, in 7, 5 and 8
 hexadecimal digits."""
@@ -60,9 +77,9 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     endpoints: tuple[str, ...]
     """HOST:PORT. Connections are spread over them in turns."""
     workload: str = "put"
-    clients: int = 64
+    clients: int = AUTOMATIC
     """The number of operations in flight: exactly this many in a closed loop, and at most this many in an
-    open one."""
+    open one. AUTOMATIC is replaced by `default_clients`."""
     rate: float | None = None
     """Operations begun in a second, by all processes together. None: a closed loop."""
     arrivals: Arrivals = "poisson"
@@ -101,6 +118,8 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
             msgspec.structs.force_setattr(self, "endpoints", parse_endpoints(self.endpoints))
         except ValueError as error:
             raise OptionsError(f"--endpoints: {error}") from error
+        if self.clients == AUTOMATIC:
+            msgspec.structs.force_setattr(self, "clients", self.default_clients)
         for problem in self._problems():
             raise OptionsError(problem)
 
@@ -164,6 +183,28 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
             found.append("latest is for ycsb-d, which inserts")
         return found
 
+    def why_ignored(self, name: str) -> str:
+        """Says what an option needs to have an effect. It is empty if the option has one in this load."""
+        if reason := why_workload_ignores(self.workload, name):
+            return reason
+        if name == "arrivals" and self.rate is None:
+            return "arrivals needs a rate"
+        if name == "zipfian_theta" and self.key_distribution not in ("zipfian", "latest"):
+            return "zipfian_theta needs distribution=zipfian"
+        unused = {"keys"} if self.workload in (*_LEASES, "create") else set()
+        if self.workload in ("lease-grant", "lease-keep-alive"):
+            unused |= {"key_bytes", "value_bytes", "value_bytes_max"}
+        if name in unused and not self.is_preloaded:
+            return f"{name} needs another workload than {self.workload}, or preload=yes"
+        return ""
+
+    @property
+    def default_clients(self) -> int:
+        if self.rate is None:
+            return CLOSED_LOOP_CLIENTS
+        fitting = IN_FLIGHT_BYTES_MAX // max(1, self.value_sizes[1] * self.keys_per_range)
+        return max(CLOSED_LOOP_CLIENTS, min(IN_FLIGHT_MAX, fitting))
+
     @property
     def value_sizes(self) -> tuple[int, int]:
         """The smallest and the largest value size."""
@@ -193,6 +234,15 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def has_leases(self) -> bool:
         return self.workload in _LEASES or self.workload == "kubernetes"
+
+
+def why_workload_ignores(workload: str, name: str) -> str:
+    using = _WORKLOADS_USING.get(name, WORKLOADS.keys())
+    if workload in using:
+        return ""
+    if using is _CHOOSING_KEYS:
+        return f"{name} needs another workload than {workload}"
+    return f"{name} needs workload={' or '.join(sorted(using))}"
 
 
 def _option(name: str) -> str:

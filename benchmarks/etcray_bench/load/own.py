@@ -35,6 +35,8 @@ from etcray_bench.load.result import PROGRESS_SECONDS, Part, Progress, part_of
 OPERATION: Final = "operation"
 THREADS_MAX: Final = 4_096
 """Clients of a blocking workload in one process."""
+OPEN_LOOP_CLIENTS: Final = 1_024
+"""The default with a rate. It is lower than for a built-in workload, because each may be a thread."""
 NAMES_MAX: Final = 100
 """Different counters, and different error texts, in one process."""
 OPTIONS: Final = (
@@ -72,7 +74,7 @@ class Worker:
 
 
 class _Counts:
-    def __init__(self, recorder: Recorder, lock: threading.Lock) -> None:
+    def __init__(self, recorder: Recorder, lock: threading.RLock) -> None:
         self._recorder, self._lock = recorder, lock
         self.totals: dict[str, float] = {}
 
@@ -123,8 +125,8 @@ class _OwnPart:
         self, load: Load, function: Function, point: Mapping[str, Any], part: int, parts: int
     ) -> None:
         self._load, self._function, self._part, self._parts = load, function, part, parts
-        self._recorder = Recorder(is_open=load.rate is not None)
-        self._lock = threading.Lock()
+        self._recorder = Recorder(is_open=load.rate is not None, timeout=load.request_seconds_max)
+        self._lock = threading.RLock()
         self._counts = _Counts(self._recorder, self._lock)
         self._workers = [Worker(n, point, load.seed, self._counts) for n in range(part, load.clients, parts)]
         self._schedule: Schedule | None = None
@@ -208,7 +210,7 @@ class _OwnPart:
                 if (now - schedule.next) * (self._load.rate or 0) / self._parts > BACKLOG_MAX:
                     raise LoadError(f"{BACKLOG_MAX} operations are queued: the rate is far too high")
                 while schedule.next < self._recorder.until:
-                    self._recorder.never_began(schedule.next, now)
+                    self._skip(schedule.next)
                     schedule.step()
         seconds = DRAIN_SECONDS_MAX + self._load.request_seconds_max
         for thread in threads:
@@ -224,9 +226,11 @@ class _OwnPart:
 
     def _loop(self, client: Client, worker: Worker) -> None:
         while (intended := self._next()) is not None:
+            free_since = time.perf_counter()
             if intended and (wait := intended - time.perf_counter()) > 0 and self._stopping.wait(wait):
+                self._skip(intended)
                 return
-            sent, failure = time.perf_counter(), None
+            sent, failure = self._begin(intended, free_since), None
             try:
                 if inspect.iscoroutine(result := self._function(client, worker)):
                     result.close()
@@ -246,12 +250,13 @@ class _OwnPart:
     async def _task(self, client: AsyncClient, worker: Worker) -> None:
         function: Any = self._function
         while (intended := self._next()) is not None:
+            free_since = time.perf_counter()
             await asyncio.sleep(0)  # a workload that never waits must not starve the other workers
             while (wait := intended - time.perf_counter()) > 0:
                 if self._stopping.is_set():
                     return
                 await asyncio.sleep(min(wait, PROGRESS_SECONDS))
-            sent, failure = time.perf_counter(), None
+            sent, failure = self._begin(intended, free_since), None
             try:
                 await function(client, worker)
             except BaseException as error:
@@ -270,6 +275,19 @@ class _OwnPart:
             self._schedule.step()
             return intended
 
+    def _begin(self, intended: float, free_since: float) -> float:
+        """Returns the time. A wait for a free worker is no delay of the generator's own."""
+        with self._lock:
+            now = time.perf_counter()
+            self._recorder.offer(intended, now - max(0.0, free_since - intended))
+            self._recorder.sending(now)
+        return now
+
+    def _skip(self, intended: float) -> None:
+        with self._lock:
+            self._recorder.offer(intended, intended)
+            self._recorder.never_began(intended)
+
     def _record(self, worker: Worker, intended: float, sent: float, failure: BaseException | None) -> bool:
         """Returns whether the operation succeeded."""
         worker.step += 1
@@ -280,7 +298,8 @@ class _OwnPart:
             elif isinstance(failure, EtcrayError):
                 seen: Counter[str] = self._recorder.failures
                 text = f"{type(failure).__name__}: {failure}"
-                self._recorder.failure(text if text in seen or len(seen) < NAMES_MAX else "others", now)
+                text = text if text in seen or len(seen) < NAMES_MAX else "others"
+                self._recorder.failure(OPERATION, intended or sent, sent, now, text)
             else:
                 self._error = self._error or f"the workload raised {describe_error(failure)}"
                 self._stopping.set()

@@ -13,6 +13,9 @@ from etcray_bench.load.tally import Tally
 SLOT_SECONDS: Final = 0.1
 DELIVERY: Final = "delivery"
 """The name under which events are counted."""
+SLOW_FAILURE_SECONDS: Final = 1.0
+"""A failure after this time counts among the latencies, so that a timeout does not hide a pause. Quicker ones
+do not, or refusals would make an overloaded store look fast."""
 RECENT_MAX: Final = 100_000
 """Latencies that are kept for the progress line."""
 
@@ -20,7 +23,8 @@ RECENT_MAX: Final = 100_000
 class Recorder:
     """Counts what happens from `since` up to `until`; before that, only failures and progress."""
 
-    def __init__(self, *, is_open: bool) -> None:
+    def __init__(self, *, is_open: bool, timeout: float = math.inf) -> None:
+        self._slow_failure_seconds = min(SLOW_FAILURE_SECONDS, timeout)
         self.is_open = is_open
         self.since = math.inf
         self.until = math.inf
@@ -35,6 +39,13 @@ class Recorder:
         self.failed: list[int] = []
         self.failures: Counter[str] = Counter()
         self.unstarted = 0
+        self.offered = 0
+        self.sent = 0
+        self.answered: dict[str, int] = {}
+        self.pending = 0
+        self._in_flight = 0
+        self.delay_seconds = 0.0
+        """The sum of the times by which the generator itself was late."""
         self.recent: list[float] = []
         self.longest_pause = 0.0
         """The longest interval without a completed operation, within the measured time."""
@@ -45,30 +56,44 @@ class Recorder:
         slots = math.ceil(seconds / SLOT_SECONDS) + 1
         self.completions, self.worst, self.failed = [0] * slots, [0.0] * slots, [0] * slots
 
+    def offer(self, intended: float, now: float) -> None:
+        """Record an open loop's operation, of which the generator has noticed `now` that it is due."""
+        if self.since <= intended < self.until:
+            self.offered += 1
+            self.delay_seconds += now - intended
+
+    def sending(self, now: float) -> None:
+        self._in_flight += 1
+        if self.since <= now < self.until:
+            self.sent += 1
+
     def completed(self, name: str, intended: float, sent: float, now: float) -> None:
         """Record a completed operation. In a closed loop, `intended` equals `sent`."""
         latency = now - intended
         self.total += 1
+        self._in_flight -= 1
         if len(self.recent) < RECENT_MAX:
             self.recent.append(latency)
-        since = self.since
-        if now < since:
-            return
-        if now < self.until:
+        if self.since <= now < self.until:
             self._end_pause(now)
-            slot = int((now - since) / SLOT_SECONDS)
-            if slot < len(self.completions):
-                self.completions[slot] += 1
-                if latency > self.worst[slot]:
-                    self.worst[slot] = latency
-        elif not self.is_open:
-            return
-        # Latencies count by scheduled start. Earlier operations may have waited for the sampling at the start
-        # of the measurement, and an open loop's slowest ones finish after its end.
-        if since <= intended < self.until:
-            _add(self.latencies, name, latency)
+            self.answered[name] = self.answered.get(name, 0) + 1
+            slot = self._slot(now)
+            self.completions[slot] += 1
+            if latency > self.worst[slot]:
+                self.worst[slot] = latency
+        self._time(name, intended, sent, now)
+
+    def _time(self, name: str, intended: float, sent: float, now: float) -> None:
+        """An operation counts however late it ends. One that was sent earlier does not count, because it may
+        have waited for the sampling at the start of the measurement."""
+        if self.since <= sent and intended < self.until:
+            _add(self.latencies, name, now - intended)
             if self.is_open:
                 _add(self.services, name, now - sent)
+
+    def _slot(self, now: float) -> int:
+        """The last slot also has what happened while the generator was late to end the measurement."""
+        return min(int((now - self.since) / SLOT_SECONDS), len(self.completions) - 1)
 
     def _end_pause(self, now: float) -> None:
         if now - self._last > self.longest_pause:
@@ -76,45 +101,47 @@ class Recorder:
         self._last = now
 
     def end(self, until: float) -> None:
-        self.until = until
+        self.until, self.pending = until, self._in_flight
         self._end_pause(until)
 
     def delivered(self, starts: Sequence[float], now: float) -> None:
         """Record events that one watcher has received. `starts` are the times at which their puts were
         sent."""
         self.total += len(starts)
-        if not self.since <= now < self.until:
-            return
-        self._end_pause(now)
-        slot, worst = int((now - self.since) / SLOT_SECONDS), 0.0
+        worst = 0.0
         for start in starts:
             if start >= self.since:
                 latency = now - start
                 _add(self.latencies, DELIVERY, latency)
                 if latency > worst:
                     worst = latency
-        if slot < len(self.completions):
-            self.completions[slot] += len(starts)
-            self.worst[slot] = max(self.worst[slot], worst)
+        if not self.since <= now < self.until:
+            return
+        self._end_pause(now)
+        slot = self._slot(now)
+        self.answered[DELIVERY] = self.answered.get(DELIVERY, 0) + len(starts)
+        self.completions[slot] += len(starts)
+        self.worst[slot] = max(self.worst[slot], worst)
 
     def timed(self, name: str, sent: float, now: float) -> None:
-        """Record a request's latency, without counting it as a completed operation."""
-        if self.since <= sent and now < self.until:
-            _add(self.latencies, name, now - sent)
-
-    def failure(self, error: str, now: float) -> None:
-        self.failures[error] += 1
+        """Record a watched put. The throughput counts its deliveries instead."""
+        self._in_flight -= 1
         if self.since <= now < self.until:
-            slot = int((now - self.since) / SLOT_SECONDS)
-            if slot < len(self.failed):
-                self.failed[slot] += 1
+            self.answered[name] = self.answered.get(name, 0) + 1
+        self._time(name, sent, sent, now)
 
-    def never_began(self, intended: float, now: float) -> None:
-        """Record an open loop's operation that never got a client. Its waiting time is a lower bound of its
-        latency, and counts as that."""
+    def failure(self, name: str, intended: float, sent: float, now: float, error: str) -> None:
+        self.failures[error] += 1
+        self._in_flight -= 1
+        if self.since <= now < self.until:
+            self.failed[self._slot(now)] += 1
+        if now - sent >= self._slow_failure_seconds:
+            self._time(name, intended, sent, now)
+
+    def never_began(self, intended: float) -> None:
+        """Record an open loop's operation that was not sent. It has no latency."""
         if self.since <= intended < self.until:
             self.unstarted += 1
-            _add(self.latencies, "never begun", now - intended)
 
     def take_recent(self) -> list[float]:
         recent, self.recent = self.recent, []

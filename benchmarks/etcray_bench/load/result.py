@@ -9,10 +9,11 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from etcray_bench.load.check import Checked
+from etcray_bench.load.flow import Flow, limit_of
 from etcray_bench.load.latency import Latency
 from etcray_bench.load.ledger import Change, LedgerState
 from etcray_bench.load.options import Load
-from etcray_bench.load.recorder import SLOT_SECONDS, Recorder
+from etcray_bench.load.recorder import DELIVERY, SLOT_SECONDS, Recorder
 from etcray_bench.load.tally import Counts, counts_by_name
 
 Key = TypeVar("Key")
@@ -36,6 +37,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
 
 class OperationResult(msgspec.Struct, frozen=True, kw_only=True):
     count: int
+    """Operations answered within the measured time."""
     latency: Latency
     service_time: Latency
 
@@ -75,7 +77,10 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
     conflicts: int
     """Guarded writes that lost a race."""
     unstarted: int
-    """An open loop's operations that never had a client; they count with the time that they waited."""
+    """An open loop's operations that were never sent. They have no latency."""
+    flow: Flow
+    limit: str
+    """What kept an open loop from its rate, as a key of `flow.LIMITS`. It is empty if nothing did."""
     longest_pause_ms: float
     """The longest interval without a completed operation. For several processes, an upper bound."""
     connections_lost: int
@@ -133,6 +138,11 @@ class Part(NamedTuple):
     failed: list[int]
     failures: dict[str, int]
     unstarted: int
+    offered: int
+    sent: int
+    answered: dict[str, int]
+    pending: int
+    delay_seconds: float
     longest_pause: float
     connections_lost: int
     ledger: LedgerState
@@ -159,6 +169,11 @@ def part_of(recorder: Recorder, started_at: float, cpu_seconds: float, ledger: L
         failed=recorder.failed,
         failures=dict(recorder.failures),
         unstarted=recorder.unstarted,
+        offered=recorder.offered if recorder.is_open else recorder.sent,
+        sent=recorder.sent,
+        answered=recorder.answered,
+        pending=recorder.pending,
+        delay_seconds=recorder.delay_seconds,
         longest_pause=recorder.longest_pause,
         connections_lost=0,
         ledger=ledger,
@@ -167,9 +182,12 @@ def part_of(recorder: Recorder, started_at: float, cpu_seconds: float, ledger: L
     )
 
 
-def together(load: Load, parts: Sequence[Part], checked: Checked, conflicts: int) -> LoadResult:
+def together(
+    load: Load, parts: Sequence[Part], checked: Checked, conflicts: int, default_clients: int
+) -> LoadResult:
     """Combine the parts of processes that ran at the same time."""
-    names = sorted({name for part in parts for name in part.latencies})
+    answered = _added(part.answered for part in parts)
+    names = sorted({*answered, *(name for part in parts for name in part.latencies)})
     latencies = {name: _added(part.latencies.get(name, {}) for part in parts) for name in names}
     services = latencies
     if load.rate is not None:
@@ -177,11 +195,28 @@ def together(load: Load, parts: Sequence[Part], checked: Checked, conflicts: int
     counted = [name for name in latencies if (load.workload, name) != ("watch", "put")]
     by_operation = {
         name: OperationResult(
-            count=sum(counts.values()), latency=Latency.of(counts), service_time=Latency.of(services[name])
+            count=answered.get(name, 0), latency=Latency.of(counts), service_time=Latency.of(services[name])
         )
         for name, counts in latencies.items()
     }
+    service_time = Latency.of(_added(services[name] for name in counted))
+    flow = Flow(
+        offered=sum(part.offered for part in parts),
+        sent=sum(part.sent for part in parts),
+        answered=sum(count for name, count in answered.items() if name != DELIVERY),
+        failed=sum(sum(part.failed) for part in parts),
+        pending=sum(part.pending for part in parts),
+    )
+    delay_ms = max(1e3 * part.delay_seconds / max(1, part.offered) for part in parts)
+    limit = limit_of(
+        flow,
+        has_few_clients=load.clients < default_clients,
+        cpu_share=max(part.cpu_seconds / part.seconds for part in parts),
+        delay_share=delay_ms / service_time.mean_ms if service_time.mean_ms else 0.0,
+    )
     return LoadResult(
+        flow=flow,
+        limit="" if load.rate is None else limit,
         load=load,
         started_at=min(part.started_at for part in parts),
         started_monotonic=min(part.started_monotonic for part in parts),
@@ -189,7 +224,7 @@ def together(load: Load, parts: Sequence[Part], checked: Checked, conflicts: int
         operations=sum(sum(part.completions) for part in parts),
         requests=sum(part.requests for part in parts),
         latency=Latency.of(_added(latencies[name] for name in counted)),
-        service_time=Latency.of(_added(services[name] for name in counted)),
+        service_time=service_time,
         by_operation=by_operation,
         series=Series(
             slot_seconds=SLOT_SECONDS,

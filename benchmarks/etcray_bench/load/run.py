@@ -100,15 +100,16 @@ class PartRun:
             await self._hold("warm-up", load.warmup_seconds)
             on_edge()
             started_at, started, cpu_started = time.time(), time.perf_counter(), time.process_time()
-            driver.recorder.begin(started, load.seconds)
+            driver.measure_from(started)
             await self._hold("run", load.seconds)
             driver.recorder.end(time.perf_counter())
             cpu_seconds = time.process_time() - cpu_started
-            on_edge()
             driver.stop()
-            await self._hold("drain", DRAIN_SECONDS_MAX, until=driver.drained)
+            await asyncio.to_thread(on_edge)  # the pending operations are still being timed
+            seconds = DRAIN_SECONDS_MAX + load.request_seconds_max
+            await self._hold("drain", seconds, until=driver.drained)
             if not driver.drained.done():
-                raise LoadError(f"operations were still pending {DRAIN_SECONDS_MAX} s after the end")
+                raise LoadError(f"operations were still pending {seconds:g} s after the end")
             if watchers is not None:
                 await watchers.finish()
         finally:
@@ -167,7 +168,7 @@ def conclude(
         check_changes(ledger, parts[0].changes)
     checked = msgspec.structs.replace(checked, events=sum(part.events for part in parts))
     run_loop(revoke_all(load, ledger))
-    return together(load, parts, checked, ledger.conflicts)
+    return together(load, parts, checked, ledger.conflicts, load.default_clients)
 
 
 def check(load: Load, ledger: Ledger) -> Checked:

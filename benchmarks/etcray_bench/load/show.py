@@ -17,7 +17,7 @@ from rich.table import Column, Table
 from etcray.client import Client
 from etcray.client.errors import EtcrayError
 from etcray.errors import OptionsError
-from etcray_bench.load import connection
+from etcray_bench.load import connection, flow
 from etcray_bench.load.access import from_environment
 from etcray_bench.load.errors import LoadError
 from etcray_bench.load.latency import Latency
@@ -55,7 +55,11 @@ def load_from(options: Mapping[str, Any]) -> Load:
     fields = {
         _FIELDS.get(name, name): value for name, value in options.items() if name not in ("json", "csv")
     }
-    return Load(**fields)
+    load = Load(**{name: value for name, value in fields.items() if value is not None})
+    for field in msgspec.structs.fields(Load):
+        if getattr(load, field.name) != field.default and (reason := load.why_ignored(field.name)):
+            print(f"warning: an option has no effect: {reason}", file=sys.stderr)
+    return load
 
 
 def list_workloads(*, as_json: bool) -> None:
@@ -77,6 +81,8 @@ def run(load: Load, output: Format) -> None:
         print(json_of(result, setup))
     elif output == "csv":
         print_csv(result)
+        if result.limit:
+            print(_saturation(result), file=sys.stderr)
     else:
         print_table(result, setup)
     if result.failures and not load.tolerate_failures:
@@ -145,7 +151,7 @@ def json_of(result: LoadResult, setup: Mapping[str, str]) -> str:
 def _rows(result: LoadResult) -> dict[str, OperationResult]:
     """The result for each kind of operation, and the total if there are several."""
     rows = dict(result.by_operation)
-    if len(rows) > 1:
+    if len(rows) != 1:
         rows["all"] = OperationResult(
             count=result.operations, latency=result.latency, service_time=result.service_time
         )
@@ -203,7 +209,7 @@ def print_table(result: LoadResult, setup: Mapping[str, str]) -> None:
 
 
 def _milliseconds(latency: Latency) -> list[str]:
-    return [f"{value:.3f}" for value in latency.percentiles_ms(PERCENTILES)]
+    return [f"{value:.3f}" if latency.count else "-" for value in latency.percentiles_ms(PERCENTILES)]
 
 
 def _side_by_side(columns: list[list[str]], width: int) -> list[Table]:
@@ -240,10 +246,12 @@ def _notes(result: LoadResult) -> list[str]:
         lines[0] += f"; {checked.unknown_outcomes:,} unanswered writes, either outcome accepted"
     if result.conflicts:
         lines.append(f"conflicts of guarded writes: {result.conflicts:,}")
-    if result.unstarted:
+    if result.load.rate is not None:
         lines.append(
-            f"operations not started for lack of a free client: {result.unstarted:,}; more --clients may help"
+            ", ".join(f"{count:,} {name}" for name, count in msgspec.structs.asdict(result.flow).items())
         )
+    if result.limit:
+        lines.append(_saturation(result))
     if result.connections_lost:
         pause = result.longest_pause_ms
         lines.append(f"connections lost: {result.connections_lost}; no responses for {pause:,.0f} ms")
@@ -254,6 +262,12 @@ def _notes(result: LoadResult) -> list[str]:
         f"{result.generator_cpu_seconds / result.seconds:.0%} of a core"
     )
     return lines
+
+
+def _saturation(result: LoadResult) -> str:
+    return (
+        f"saturated: the rate was not reached, and {flow.LIMITS[result.limit]}. {flow.ADVICE[result.limit]}"
+    )
 
 
 def _percentile_name(percentile: float) -> str:

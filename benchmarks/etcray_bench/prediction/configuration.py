@@ -12,6 +12,7 @@ from etcray.protocol.spec import DEFAULT_TIMING
 from etcray.protocol.tuning import DEFAULT_TUNING, KNOBS, Tuning
 from etcray.support.quantities import OFF
 from etcray_bench.errors import LaboratoryError
+from etcray_bench.load.options import why_workload_ignores
 from etcray_bench.network import VARIABLES, Network, network_of
 from etcray_bench.prediction.costs import REQUEST_OVERHEAD_BYTES
 from etcray_bench.results.records import Variables
@@ -142,10 +143,9 @@ def configuration_of(options: Variables, network: Network | None = None) -> Conf
     workload = chosen.pop("workload", "put")
     if workload not in READ_RATIOS:
         raise LaboratoryError(f"the workload {workload} is not modelled; {', '.join(READ_RATIOS)} are")
-    if workload != "mixed" or "read_ratio" not in chosen:
-        if chosen.get("read_ratio", READ_RATIOS[workload]) != READ_RATIOS[workload]:
-            raise LaboratoryError("read_ratio needs workload=mixed")
-        chosen["read_ratio"] = READ_RATIOS[workload]
+    is_other_ratio = chosen.setdefault("read_ratio", READ_RATIOS[workload]) != READ_RATIOS[workload]
+    if is_other_ratio and (reason := why_workload_ignores(workload, "read_ratio")):
+        raise LaboratoryError(reason)
     knobs = {name: chosen.pop(name) for name in KNOBS if name in chosen}
     if unknown := chosen.keys() - {field.name for field in fields(Configuration)}:
         raise LaboratoryError(f"{min(unknown)}={chosen[min(unknown)]} is not modelled")

@@ -29,6 +29,7 @@ Plots need matplotlib, from the extra `etcray[lab]`. Sentences, tables and compa
     charts        which plots a run gets
     findings      headlines
     timelines     faults, elections, and their effect on throughput
+    saturation    the points that did not keep up with their rate
     cautions      the warnings
     conditions    the options of the clusters and loads
     predictions   predictions against measurements
@@ -36,6 +37,7 @@ Plots need matplotlib, from the extra `etcray[lab]`. Sentences, tables and compa
     plots         draws each kind of plot
     drawing       matplotlib, and colours that follow the theme
     contents      the contents of a report; as JSON, the console opens them
+    figures       the plots alone, as PDF or SVG
     page, style   HTML and CSS
     summary       warnings and headlines for a terminal
     comparison    two results, point by point

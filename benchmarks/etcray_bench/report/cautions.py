@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
+from etcray_bench.load import flow
 from etcray_bench.report.lines import in_order, only, varied_in
 from etcray_bench.report.timelines import faults_of
 from etcray_bench.report.wording import counted, number, settings
@@ -16,8 +18,6 @@ OTHER_SHARE_MIN: Final = 0.1
 """A machine is busy if other processes use this share of its cores, and at least OTHER_CORES_MIN."""
 LOAD_PER_CORE_MIN: Final = 0.5
 """The threshold for the load average, used for files without `machine.` figures."""
-SATURATED: Final = 0.85
-"""The share of one core at which a generator process counts as saturated."""
 NAMED_POINTS_MAX: Final = 3
 WORKING_ROLES: Final = ("leader", "followers", "gateway", "history")
 
@@ -31,7 +31,16 @@ class Caution:
 
 def cautions_of(run: Run) -> list[Caution]:
     checks = (_busy, _shared_cores, _generator, _failed_requests, _repetitions)
-    return [caution for check in checks if (caution := check(run))]
+    return [*_saturated(run), *(caution for check in checks if (caution := check(run)))]
+
+
+def _saturated(run: Run) -> Iterator[Caution]:
+    def has(limit: str, sample: Sample) -> bool:
+        return flow.limit_in(sample.figures) == limit
+
+    for limit, text in flow.LIMITS.items():
+        if where := _where(run, partial(has, limit)):
+            yield Caution("The rate was not reached.", f"{text.capitalize()} {where}. {flow.ADVICE[limit]}.")
 
 
 def _samples(run: Run) -> list[Sample]:
@@ -94,7 +103,7 @@ def _generator(run: Run) -> Caution | None:
         total = sample.generator_cpu_seconds / sample.seconds if _is_local(sample) and sample.seconds else 0.0
         return sample.figures.get("machine.generator_share", total)
 
-    if not (where := _where(run, lambda sample: share(sample) >= SATURATED)):
+    if not (where := _where(run, lambda sample: share(sample) >= flow.GENERATOR_CPU_SHARE_MAX)):
         return None
     return Caution(
         "The load generator was the bottleneck.",

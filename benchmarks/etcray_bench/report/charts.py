@@ -26,6 +26,7 @@ from etcray_bench.report.measures import (
 )
 from etcray_bench.results.records import Run
 
+RATE: Final = "rate"
 LINES_MAX: Final = 8
 """A panel has at most as many lines as there are colours. Further variables get panels of their own."""
 PANELS_MAX: Final = 12
@@ -70,7 +71,8 @@ def charts_of(run: Run) -> list[Chart]:
 
 def plots_of(run: Run) -> list[Plot]:
     """The plots that the experiment declares, or else plots chosen from its variables and measures. Either
-    way, two variables get a heat map, and faults or elections a timeline."""
+    way, two variables get a heat map, several rates a plot of latency over throughput, and faults or
+    elections a timeline."""
     experiment, varied = built_in(run), varied_in(run)
     stored: Sequence[Mapping[str, Any]] = run.plan.plots
     wanted = experiment.plots if experiment else [Plot(**fields) for fields in stored]
@@ -79,6 +81,9 @@ def plots_of(run: Run) -> list[Plot]:
         _plot(plot.kind, P99, lines=plot.lines) if plot.kind == "percentiles" else plot for plot in declared
     ]
     plots = plots or list(_chosen(run, varied))
+    if RATE in varied and not any((plot.kind, plot.x) == ("tradeoff", RATE) for plot in plots):
+        others = _as_lines(run, [name for name in varied if name != RATE])
+        plots.insert(0, _plot("tradeoff", THROUGHPUT, RATE, others))
     kinds = {plot.kind for plot in plots}
     if declared and len(varied) == 2 and "heatmap" not in kinds:
         plots.append(replace(plots[0], kind="heatmap", x=varied[0], lines=(varied[1],), ideal=""))
@@ -91,6 +96,7 @@ def _chosen(run: Run, varied: Sequence[str]) -> Iterator[Plot]:
     samples = [sample for point in run.points for sample in point.samples]
     own = figures_of(samples)
     measures = [name for name in (*own, *STANDARD) if values(samples, name)]
+    varied = sorted(varied, key=lambda name: name != RATE)
     first = varied[0] if varied else ""
     for name in measures:
         for x in (varied[:1] if name in (P50, P99) else varied) or [first]:
@@ -120,6 +126,8 @@ def _finding(run: Run, plot: Plot, panel: Panel) -> Finding:
         return timelines.finding(panel) if any(map(timelines.has_events, samples)) else Finding([])
     if plot.kind == "percentiles" and not any(sample.histogram for sample in samples):
         return Finding([])
+    if (plot.kind, plot.x) == ("tradeoff", RATE):
+        return findings.knees(panel, plot)
     if plot.kind in ("heatmap", "tradeoff") or (plot.kind == "percentiles" and len(plot.lines) > 1):
         return findings.extreme(panel, plot, lowest=better_when(plot.y, run.plan) == LOWER)
     if plot.kind == "distribution":

@@ -12,7 +12,7 @@ from etcray_bench.systems.spec import ETCD
 from etcray_bench.tables import Table
 
 MAIN: Final = (
-    *("system", "members", "gateways", "transport", "durability", "history", "file_system"),
+    *("system", "members", "gateways", "transport", "durability", "history", "file_system", "ray_nodes"),
     *("workload", "clients", "keys", "value_bytes", "faults"),
 )
 """Named first, also when they have their defaults."""
@@ -22,6 +22,7 @@ DURATIONS: Final = ("seconds", "warmup_seconds")
 def _of(run: Run, point: Point) -> Variables:
     """A file of an earlier release has only the options that the experiment set."""
     stored = point.samples[0].conditions if point.samples else {}
+    stored = {name: value for name, value in stored.items() if name != "hardware"}  # see `environment_of`
     return stored or {**run.plan.options.get(canonical(point.variables), {}), **point.variables}
 
 

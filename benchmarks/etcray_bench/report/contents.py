@@ -8,8 +8,19 @@ from typing import Final
 
 import msgspec
 
+from etcray.support.quantities import OFF
 from etcray_bench.experiments.experiment import shown
-from etcray_bench.report import comparison, conditions, failover, performance, plots, predictions, versus
+from etcray_bench.load import flow
+from etcray_bench.report import (
+    comparison,
+    conditions,
+    failover,
+    performance,
+    plots,
+    predictions,
+    saturation,
+    versus,
+)
 from etcray_bench.report.cautions import Caution, cautions_of
 from etcray_bench.report.charts import Chart, built_in, charts_of
 from etcray_bench.report.findings import cells_of
@@ -25,6 +36,7 @@ from etcray_bench.tables import Table
 FORMAT: Final = "etcray experiment report"
 VERSION: Final = 1
 """Fields may be added within a version."""
+FLOW: Final = flow.Flow.__struct_fields__
 PERCENTILES: Final = ("p50", "p99", "p999")
 
 
@@ -140,14 +152,19 @@ def ratios_of(charts: Sequence[Chart]) -> Table:
 def figure_tables(run: Run) -> list[Table]:
     """Everything that was measured. Measures and roles are rows, so that no table grows wide."""
     variables = varied_in(run)
-    loads, figures, roles = [], [], []
+    loads, flows, figures, roles = [], [], [], []
     for point in in_order(run):
         where, samples = [shown(point.variables.get(name, "")) for name in variables], point.samples
         if rates := values(samples, THROUGHPUT):
             spread = (*_with_interval(rates), number(min(rates)), number(max(rates)))
             latencies = (_mean(one.latency_ms.get(share) for one in samples) for share in PERCENTILES)
             failed = f"{sum(sample.failures for sample in samples):,}"
-            loads.append((*where, str(len(samples)), *spread, *latencies, failed))
+            loads.append(
+                (*where, str(len(samples)), *spread, *latencies, failed, saturation.cell_of(samples))
+            )
+        if any(one.conditions.get("rate", OFF) != OFF for one in samples):
+            counts = (values(samples, flow.PREFIX + name) for name in FLOW)
+            flows.append((*where, *(f"{sum(some):,.0f}" if some else "" for some in counts)))
         for name in figures_of(samples):
             measured = values(samples, name)
             figures.append((*where, name, str(len(measured)), *_with_interval(measured)))
@@ -158,8 +175,12 @@ def figure_tables(run: Run) -> list[Table]:
     of_figures, words = ("measure", "repetitions", "mean", "95 % CI"), len(variables)
     return [
         Table(
-            "Requests: geometric means of the repetitions", (*variables, *of_loads, "failed"), loads, words
+            "Requests: geometric means of the repetitions",
+            (*variables, *of_loads, "failed", "saturated"),
+            loads,
+            words,
         ),
+        Table("Requests of the open loop: sums of the repetitions", (*variables, *FLOW), flows, words),
         Table("Other measures", (*variables, *of_figures), figures, words + 1),
         Table("CPU and memory", (*variables, "role", "us CPU per request", "MiB"), roles, words + 1),
     ]
@@ -187,10 +208,14 @@ def _mean(measured: Iterable[float | None]) -> str:
 
 def environment_of(run: Run) -> dict[str, str]:
     found = run.environment
+    machine = f"{found.cpus} cores, {found.cpu_model}, {found.memory_bytes / 2**30:.1f} GiB"
+    hardware = (str(one.conditions.get("hardware", "")) for point in run.points for one in point.samples)
+    nodes = sorted({node for text in hardware for node in text.split("; ") if node})
     loads = [point.load_average for point in run.points]
     return {
         **({"command": run.plan.command} if run.plan.command else {}),
-        "machine": f"{found.cpus} cores, {found.cpu_model}, {found.memory_bytes / 2**30:.1f} GiB",
+        "machine": f"{machine} (of the driver)" if run.plan.address else machine,
+        **({"nodes": "; ".join(nodes)} if nodes else {}),
         "kernel": found.kernel,
         "commit": found.commit,
         "versions": ", ".join(f"{name} {version}" for name, version in found.versions.items()),

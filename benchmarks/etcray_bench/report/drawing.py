@@ -1,7 +1,7 @@
 """Renders matplotlib figures as SVG that follows the page's theme.
 
 matplotlib gives each element one colour, but a page has a light and a dark theme. So elements are drawn in
-placeholder colours, which are replaced by CSS variables in the finished SVG.
+the light theme's colours, which are replaced by CSS variables in the finished SVG.
 """
 
 from __future__ import annotations
@@ -13,24 +13,26 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from etcray_bench.errors import LaboratoryError
+from etcray_bench.report.style import COLOURS
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.axis import Axis
 
-SERIES: Final = tuple(f"#0{number}fe0{number}" for number in range(8))
-INK: Final = "#01fe10"
-GRID: Final = "#01fe11"
-MARK: Final = "#01fe12"
+_LIGHT: Final = dict(re.findall(r"--([\w-]+): (#\w+)", COLOURS.partition("@media")[0]))
+_SERIES: Final = [f"series-{number}" for number in range(8)]
+SERIES: Final = tuple(_LIGHT[name] for name in _SERIES)
+INK: Final = _LIGHT["ink"]
+GRID: Final = _LIGHT["grid"]
+MARK: Final = _LIGHT["mark"]
 """The colour of events."""
-VARIABLES: Final = {
-    **{colour: f"var(--series-{number})" for number, colour in enumerate(SERIES)},
-    INK: "var(--ink)",
-    GRID: "var(--grid)",
-    MARK: "var(--mark)",
-}
+VARIABLES: Final = {_LIGHT[name]: f"var(--{name})" for name in (*_SERIES, "ink", "grid", "mark")}
 STYLE: Final = {
     "svg.fonttype": "none",
+    "pdf.fonttype": 42,  # publishers refuse Type 3 fonts
+    "hatch.color": INK,
+    "hatch.linewidth": 0.5,
+    "legend.handlelength": 3.2,
     "svg.hashsalt": "etcray",
     "path.simplify": False,  # every point that was measured is in the page
     "figure.figsize": (7.2, 3.4),
@@ -39,7 +41,7 @@ STYLE: Final = {
     "text.color": INK,
     "text.parse_math": False,  # a value of a variable may contain $
     "lines.linewidth": 1.8,
-    "lines.markersize": 4.5,
+    "lines.markersize": 5.5,
     "axes.prop_cycle": f"cycler('color', {list(SERIES)})",
     "axes.edgecolor": GRID,
     "axes.labelcolor": INK,
@@ -59,7 +61,7 @@ STYLE: Final = {
 }
 LEGEND_CHARACTERS: Final = 110
 """About the number of characters that fit across a figure."""
-LEGEND_HANDLE_CHARACTERS: Final = 8
+LEGEND_HANDLE_CHARACTERS: Final = 11
 
 _OWN_IDS: Final = re.compile(
     r' id="(?:figure|axes|patch|text|line2d|legend|matplotlib\.axis|[xy]tick|\w*Collection)_\d+"'

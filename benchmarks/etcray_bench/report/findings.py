@@ -7,10 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from statistics import median
 from typing import Final
 
+from etcray.support.quantities import OFF
 from etcray_bench.experiments.experiment import Plot
+from etcray_bench.load import flow
 from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN, Contrast, contrast, estimate
 from etcray_bench.report.lines import Line, Mark, Panel, are_numbers
 from etcray_bench.report.measures import P50, THROUGHPUT, Quantity, title_of, values
@@ -88,15 +91,26 @@ def describe_change(quantity: Quantity, found: Contrast, before: str, after: str
     return f"{quantity.subject} {verb} from {first} to {second}, {change} {with_interval(found.change)}"
 
 
+def _remark(mark: Mark) -> str:
+    return f" (saturated: {flow.LIMITS[mark.limit]})" if mark.limit else ""
+
+
 def _compared(pair: Pair, plot: Plot) -> str:
     before, after = pair.sides
-    text = describe_change(quantity_of(plot), pair.contrast, f"with {before}", f"with {after}")
+    text = describe_change(
+        quantity_of(plot),
+        pair.contrast,
+        f"with {before}{_remark(pair.before)}",
+        f"with {after}{_remark(pair.after)}",
+    )
     return sentence(text, pair.common)
 
 
 def _alone(mark: Mark, plot: Plot) -> str:
     quantity = quantity_of(plot)
-    return sentence(f"{quantity.subject} is {with_interval(mark.estimate, quantity.unit)}", mark.variables)
+    return sentence(
+        f"{quantity.subject} is {with_interval(mark.estimate, quantity.unit)}{_remark(mark)}", mark.variables
+    )
 
 
 def _finding(panel: Panel, plot: Plot, stated: Sequence[tuple[Pair, str]], pairs: Sequence[Pair]) -> Finding:
@@ -173,7 +187,7 @@ def extreme(panel: Panel, plot: Plot, *, lowest: bool = False) -> Finding:
     where = settings({name: value for name, value in best.variables.items() if name not in panel.common})
     verb = "was" if UNKNOWN in verdicts else "is"
     text = f"{quantity.subject} {verb} {'lowest' if lowest else 'highest'} with {where}, at "
-    text += quantity.amount(best.middle)
+    text += quantity.amount(best.middle) + _remark(best)
     if plot.kind == "tradeoff" and (latencies := values(best.samples, P50)):
         text += f" and a median latency of {number(estimate(latencies).value)} ms"
     if UNCLEAR in verdicts:
@@ -181,6 +195,33 @@ def extreme(panel: Panel, plot: Plot, *, lowest: bool = False) -> Finding:
             f"; there is no clear difference to {verdicts.count(UNCLEAR)} of the other {len(verdicts)} points"
         )
     return Finding([sentence(text, panel.common)])
+
+
+def knees(panel: Panel, plot: Plot) -> Finding:
+    """Up to which rate each line keeps up. The headline has all lines."""
+    if not any(values(mark.samples, f"{flow.PREFIX}saturated") for mark in panel.marks):
+        return extreme(panel, plot)  # an earlier release has measured it
+    return Finding([" ".join(filter(None, (_knee(line, plot) for line in panel.lines)))])
+
+
+def _knee(line: Line, plot: Plot) -> str:
+    marks = sorted((mark for mark in line.marks if mark.x != OFF), key=lambda mark: float(mark.x))
+    if not marks:
+        return ""
+    kept = list(takewhile(lambda mark: not mark.limit, marks))
+    parts = []
+    if kept:
+        parts.append(f"rates up to {number(float(kept[-1].x))} requests per second were served")
+    if len(kept) == len(marks):
+        parts.append("no point was saturated")
+    else:
+        first = marks[len(kept)]
+        parts.append(
+            f"a rate of {number(float(first.x))} got {number(first.middle)} answers per second"
+            + _remark(first)
+        )
+    context = {name: value for name, value in marks[0].variables.items() if name != plot.x}
+    return sentence(", and ".join(parts), context)
 
 
 def distribution(panel: Panel, plot: Plot) -> Finding:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from etcray_bench.experiments.experiment import Plot, shown
+from etcray_bench.report import saturation
 from etcray_bench.report.intervals import Estimate, estimate
 from etcray_bench.report.measures import THROUGHPUT, values
 from etcray_bench.results.records import Point, Prediction, Run, Sample, Value, Variables
@@ -24,6 +25,10 @@ class Mark:
     @property
     def estimate(self) -> Estimate:
         return estimate(self.values)
+
+    @property
+    def limit(self) -> str:
+        return saturation.limit_of(self.samples)
 
     @property
     def middle(self) -> float:

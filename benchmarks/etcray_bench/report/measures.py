@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from etcray_bench.load import flow
 from etcray_bench.report.intervals import HIGHER, LOWER
 from etcray_bench.report.wording import number
 from etcray_bench.results.records import Plan, Sample
@@ -95,4 +96,4 @@ def values(samples: Iterable[Sample], name: str) -> tuple[float, ...]:
 def figures_of(samples: Iterable[Sample]) -> list[str]:
     """The names of the experiment's own measures."""
     names = dict.fromkeys(name for sample in samples for name in sample.figures)
-    return [name for name in names if not name.startswith(MACHINE) and name not in STANDARD]
+    return [name for name in names if not name.startswith((MACHINE, flow.PREFIX)) and name not in STANDARD]

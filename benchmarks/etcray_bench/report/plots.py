@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from etcray.support.quantities import OFF
 from etcray_bench.experiments.experiment import Plot, shown
+from etcray_bench.load import flow
 from etcray_bench.report import drawing, percentiles, timelines
-from etcray_bench.report.charts import Chart
+from etcray_bench.report.charts import RATE, Chart
 from etcray_bench.report.intervals import Estimate, contrast, estimate
-from etcray_bench.report.lines import Line, Panel, Predicted, are_numbers
+from etcray_bench.report.lines import Line, Mark, Panel, Predicted, are_numbers
 from etcray_bench.report.measures import P50, P99, Quantity, values
 from etcray_bench.report.wording import interval, number, sentence
 from etcray_bench.results.records import ELECTION, Sample, Value
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
+    from matplotlib.axis import Axis
 
 REACH_MAX: Final = 1.7
 """Ideal lines and intervals are cut off at this multiple of the data's extreme, so the data fills the
@@ -25,7 +28,23 @@ plot."""
 NINES: Final = (0.5, 0.9, 0.99, 0.999, 0.9999, 0.99999)
 LINEAR_UP_TO: Final = 10
 """An axis is logarithmic if its largest value exceeds this multiple of its smallest."""
+BARS_LINEAR_UP_TO: Final = 100
+"""Bars are compared by their length, so they keep a linear axis until the shortest would vanish."""
+DENSE_TICKS_UP_TO: Final = 1_000
+LOG_MARGIN: Final = 1.6
 DASHED: Final = (0, (4, 3))
+MARKERS: Final = "os^vPX<>"
+LINE_STYLES: Final = (
+    "-",
+    "--",
+    "-.",
+    ":",
+    *((0, one) for one in ((7, 1), (4, 1, 1, 1, 1, 1), (1, 3), (3, 4))),
+)
+HATCHES: Final = ("", "///", "...", "xxx", "---", "oo", "|||", "++")
+"""These three tell series apart without colour."""
+RINGS: Final = {flow.CLUSTER: "o", flow.GENERATOR: "s", flow.CLIENTS: "D"}
+SATURATED: Final = "saturated: {}"
 LABEL_CHARACTERS_MAX: Final = 70
 """If the labels of the horizontal axis are longer than this in total, they are slanted."""
 Y_LABEL_CHARACTERS_MAX: Final = 32
@@ -48,7 +67,7 @@ class Drawn:
     details: Sequence[str]
     """Further findings."""
     note: str
-    """A description of what is drawn."""
+    """Explains marks. It may be empty."""
     svg: str
 
 
@@ -56,17 +75,53 @@ def draw(chart: Chart) -> Drawn:
     """Raises LaboratoryError without matplotlib."""
     title, *details = chart.finding.sentences
     with drawing.style():
-        axes = drawing.new_axes()
-        note = sentence(KINDS[chart.plot.kind](axes, chart.panel, chart.plot), chart.panel.common)
-        drawing.legend(axes, last=(PREDICTED, EXTRAPOLATED, ELECTION))
+        axes, key = axes_of(chart)
         svg = drawing.to_svg(axes, title)
+    notes = [key] if key else []
     if chart.omitted:
-        note += f" {chart.omitted} more plots of this kind are omitted; the tables have every point."
-    return Drawn(title, details, note, svg)
+        notes.append(f"{chart.omitted} more plots of this kind are omitted; the tables have every point")
+    return Drawn(title, details, " ".join(map(sentence, notes)), svg)
+
+
+def axes_of(chart: Chart) -> tuple[Axes, str]:
+    """Call it within `drawing.style`. The text explains marks that the axes and the legend do not."""
+    axes = drawing.new_axes()
+    key = KINDS[chart.plot.kind](axes, chart.panel, chart.plot)
+    drawing.legend(axes, last=(PREDICTED, EXTRAPOLATED, ELECTION, *map(SATURATED.format, RINGS)))
+    return axes, key
 
 
 def _of_line(place: int, line: Line) -> dict[str, Any]:
-    return {"color": f"C{place}", "label": line.name or None, "gid": f"line-{place}"}
+    style = LINE_STYLES[place % len(LINE_STYLES)]
+    return {"color": f"C{place}", "linestyle": style, "label": line.name or None, "gid": f"line-{place}"}
+
+
+def _marker(place: int) -> str:
+    return MARKERS[place % len(MARKERS)]
+
+
+def _ring_saturated(axes: Axes, places: Iterable[tuple[Mark, float, float]]) -> None:
+    how: dict[str, Any] = {
+        "color": drawing.INK,
+        "markersize": 12,
+        "fillstyle": "none",
+        "markeredgewidth": 0.8,
+    }
+    for mark, x, y in places:
+        if mark.limit:
+            axes.plot(x, y, RINGS[mark.limit], label=SATURATED.format(mark.limit), **how)
+
+
+def _needs_logarithm(data: Sequence[float], ratio_max: float = LINEAR_UP_TO) -> bool:
+    return bool(data) and 0 < min(data) * ratio_max < max(data)
+
+
+def _logarithmic_ticks(axis: Axis, data: Sequence[float]) -> None:
+    from matplotlib.ticker import LogLocator, NullLocator
+
+    steps = (1.0,) if _needs_logarithm(data, DENSE_TICKS_UP_TO) else (1.0, 2.0, 5.0)
+    axis.set_major_locator(LogLocator(subs=steps, numticks=20))
+    axis.set_minor_locator(NullLocator())
 
 
 def _annotate(axes: Axes, text: str, at: tuple[float, float], offset: tuple[int, int], **how: Any) -> None:
@@ -82,6 +137,8 @@ def _whiskers(axes: Axes, xs: Sequence[float], found: Sequence[Estimate], colour
 
 
 def _repetitions(axes: Axes, xs: Sequence[float], line: Line, colour: str) -> None:
+    if all(len(mark.values) == 1 for mark in line.marks):
+        return
     dots = [(x, value) for x, mark in zip(xs, line.marks, strict=True) for value in mark.values]
     axes.plot(*zip(*dots, strict=True), "o", color=colour, markersize=4, markeredgewidth=0, alpha=0.45)
 
@@ -100,12 +157,19 @@ def _predictions(
             axes.plot([], [], "D", color=drawing.INK, label=EXTRAPOLATED if is_hollow else PREDICTED, **how)
 
 
-def _scale_y(axes: Axes, label: str, data: Sequence[float], beyond: Sequence[float]) -> None:
-    """Scale the y axis from zero to cover all of `data`, and `beyond` up to REACH_MAX."""
-    low, high = min(0.0, *data), max(0.0, *data)
+def _scale_y(
+    axes: Axes, label: str, data: Sequence[float], beyond: Sequence[float], ratio_max: float = LINEAR_UP_TO
+) -> None:
+    """Cover all of `data`, and `beyond` up to REACH_MAX. A linear axis includes zero."""
+    low, high = min([0.0, *data]), max([0.0, *data])
     top = min(max([high, *beyond]), high * REACH_MAX)
-    bottom = max(min([low, *beyond]), low * REACH_MAX)
-    axes.set_ylim(1.12 * bottom, 1.12 * top or (0 if bottom else 1))
+    if _needs_logarithm(data, ratio_max):
+        axes.set_yscale("log")
+        axes.set_ylim(min(data) / LOG_MARGIN, top * LOG_MARGIN)
+        _logarithmic_ticks(axes.yaxis, data)
+    else:
+        bottom = max(min([low, *beyond]), low * REACH_MAX)
+        axes.set_ylim(1.12 * bottom, 1.12 * top or (0 if bottom else 1))
     drawing.plain_numbers(axes.yaxis)
     axes.set_ylabel(textwrap.fill(label, Y_LABEL_CHARACTERS_MAX))
 
@@ -120,9 +184,11 @@ def _bounds(panel: Panel) -> list[float]:
 
 
 def _key(panel: Panel, *, has_ideal: bool = False) -> str:
-    """The end of a caption, which explains only the marks that are drawn."""
-    marks = [WHISKERS] * bool(_bounds(panel)) + ["dotted: ideal"] * has_ideal
-    return f" ({'; '.join(marks)})" if marks else ""
+    """Explains only the marks that are drawn."""
+    marks = [WHISKERS] if _bounds(panel) else []
+    if has_ideal:
+        marks.append("thin dotted lines: ideal")
+    return "; ".join(marks)
 
 
 def _name_columns(axes: Axes, xs: Sequence[Value], plot: Plot) -> None:
@@ -143,7 +209,8 @@ def scaling(axes: Axes, panel: Panel, plot: Plot) -> str:
     beyond, has_ideal = _bounds(panel), False
     for place, line in enumerate(panel.lines):
         xs, first, colour = [float(mark.x) for mark in line.marks], line.marks[0].middle, f"C{place}"
-        axes.plot(xs, [mark.middle for mark in line.marks], marker="o", **_of_line(place, line))
+        axes.plot(xs, [mark.middle for mark in line.marks], marker=_marker(place), **_of_line(place, line))
+        _ring_saturated(axes, ((mark, float(mark.x), mark.middle) for mark in line.marks))
         _whiskers(axes, xs, [mark.estimate for mark in line.marks], colour, f"interval-{place}")
         _repetitions(axes, xs, line, colour)
         if plot.ideal and len(xs) > 1 and (xs[0] or plot.ideal == "flat"):
@@ -157,13 +224,13 @@ def scaling(axes: Axes, panel: Panel, plot: Plot) -> str:
             )
             _predictions(axes, xs, line.predicted, colour, place)
     xs = [float(x) for x in panel.xs]
-    if xs[0] > 0 and xs[-1] > LINEAR_UP_TO * xs[0]:
+    if _needs_logarithm(xs):
         axes.set_xscale("log", base=2)
     axes.set_xticks(xs, [f"{x:,.10g}" for x in xs])
     axes.minorticks_off()
     axes.set_xlabel(plot.x_label)
     _scale_y(axes, plot.y_label, _data(panel), beyond)
-    return f"the plot shows {Quantity.of(plot.y).subject} by {plot.x_label}{_key(panel, has_ideal=has_ideal)}"
+    return _key(panel, has_ideal=has_ideal)
 
 
 def bars(axes: Axes, panel: Panel, plot: Plot) -> str:
@@ -174,20 +241,22 @@ def bars(axes: Axes, panel: Panel, plot: Plot) -> str:
         xs = [panel.xs.index(mark.x) + shift for mark in line.marks]
         _draw_bars(axes, panel, place, xs, [mark.estimate for mark in line.marks], width)
         _repetitions(axes, xs, line, drawing.INK)
+        _ring_saturated(axes, ((mark, x, mark.middle) for x, mark in zip(xs, line.marks, strict=True)))
         beside = [panel.xs.index(one.x) + shift + 0.3 * width for one in line.predicted]
         _predictions(axes, beside, line.predicted, drawing.INK, place)
     _name_columns(axes, panel.xs, plot)
     margin = max(0.6, 2 - len(panel.xs) * len(panel.lines) / 2)
     axes.set_xlim(-margin, len(panel.xs) - 1 + margin)
-    _scale_y(axes, plot.y_label, _data(panel), _bounds(panel))
-    return f"the plot shows {Quantity.of(plot.y).subject}{plot.x and ' by '}{plot.x_label}{_key(panel)}"
+    _scale_y(axes, plot.y_label, _data(panel), _bounds(panel), BARS_LINEAR_UP_TO)
+    return _key(panel)
 
 
 def _draw_bars(
     axes: Axes, panel: Panel, place: int, xs: Sequence[float], found: Sequence[Estimate], width: float
 ) -> None:
     line = panel.lines[place]
-    drawn = axes.bar(xs, [one.value for one in found], width * 0.92, alpha=0.75, **_of_line(place, line))
+    how = _of_line(place, line) | {"linestyle": "-", "hatch": HATCHES[place % len(HATCHES)]}
+    drawn = axes.bar(xs, [one.value for one in found], width * 0.92, alpha=0.75, **how)
     _whiskers(axes, xs, found, drawing.INK, f"interval-{place}")
     for bar, x, one in zip(drawn, xs, found, strict=True):
         bar.set_gid(f"bar-{place}-{shown(panel.xs[round(x)])}")
@@ -215,11 +284,11 @@ def ratios(axes: Axes, panel: Panel, plot: Plot) -> str:
         _draw_bars(axes, panel, place + 1, xs, list(changes.values()), width)
     axes.axhline(1, color="C0", linewidth=1.0, label=first.name)
     _name_columns(axes, panel.xs, plot)
+    label = f"{Quantity.of(plot.y).subject}, ratio to {first.name}"
     every = [one for changes in found for one in changes.values()]
     bounds = [bound for one in every for bound in one.interval or ()]
-    _scale_y(axes, f"ratio to {first.name}", [1.0, *(one.value for one in every)], bounds)
-    key = " (whiskers: 95 % CI)" if bounds else ""
-    return f"the plot shows {Quantity.of(plot.y).subject} as a ratio to {first.name}{key}"
+    _scale_y(axes, label, [1.0, *(one.value for one in every)], bounds, BARS_LINEAR_UP_TO)
+    return "whiskers: 95 % CI" if bounds else ""
 
 
 def heatmap(axes: Axes, panel: Panel, plot: Plot) -> str:
@@ -242,7 +311,8 @@ def heatmap(axes: Axes, panel: Panel, plot: Plot) -> str:
             cell.set_gid(f"cell-{column}-{row}")
             axes.add_patch(cell)
             is_split = has_intervals and found.interval is not None
-            axes.text(column, row, number(found.value), ha="center", va="bottom" if is_split else "center")
+            text = number(found.value) + ("*" if marks[x].limit else "")
+            axes.text(column, row, text, ha="center", va="bottom" if is_split else "center")
             if is_split:
                 _annotate(axes, interval(found), (column, row), (0, -2), ha="center", va="top")
     rows = [line.marks[0].variables for line in panel.lines]
@@ -253,51 +323,74 @@ def heatmap(axes: Axes, panel: Panel, plot: Plot) -> str:
     axes.set(xlim=(-0.5, len(panel.xs) - 0.5), ylim=(-0.5, len(rows) - 0.5))
     axes.grid(False)
     drawing.heighten(axes, max(0.0, 0.45 * (len(rows) - 6)))
-    return f"the cells show {plot.y_label} ({'small: 95 % CI; ' * has_intervals}stronger colour: higher)"
+    is_saturated = any(mark.limit for mark in panel.marks)
+    axes.set_title(
+        f"{plot.y_label} (*: saturated)" if is_saturated else plot.y_label, fontsize=10, loc="left"
+    )
+    return "small figures: 95 % CI" if has_intervals else ""
 
 
 def tradeoff(axes: Axes, panel: Panel, plot: Plot) -> str:
     """Latency over throughput; the load grows along each line."""
-    from matplotlib.ticker import FuncFormatter, LogLocator, NullFormatter
-
+    latencies: list[float] = []
     for place, line in enumerate(panel.lines):
         for share, name, style in (("p50", P50, "-"), ("p99", P99, ":")):
             timed = [
-                (mark, estimate(found).value) for mark in line.marks if (found := values(mark.samples, name))
+                (mark, mark.middle, estimate(found).value)
+                for mark in line.marks
+                if (found := values(mark.samples, name))
             ]
-            how: dict[str, Any] = {"color": f"C{place}", "gid": f"{share}-{place}", "marker": "o"}
-            rates, latencies = [mark.middle for mark, _ in timed], [latency for _, latency in timed]
-            axes.plot(rates, latencies, style, label=f"{line.name} {share}".strip(), **how)
-            for mark, latency in timed if name == P50 else ():
-                _annotate(axes, shown(mark.x), (mark.middle, latency), (4, -10))
-    axes.set_yscale("log")
-    axes.set_xlim(left=0)
-    axes.yaxis.set_major_locator(LogLocator(base=10, subs=(1.0, 2.0, 5.0)))
-    axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
-    axes.yaxis.set_minor_formatter(NullFormatter())
+            latencies += (latency for _, _, latency in timed)
+            how: dict[str, Any] = {"color": f"C{place}", "marker": _marker(place)}
+            how["fillstyle"] = "full" if name == P50 else "none"
+            joined = [(rate, latency) for mark, rate, latency in timed if mark.x != OFF]
+            label = f"{line.name} {share}".strip()
+            axes.plot(*zip(*joined, strict=True), linestyle=style, label=label, gid=f"{share}-{place}", **how)
+            if name == P50:
+                _label_loads(axes, timed, plot, how)
+    rates = [mark.middle for mark in panel.marks]
+    if _needs_logarithm([max(mark.middle for mark in line.marks) for line in panel.lines]):
+        axes.set_xscale("log")
+        _logarithmic_ticks(axes.xaxis, rates)
+    else:
+        axes.set_xlim(0, 1.1 * max(rates) or 1)
     drawing.plain_numbers(axes.xaxis)
-    axes.set_xlabel("requests per second")
-    axes.set_ylabel("latency, ms")
-    return f"the plot shows latency by throughput (labels: {plot.x_label})"
+    axes.set_xlabel("answered requests per second")
+    _scale_y(axes, "latency, ms", latencies, [])
+    return f"labels: {plot.x_label}" if axes.texts else ""
+
+
+def _label_loads(
+    axes: Axes, timed: Sequence[tuple[Mark, float, float]], plot: Plot, how: Mapping[str, Any]
+) -> None:
+    """A rate that was served needs no label, because the axis shows it."""
+    _ring_saturated(axes, timed)
+    for mark, rate, latency in timed:
+        if mark.x == OFF:
+            axes.plot(rate, latency, **how)
+        if plot.x != RATE or mark.limit or mark.x == OFF:
+            text = "closed loop" if (plot.x, mark.x) == (RATE, OFF) else shown(mark.x)
+            _annotate(axes, text, (rate, latency), (7, -10))
 
 
 def latency_percentiles(axes: Axes, panel: Panel, plot: Plot) -> str:
     """Latency by share of requests, on an axis of nines."""
-    last = 0.9
+    last, latencies = 0.9, list[float]()
     for place, line in enumerate(panel.lines):
         points = percentiles.curve(sample for mark in line.marks for sample in mark.samples)
         if points:
             last = max(last, points[-1][0])
             xs = [1 / (1 - share) for share, _ in points]
             axes.plot(xs, [value for _, value in points], **_of_line(place, line))
+            _ring_saturated(axes, [(line.marks[0], xs[0], points[0][1])])
+            latencies += (value for _, value in points)
     axes.set_xscale("log")
     ticks = [share for share in NINES if (1 - share) * 1.1 >= 1 - last]
     axes.set_xticks([1 / (1 - share) for share in ticks], [f"{share * 100:g} %" for share in ticks])
     axes.minorticks_off()
-    axes.set_ylim(bottom=0)
-    axes.set_xlabel("percentile of requests")
-    axes.set_ylabel("latency, ms")
-    return "the plot shows the latency distribution of all repetitions together"
+    axes.set_xlabel("percentile of the requests of all repetitions")
+    _scale_y(axes, "latency, ms", latencies, [])
+    return ""
 
 
 def timeline(axes: Axes, panel: Panel, plot: Plot) -> str:
@@ -325,7 +418,7 @@ def timeline(axes: Axes, panel: Panel, plot: Plot) -> str:
         _annotate(axes, name, (at, 1.0), offset, xycoords=("data", "axes fraction"), color=drawing.MARK)
     _scale_y(axes, "requests per second", [-0.02 * highest, 1.15 * highest], [])
     axes.set_xlabel("seconds")
-    return f"the plot shows throughput over time in the median repetition{' (dashed: faults)' * bool(faults)}"
+    return "each line is the median repetition"
 
 
 def _steps(sample: Sample) -> tuple[list[float], list[float]]:
@@ -352,7 +445,7 @@ def distribution(axes: Axes, panel: Panel, plot: Plot) -> str:
     axes.set_ylim(0, 103)
     axes.set_xlabel(plot.y_label)
     axes.set_ylabel("% of repetitions at or below")
-    return "the plot shows every repetition"
+    return ""
 
 
 KINDS: Final[Mapping[str, Callable[[Axes, Panel, Plot], str]]] = {
@@ -365,4 +458,4 @@ KINDS: Final[Mapping[str, Callable[[Axes, Panel, Plot], str]]] = {
     "ratios": ratios,
     "heatmap": heatmap,
 }
-"""Each function draws into the axes, and returns a description of what it drew."""
+"""Each function draws into the axes, and returns the key to its marks."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from etcray_bench.experiments.experiment import shown
-from etcray_bench.report import failover, performance, predictions
+from etcray_bench.report import failover, performance, predictions, saturation
 from etcray_bench.report.cautions import cautions_of
 from etcray_bench.report.charts import charts_of
 from etcray_bench.report.intervals import estimate
@@ -32,6 +32,9 @@ def table_of(run: Run) -> Table:
         [*(shown(one.variables.get(name, "")) for name in variables), *(_cell(one, name) for name in names)]
         for one in points
     ]
+    if any(saturation.limit_of(one.samples) for one in points):
+        rows = [[*row, saturation.cell_of(one.samples)] for row, one in zip(rows, points, strict=True)]
+        names.append("saturated")
     headings = dict(HEADINGS)
     if any(len(values(one.samples, THROUGHPUT)) > 1 for one in points):
         headings[THROUGHPUT] += " (95 % CI)"

@@ -53,6 +53,7 @@ def setting(name: str, value: Value) -> str:
     if name in COUNTS and type(value) is int:
         return f"{shown(value)} {name[:-1] if value == 1 else name}"
     text = shown(value) if isinstance(value, bool) else str(value)
+    text = text.removesuffix(".0") if isinstance(value, float) else text
     return text if name == "system" else f"{name}={text}"
 
 

@@ -3,21 +3,8 @@
     duckdb results.duckdb "SELECT experiment, variables, system, median(requests_per_second)
                            FROM measurements GROUP BY ALL ORDER BY ALL"
 
-Reports and comparisons read only this file, so they can be reproduced on any machine. These tables are its
-stable interface:
-
-    schema_version   one row: the schema version
-    runs             one row per sweep: its parameters and environment
-    points           one row per combination of variables; a failed one has its error
-    samples          one row per repetition on one system: counts, rate, latencies, the whole histogram
-    roles            per sample and role (leader, followers, gateway ...): CPU seconds and resident bytes
-    series           per sample: responses in each time slice, for timelines
-    events           per sample: injected faults and other events, with their time
-    figures          per sample: experiment-specific numbers (a pause, a start time); names include units.
-                     Those named machine.* say how busy the machines and the load generators were
-    conditions       per sample: every option of its cluster and its load, defaults included
-    predictions      per run and point: what the model expects; only in files that have any
-    measurements     a view: samples with the experiment and the variables of their points
+Reports and comparisons read only this file, so they can be reproduced on any machine. The manual's page
+on experiments describes its tables, which are a stable interface.
 
 Rules
 -----

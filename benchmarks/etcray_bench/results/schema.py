@@ -29,7 +29,7 @@ CREATE TABLE runs (
     kernel VARCHAR NOT NULL,
     load_average DOUBLE NOT NULL,   -- of the last minute, when the run began
     versions JSON NOT NULL,         -- of python, ray, duckdb, etcray, etcd ...
-    ray_nodes INTEGER NOT NULL      -- always 1; the event "places" says what ran on which node
+    ray_nodes INTEGER NOT NULL      -- the most that a load has used
 );
 CREATE TABLE points (
     run_id INTEGER NOT NULL,

@@ -169,6 +169,10 @@ class ResultsWriter:
         for repetition, sample in enumerate(point.samples, stored.samples):
             ids = {"run_id": self.run_id, "point_id": stored.point_id, "repetition": repetition}
             _insert_sample(connection, ids, sample)
+            connection.execute(
+                "UPDATE runs SET ray_nodes = greatest(ray_nodes, ?) WHERE run_id = ?",
+                [sample.conditions.get("ray_nodes", 1), self.run_id],
+            )
         return Stored(stored.point_id, stored.samples + len(point.samples), bool(point.error))
 
 

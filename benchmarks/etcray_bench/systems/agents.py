@@ -16,6 +16,7 @@ import psutil
 from etcray_bench.load import LoadError, Part
 from etcray_bench.load.access import using
 from etcray_bench.processes import use_of
+from etcray_bench.results.environment import cpu_model
 from etcray_bench.results.records import RoleUse
 from etcray_bench.systems.hosted import unpacked
 from etcray_bench.systems.machines import Reading, read_machine
@@ -33,6 +34,10 @@ class Observer:
         self._ray = [os.getpid(), os.getppid()]
         """The IDs of this process, the raylet, and the GCS if it runs on this node."""
         self._ray += [one.pid for one in psutil.process_iter(["name"]) if one.info["name"] == "gcs_server"]
+
+    def describe(self) -> str:
+        cores, memory = len(os.sched_getaffinity(0)), psutil.virtual_memory().total / 2**30
+        return f"{cores} cores, {cpu_model()}, {memory:.1f} GiB, Linux {os.uname().release}"
 
     def use_of(self, processes: Sequence[int]) -> RoleUse:
         return use_of(processes)

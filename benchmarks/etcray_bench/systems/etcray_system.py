@@ -19,7 +19,7 @@ from etcray_bench.injection.interceptor import command_prefix
 from etcray_bench.load import Load, LoadError, Part, Progress
 from etcray_bench.load.processes import Job, OnEdge, OnProgress
 from etcray_bench.network import Network
-from etcray_bench.results.records import RoleUse
+from etcray_bench.results.records import RoleUse, Value
 from etcray_bench.systems.hosted import HostedProcess, packed, unpacked
 from etcray_bench.systems.machines import Reading, read_machine
 from etcray_bench.systems.spec import SystemSpec
@@ -122,6 +122,12 @@ class EtcraySystem(System):
         if (found := self.ask("conditions")["conditions"]) is None:
             return [Condition(name="no answer", severity=Severity.WARNING, message="")]
         return msgspec.convert(found, list[Condition])
+
+    def hardware(self) -> dict[str, Value]:
+        if not self._address:
+            return {}
+        nodes = self.ask("hardware")["nodes"]
+        return {"ray_nodes": len(nodes), "hardware": "; ".join(f"{name}: {text}" for name, text in nodes)}
 
     def places(self) -> str:
         if not self._address:

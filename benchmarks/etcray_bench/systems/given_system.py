@@ -23,6 +23,9 @@ class GivenSystem(System):
     def refresh_roles(self) -> None:
         """Does nothing: its processes are unknown."""
 
+    def reset(self, prefix: str | None) -> None:
+        """Does nothing: a compaction would harm the other clients of the cluster."""
+
     def readings(self, load: Load) -> list[Reading]:
         """There are no readings, because the system's processes cannot be distinguished from other
         programs."""

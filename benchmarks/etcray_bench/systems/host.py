@@ -113,6 +113,15 @@ class Host:
         ]
         return {"readings": [asdict(reading) for reading in get(calls)]}
 
+    def do_hardware(self) -> dict[str, Any]:
+        """The name and the machine of each node that has an actor or a generator."""
+        used = {one.ray_node for one in self._cluster.status().actors} | {
+            node for _, node in self._generating
+        }
+        nodes = [node for node in ray_runtime.living_nodes() if node["NodeID"] in used]
+        texts = get([self._observer(node["NodeID"]).describe.remote() for node in nodes])
+        return {"nodes": sorted(zip((pin_of(node).name for node in nodes), texts, strict=True))}
+
     def _observer(self, node: str) -> Any:
         if node not in self._observers:
             self._observers[node] = ray_runtime.actor_on(node, agents.Observer)
@@ -151,7 +160,8 @@ class Host:
         return self._control
 
     def do_generate(self, job: str, least: int, most: int, access: Mapping[str, str]) -> dict[str, Any]:
-        """Start a load with `least` generators if `least` > 1, else with one per node, up to `most`."""
+        """Start a load. If `least` is above 1, that is the number of generators. Otherwise each node gets
+        one generator, but there are at most `most` of them."""
         able = nodes_for("generators_on", self._spec.generators_on)
         nodes = [able[part % len(able)] for part in range(least if least > 1 else min(most, len(able)))]
         keys = [(part, str(node["NodeID"])) for part, node in enumerate(nodes)]

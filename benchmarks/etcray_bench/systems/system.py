@@ -6,11 +6,13 @@ import os
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from signal import Signals
 from typing import Any, Final, NamedTuple, Self
 
-from etcray.client import Client, EtcrayError
+from etcray.client import Client, CompactedError, EtcrayError
+from etcray.client.core import calls
 from etcray.protocol.conditions import Condition
 from etcray.support.processes import descendants
 from etcray_bench.load import Load, Part, prepare
@@ -18,11 +20,13 @@ from etcray_bench.load.access import from_environment
 from etcray_bench.load.processes import Job, OnEdge, OnProgress, run_parts
 from etcray_bench.network import Network
 from etcray_bench.processes import private_bytes, use_of
-from etcray_bench.results.records import RoleUse
+from etcray_bench.results.records import RoleUse, Value
 from etcray_bench.systems.machines import Reading, read_machine
-from etcray_bench.systems.spec import SystemSpec
+from etcray_bench.systems.spec import ETCRAY, SystemSpec
 
 HEAL_SECONDS_MAX: Final = 60.0
+RESET_SECONDS_MAX: Final = 300.0
+DEFRAGMENT: Final = calls.Call("/etcdserverpb.Maintenance/Defragment", b"", bytes, writes=False)
 PRELOADED: Final = "store/"
 """The prefix of a spec's `preload_keys`."""
 WORKING_ROLES: Final = ("leader", "followers", "gateway", "history")
@@ -85,6 +89,26 @@ class System(ABC):
                 client.delete(b"\0", PRELOADED + "00000000")
                 client.delete(f"{PRELOADED}{self.spec.preload_keys:08}", from_key=True)
 
+    def reset(self, prefix: str | None) -> None:
+        """Delete the keys under the prefix, or all keys, free their space, and finish the background work for
+        them. A cluster that refuses any of this, or that is left with leases, is spent."""
+        try:
+            with self.client(RESET_SECONDS_MAX) as client:
+                if prefix is None:
+                    self.clear()
+                    self.is_spent |= bool(client.leases())
+                else:
+                    client.delete(prefix, prefix=True)
+                if self.name == ETCRAY and self.spec.history:
+                    client.sql("SELECT 1", timeout=RESET_SECONDS_MAX)  # waits until the history has caught up
+                with suppress(CompactedError):
+                    client.compact(client.range(PRELOADED).revision, physical=True)
+            for endpoint in self.endpoints[:1] if self.name == ETCRAY else self.endpoints:
+                with self.client(RESET_SECONDS_MAX, [endpoint]) as client:
+                    client._call(DEFRAGMENT)
+        except EtcrayError:
+            self.is_spent = True
+
     # --- observing --------------------------------------------------------------------------------
 
     @abstractmethod
@@ -130,6 +154,10 @@ class System(ABC):
     def conditions(self) -> list[Condition]:
         """The conditions in etcray's status."""
         return []
+
+    def hardware(self) -> dict[str, Value]:
+        """The conditions that describe the nodes of the last load. There are none without `--address`."""
+        return {}
 
     def places(self) -> str:
         """What runs on which node, in words; empty if everything is on this machine."""

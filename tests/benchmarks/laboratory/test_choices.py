@@ -131,6 +131,16 @@ def test_etcd_gets_the_options_that_it_has_and_the_others_are_named() -> None:
     assert list(notes(experiment, points, THRICE)) == ["warning: etcd is measured without transport"]
 
 
+@pytest.mark.parametrize(
+    "variables", [{"read_ratio": 0.9}, {"workload": ["put", "mixed"], "read_ratio": [0, 1]}]
+)
+def test_a_variable_that_is_only_set_or_ignored_at_some_points_gets_a_warning(variables) -> None:
+    experiment = Experiment("x", variables=variables)
+    points = experiment.points({}, quick=False)
+    check(experiment, points, THRICE)
+    assert "the load ignores read_ratio" in "".join(notes(experiment, points, THRICE))
+
+
 def test_the_list_names_every_experiment_with_its_variables() -> None:
     shown = CliRunner().invoke(experiment_app, ["list"])
     assert shown.exit_code == 0
@@ -164,6 +174,11 @@ def test_the_list_names_every_experiment_with_its_variables() -> None:
         (["sweep", "election_timeout=10"], "five times"),
         (["sweep", "arrivals=soon"], "arrivals cannot be 'soon'"),
         (["sweep", "rate=nan"], "rate cannot be 'nan'"),
+        (["sweep", "read_ratio=0,0.5"], "would measure the same: read_ratio needs workload=mixed"),
+        (["sweep", "arrivals=fixed,poisson"], "arrivals needs a rate"),
+        (["sweep", "zipfian_theta=0.5,0.9"], "needs distribution=zipfian"),
+        (["sweep", "workload=lease-grant", "value_bytes=50,500"], "another workload than lease-grant"),
+        (["run", "members", "--set=keys_per_range=1,9"], "needs workload=range or serializable-range"),
         (["sweep", "seconds=0"], "durations must be above 0"),
         (["sweep", "generators_on=left"], "add --address"),
         (["sweep", "system=etcd", "rtt_ms=10"], "etcd has no emulated network"),

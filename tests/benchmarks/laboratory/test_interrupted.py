@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from etcray_bench.experiments import scratch
 from etcray_bench.results.reading import read_runs
 from etcray_bench.results.store import ResultsError
 from tests.etcd_tools import require_etcd
@@ -85,7 +86,11 @@ def test_an_interrupted_sweep_goes_on_where_it_was(tmp_path: Path, how: signal.S
     assert 2 <= len(before.points) < len(SIZES)
     assert before.finished_at is None
 
-    again = subprocess.run(arguments(path, data), capture_output=True, text=True, check=False)
+    (data / "etcray-experiment-notes").mkdir()
+    with scratch.directory_in(tmp_path, "etcray-experiment-") as running:
+        running.rename(data / "etcray-experiment-running")
+        again = subprocess.run(arguments(path, data), capture_output=True, text=True, check=False)
+    assert sorted(os.listdir(data)) == ["etcray-experiment-notes", "etcray-experiment-running"]
     assert again.returncode == 0, again.stderr
     assert f"resuming run 1 in {path}, which has {len(before.points)} of {len(SIZES)} points" in again.stderr
     (after,) = read_runs(path)

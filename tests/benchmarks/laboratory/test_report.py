@@ -15,7 +15,10 @@ from pathlib import Path
 import pytest
 
 from etcray_bench.catalog.registry import experiments
+from etcray_bench.commands import running
 from etcray_bench.errors import LaboratoryError
+from etcray_bench.load import flow
+from etcray_bench.report import summary
 from etcray_bench.report.charts import charts_of
 from etcray_bench.report.page import report_page
 from etcray_bench.report.percentiles import curve
@@ -299,6 +302,45 @@ def test_warnings_stand_above_the_plots_and_at_the_top_of_a_page_with_several_ru
     assert html.index("busy:</strong> The machine was busy.") < html.index("<section")
     assert html.index("Other processes used up to 1.00 cores") < html.index("<figure")
     assert "machine.other_cores" not in html
+
+
+def test_small_values_stay_apart_and_lines_differ_without_colour() -> None:
+    rates = {(1, 1): 82, (1, 3): 32, (256, 1): 9_000, (256, 3): 6_000}
+    points = [{"clients": clients, "members": members} for clients, members in rates]
+    drawn = draw(charts_of(run_of(points, lambda each: [sample(rates[*each.values()])]))[0])
+    first, second = by_id(ElementTree.fromstring(drawn.svg), "line-").values()
+    assert heights(second)[0] - heights(first)[0] > 15
+    assert ["dasharray" in line[0].attrib["style"] for line in (first, second)] == [False, True]
+    assert drawn.note == ""
+
+
+@pytest.mark.parametrize("limit", flow.LIMITS)
+def test_a_saturated_point_is_marked_in_the_table_the_plot_and_the_sentence(limit: str) -> None:
+    def samples(each):
+        figures = flow.as_figures(flow.Flow(), limit if each["rate"] > 500 else "")
+        return [sample(min(each["rate"], 700), figures=figures)]
+
+    run = run_of([{"rate": 500.0}, {"rate": 2_000.0}], samples)
+    assert [row[-1] for row in summary.table_of(run).rows] == ["", f"yes: {limit}"]
+    assert all(flow.LIMITS[limit] in chart.finding.sentences[0] for chart in charts_of(run))
+    drawn = draw(charts_of(run)[0])
+    assert "up to 500 requests per second were served, and a rate of 2,000 got 700 answers" in drawn.title
+    assert {f"saturated: {limit}", "answered requests per second"} <= {
+        *texts(ElementTree.fromstring(drawn.svg))
+    }
+
+
+def test_the_name_of_the_output_chooses_its_format(path: Path) -> None:
+    write_run(path, "durability", [{"durability": "synced", "clients": 1}], lambda each: [sample(100)])
+    for name in ("a.pdf", "a.svg", "a.svg"):
+        running.report(str(path), path.with_name(name))
+    assert path.with_name("a.pdf").read_bytes().startswith(b"%PDF")
+    assert ElementTree.parse(path.with_name("a-2.svg")).getroot().tag == f"{SVG}svg"
+    assert "var(" not in path.with_name("a.svg").read_text()
+    path.with_name("b-2.svg").write_text("a drawing")
+    for name, problem in (("b.svg", "is not an etcray report"), ("b.png", "cannot write .png")):
+        with pytest.raises(LaboratoryError, match=problem):
+            running.report(str(path), path.with_name(name))
 
 
 def kinds() -> Iterator[str]:

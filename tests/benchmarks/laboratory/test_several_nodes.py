@@ -92,6 +92,8 @@ def test_an_experiment_is_spread_and_outlasts_another_that_is_interrupted(
         sample = experiment.measure(system, {}, settings, lambda doing: None)
         assert sample.figures["nodes"] == len(NAMES)
         assert sample.figures["puts"] > 0
+        assert sample.conditions["ray_nodes"] == sample.conditions["processes"] == len(NAMES)
+        assert sample.conditions["hardware"].count(" cores, ") == len(NAMES)
         assert sample.figures["machine.generator_share"] > 0
         assert sample.roles["followers"].processes == 2
         for role in ("leader", "gateway"):
@@ -104,5 +106,10 @@ def test_an_experiment_is_spread_and_outlasts_another_that_is_interrupted(
             {one["process_id"] for one in found["members"]} for found in (status, system.status())
         )
         assert before != after, "the killed member has another process"
+
+        with system.client() as kv:
+            kv.put("large", os.urandom(500_000))
+            experiment.clean_up(system, {})
+            assert (system.is_spent, kv.status().db_size_in_use < 100_000) == (False, True)
     wait_for_actors(nodes, lambda found: not found)
     assert not (tmp_path / "system/data").exists()

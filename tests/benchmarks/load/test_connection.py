@@ -100,3 +100,15 @@ def test_a_connection_ends_before_its_stream_ids_do(socket: Socket) -> None:
     socket.connection._transport.abort.assert_called_once()
     socket.connection.connection_lost(None)
     assert "stream IDs" in str(socket.connection.lost.exception())
+
+
+@pytest.mark.parametrize("size", [1, 200_000])
+def test_a_call_that_begins_on_a_lost_connection_fails(size: int) -> None:
+    async def run() -> list[str | None]:
+        connection, call = Socket().connection, Outcomes()
+        connection.connection_lost(None)
+        connection.begin(call, "/put", bytes(size))
+        await asyncio.sleep(0)
+        return call.errors
+
+    assert asyncio.run(run()) == ["connection lost: the server closed the connection"]

@@ -21,9 +21,8 @@ from etcray_bench.load.histogram import VALUE_MAX, Histogram
 from etcray_bench.load.keys import KeySpace, Values, Zipfian, chooser, scattered
 from etcray_bench.load.latency import Latency
 from etcray_bench.load.options import Load
-from etcray_bench.load.recorder import Recorder
 from etcray_bench.load.run import prepare, run_part
-from etcray_bench.load.tally import EXACT_BELOW, Counts, Tally, counts_by_name
+from etcray_bench.load.tally import EXACT_BELOW, Counts, Tally
 from tests.gateway.serving import ServingGateway
 
 
@@ -173,20 +172,6 @@ def test_an_alarm_rings_when_it_was_set_for_not_before() -> None:
         return [late - moment for late, moment in zip(rung, moments, strict=True)]
 
     assert all(late >= 0 for late in asyncio.run(run()))
-
-
-def test_what_is_still_waiting_at_the_end_counts_with_the_time_that_it_waited() -> None:
-    recorder = Recorder(is_open=True)
-    recorder.begin(10.0, 1.0)
-    recorder.until = 11.0
-    recorder.completed("put", 10.5, 10.6, 11.5)  # Meant to begin in the measured time, ended behind it.
-    recorder.completed("put", 9.9, 9.9, 10.1)  # Meant to begin before it.
-    recorder.never_began(10.25, 11.25)
-    recorder.never_began(9.0, 11.25)
-    latencies, services = counts_by_name(recorder.latencies), counts_by_name(recorder.services)
-    assert latencies == {"put": {1_000_000 & ~63: 1}, "never begun": {1_000_000 & ~63: 1}}
-    assert services in ({"put": {899_999 & ~63: 1}}, {"put": {900_000 & ~63: 1}})
-    assert (recorder.unstarted, sum(recorder.completions)) == (1, 1)
 
 
 @pytest.mark.slow

@@ -69,15 +69,15 @@ def in_turns(*workloads: str) -> pytest.MarkDecorator:
 @in_turns("put", "range", "txn", "mixed", "ycsb-e", "kubernetes")
 def test_an_open_loop_begins_operations_at_its_rate(server: str, workload: str) -> None:
     result = run_load(short_load(server, workload, rate=400.0, seconds=0.25))
-    # By the schedule, whatever the machine is busy with: each of them is in the distribution.
-    assert 240 * result.seconds <= result.latency.count <= 600 * result.seconds
-    assert result.service_time.count + result.unstarted == result.latency.count
+    # By the schedule, whatever the machine is busy with.
+    assert 240 * result.seconds <= result.flow.offered <= 600 * result.seconds
+    assert result.service_time.count == result.latency.count >= result.flow.offered - result.unstarted
     assert result.failures == {}
 
 
 def test_an_open_loop_of_fixed_distances_has_as_many_operations_as_the_rate_says(server: str) -> None:
     result = run_load(short_load(server, "range", rate=200.0, arrivals="fixed", seconds=0.5))
-    assert abs(result.latency.count - 200.0 * result.seconds) <= 1
+    assert abs(result.flow.offered - 200.0 * result.seconds) <= 1
 
 
 def test_operations_that_were_due_when_the_generator_was_late_count_too(server: str) -> None:
@@ -88,7 +88,7 @@ def test_operations_that_were_due_when_the_generator_was_late_count_too(server: 
     load = short_load(server, "range", rate=200.0, arrivals="fixed", seconds=0.5)
     result = run_load(load, on_progress=be_late)
     assert result.seconds > 0.59
-    assert abs(result.latency.count - 200.0 * result.seconds) <= 1
+    assert abs(result.flow.offered - 200.0 * result.seconds) <= 1
 
 
 @in_turns("put", "kubernetes", "ycsb-e", "lease")
