@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import re
@@ -20,7 +21,7 @@ from etcray.config.option_table import OPTIONS, BackupOptions, options_from, val
 from etcray.config.option_types import PREFIX_SIZES, PREFIXES, SWITCH
 from etcray.config.sources import variable_of
 from etcray.errors import OptionsError
-from etcray.support.spellings import SWITCH_WORDS
+from etcray.support.spellings import SWITCH_WORDS, parse_prefix
 from etcray.support.times import parse_time
 from tests.config.test_configuration import options
 from tests.config.test_merge import NEW, applied
@@ -84,6 +85,24 @@ def test_both_spellings_in_the_refusal_of_a_prefix_work(prefixes, separator, for
     likely, literal = advice_in(meaning(name, text))
     assert meaning(name, likely) == tuple(sorted(set(prefixes)))
     assert meaning(name, literal) == (text,)
+
+
+@pytest.mark.parametrize("prefix", ["/tenants/[acme]/", "$SYS/", "/users/auth0|17/", "{user}:", "-secrets"])
+def test_a_prefix_that_real_keys_have_is_accepted_with_a_warning(prefix):
+    assert meaning("history-redact", prefix) == (prefix,)
+    (warning,) = history_options.notes(applied(NEW, ("history-redact", prefix)))
+    assert repr(prefix) in warning
+
+
+def test_advice_never_cuts_a_prefix_before_its_last_name():
+    marks = ["", *"[]{}|$^;*?'\" .", "${", "/"]
+    for before, after, end in itertools.product(marks, marks, ("", "/", "/*")):
+        try:
+            advised = [parse_prefix(f"/tenants/{before}acme{after}{end}")]
+        except OptionsError as error:
+            advised = advice_in(str(error))
+        for prefix in (one for text in advised for one in PREFIXES.merge((), PREFIXES.read(text))):
+            assert re.match("/tenants/.*acme", prefix), (before, after, end)
 
 
 PIECES = st.sampled_from([*"/ ,=*\\.-:%^\n019aeMGh", "x20", "off", "true", "9" * 30, "\u00b2", "\u200b"])
@@ -156,6 +175,7 @@ def test_months_are_never_minutes(count, unit):
         ("auth-token-ttl", "5m", 300),
         ("auth-token", "jwt, ttl = 1h", "jwt,ttl=1h"),
         ("cors", "private, https://a.example", "private,https://a.example"),
+        ("transport-ports", "2380,2389", (2380, 2389)),
         ("transport", "Direct", "direct"),
         ("follow-cert", "~root/a.pem", os.path.expanduser("~root/a.pem")),
         ("follow", "[::1]", "[::1]"),
@@ -189,7 +209,7 @@ def test_values_of_python_and_yaml():
         (from_file, "data-dir: $HOME/data", "not expanded"),
         (from_file, "backup-dir: s3:bucket", "s3://BUCKET"),
         (from_file, "leader-on: a b", "write 'a,b'"),
-        (from_file, "transport-ports: 2380,2389", "2380-2389"),
+        (from_file, "history-redact:\n  -/secrets/", "write '/secrets/'"),
         (lambda text: options(*text.split()), "--history-redact --detach", "needs a value"),
         (lambda text: options(*text.split()), "--auto-tls false", "write '--auto-tls=false'"),
         (lambda text: parse_settings(text.split()), "backup-dir backup-keep=2", "needs a value"),

@@ -39,7 +39,9 @@ NOTHING_SAID: Final = ClientTlsOptions()
 def chosen(stored: ClientTls | None, options: ClientTlsOptions, directory: Path) -> ClientTls | None:
     """The stored settings, updated by the options. Omitting a flag keeps TLS on. Raises OptionsError."""
     if options.cert_file == OFF:
-        return None
+        if not options.auto_tls:
+            return None
+        options = dataclasses.replace(options, cert_file=None, key_file=None)
     if stored is not None and stored.is_made and options.auto_tls is False:
         stored = None
     before = stored or ClientTls(cert_file="", key_file="")

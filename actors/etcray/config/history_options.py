@@ -61,7 +61,7 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
 
 
 def notes(spec: ClusterSpec) -> Iterator[str]:
-    """Warns of prefixes that earlier releases accepted, and that probably leave secrets in the history."""
+    """Warns of prefixes that may have been meant as patterns, and would then leave secrets in the history."""
     for prefix in (*stored_history(spec).redact, *spec.source.drop_values):
         if (shown := PREFIXES.show([prefix])) != prefix:
             yield f"warning: the prefix '{shown}' hides only values of keys that begin with {prefix!r}"

@@ -115,7 +115,7 @@ def _time_in(unit: str, per_second: int) -> Type:
 
 
 def _ports(text: str) -> tuple[int, int]:
-    found = re.fullmatch(r"(\d{1,5})(?:\s*-\s*(\d{1,5}))?", text.strip())
+    found = re.fullmatch(r"(\d{1,5})(?:\s*[-,]\s*(\d{1,5}))?", text.strip())
     first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
     if not 0 < first <= last <= 65535:
         raise OptionsError(f"{text!r} is not a range of ports, such as 2380-2389")

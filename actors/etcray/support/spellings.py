@@ -23,9 +23,11 @@ _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d"
 _ESCAPE: Final = re.compile(rb"\\x([0-9a-fA-F]{2})")
 _SWITCH: Final = f"(?i:{'|'.join(SWITCH_WORDS)})"
 _DOUBTFUL_IN_PREFIX: Final = re.compile(
-    rf"[,;|*?\[\]{{}}$\\\uff0c\u2026{_QUOTES}]|^\^|%$|(?<=\.\.)\.$|(?<!\w) | (?!\w)"
+    rf"[,;|*?\[\]{{}}$\\\uff0c\u2026{_QUOTES}]|^[-^]|%$|(?<=\.\.)\.$|(?<!\w) | (?!\w)"
     rf"|^(?={_SWITCH}$).|=(?={_SWITCH}$)"
 )
+_OFTEN_LITERAL: Final = re.compile(r"\[[\w.:-]*\]|\{[\w.:-]*\}|\$(?![{(])|\|(?=\w|$)|^-(?=\w)")
+"""Doubtful text that real keys have too, as in `/tenants/[acme]/` or `$SYS/`. It gets a warning instead."""
 _DOUBTFUL_PATHS: Final = {
     r"^\s|\s$": "begins or ends with white space: remove that",
     f"^[{_QUOTES}]": "begins with a quote: remove the quotes",
@@ -101,14 +103,29 @@ def parse_prefix(text: str, *, is_new: bool = True) -> str:
         prefix = ""
     if not prefix:
         raise OptionsError(f"{text!r} is not a prefix in UTF-8, such as /secrets/")
-    unescaped = _ESCAPE.sub(b"_", text.encode()).decode()
-    if is_new and show_prefix(unescaped) != unescaped:
-        parts = re.findall(rf"[^\s;|^\[\]\uff0c{_QUOTES}]+", re.sub(r"\s#.*", "", text))
-        parts = [re.sub(r"(\.?\*+|%|\.\.\.)$", "", part) for part in parts]
-        is_clear = parts and all(part.strip("-") and show_prefix(part) == part for part in parts)
-        advice = f"write '{','.join(parts)}'" if is_clear else "give the keys' beginning, such as /secrets/"
+    if is_new and _is_mistake(text):
+        meant = ",".join(_probably_meant(text))
+        advice = f"write '{meant}'" if meant else "give the keys' beginning, such as /secrets/"
         raise OptionsError(
             f"prefixes are plain text, separated by commas, so instead of {text!r}, {advice}. If keys do "
             f"begin with exactly that, write '{show_prefix(prefix)}'"
         )
     return prefix
+
+
+def _is_mistake(text: str) -> bool:
+    rest = _OFTEN_LITERAL.sub("_", _ESCAPE.sub(b"_", text.encode()).decode())
+    return show_prefix(rest) != rest
+
+
+def _probably_meant(text: str) -> list[str]:
+    """The prefixes of a mistyped list or pattern, or none if they are not certain. A redaction cannot be
+    undone, so no prefix is cut anywhere but at its final wildcard."""
+    parts = re.split(r"[\s;\uff0c]+|\|(?=\W)", re.sub(r"\s#.*", "", text))
+    parts = [re.sub(rf"^[-^\[{_QUOTES}]+(?=/)|^[\^{_QUOTES}]|[{_QUOTES}]$", "", part) for part in parts]
+    parts = [part if "[" in part else part.removesuffix("]") for part in parts]
+    parts = [re.sub(r"((?<=/)\.)?\*+$|%$|\.\.\.$", "", part) for part in parts]
+    if text.startswith("^"):  # a regular expression, in which the dot belongs to the wildcard
+        parts = [part.removesuffix(".") for part in parts]
+    are_alike = len({part.startswith("/") for part in parts}) == 1
+    return parts if are_alike and all(part.strip("-/") and not _is_mistake(part) for part in parts) else []

@@ -79,6 +79,7 @@ def test_a_start_without_tls_options_keeps_the_stored_ones(server: Identity, ca:
     assert without is not None
     assert not without.asks_for_certificates
     assert chosen(first, ClientTlsOptions(cert_file="off"), tmp_path) is None
+    assert chosen(None, ClientTlsOptions(cert_file="off", auto_tls=True), tmp_path).is_made
     made = chosen(first, ClientTlsOptions(auto_tls=True), tmp_path)
     assert made is not None
     assert (made.is_made, made.cert_file) == (True, f"{tmp_path}/.tls/cert.pem")
