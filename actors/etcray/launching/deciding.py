@@ -51,6 +51,8 @@ _DRILL: Final = (
 
 def decide(facts: Facts) -> Decision:
     try:
+        if facts.is_reconfiguration:
+            return _beside_owner(facts, Start(Action.CONNECT, facts.new, facts.options, "it runs"))
         facts = facts._replace(options=applicable(facts))
         if (decision := _beside_running(facts)) is not None:
             return decision
@@ -320,6 +322,11 @@ def _beside_owner(facts: Facts, start: Start) -> Start | Wait:
     if not backups.has_stopped and (facts.has_seen_life or facts.now_ms < backups.written_ms + CLOCK_SKEW_MS):
         if facts.options.take_over:
             notes += [f"warning: if {owner} still runs, it will refuse writes, because of --take-over"]
+        elif facts.has_seen_life and facts.is_reconfiguration:
+            raise ClusterRunningError(
+                f"nothing was changed: {owner} still runs and writes to {backups.name}, and would refuse "
+                "writes. Give this cluster another backup-dir. If it replaces that one, stop that one first"
+            )
         elif facts.has_seen_life:
             ways = f", or add --take-over. For a second cluster, use another --backup-dir. {_DRILL}"
             raise ClusterRunningError(

@@ -87,6 +87,8 @@ class Facts(NamedTuple):
     """The name comes from `ETCD_NAME`, which names a member, often after its host."""
     is_recovery: bool = False
     """Whether the decision is for `etcray recover`. `disks.recency` is then that of the surviving member."""
+    is_reconfiguration: bool = False
+    """Whether the decision is only about a new backup location of `new`, which already runs."""
 
 
 class Action(Enum):

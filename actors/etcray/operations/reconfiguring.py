@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
+from etcray.config import history_options
 from etcray.config.option_table import LaunchOptions
 from etcray.config.settings import changed, encode_changes
 from etcray.errors import CommandFailedError, NotReadyError
-from etcray.protocol.spec import decode_spec
+from etcray.launching import gathering
+from etcray.launching.facts import Disks, Facts
+from etcray.launching.launch import accepted
+from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec
 from etcray.runtime import ray_runtime
 
 
@@ -16,12 +21,30 @@ def reconfigure(supervisor: Any, options: LaunchOptions, seconds: float) -> list
     all actors that serve have it. Raises OptionsError, or another ClusterError."""
     if not _answer(ray_runtime.has_attribute(supervisor, "change_settings"), seconds):
         raise CommandFailedError("the cluster runs an older version of etcray: `etcray restart` upgrades it")
-    checked = changed(decode_spec(_answer(supervisor.spec.remote(), seconds)), options)
+    before = decode_spec(_answer(supervisor.spec.remote(), seconds))
+    checked = changed(before, options)
+    notes = _check_backup_location(before, checked)
+    notes += sorted({*history_options.notes(checked)} - {*history_options.notes(before)})
     call = supervisor.change_settings.remote(encode_changes(options, checked), seconds)
     lines, problem = _answer(call, seconds + ray_runtime.STATUS_SECONDS)
     if problem:
         raise CommandFailedError(problem)
-    return list(lines)
+    return [*lines, *notes]
+
+
+def _check_backup_location(before: ClusterSpec, spec: ClusterSpec) -> list[str]:
+    """A new location passes the check of a start, which may take 15 s. Raises ClusterRunningError."""
+    if not (location := gathering.location_of(spec)):
+        return []
+    from etcray_storage.backup.receipts import key_of  # imports Arrow
+
+    if key_of(location) == key_of(gathering.location_of(before)):
+        return []
+    facts = Facts(
+        LaunchOptions(name=spec.name), Path(cluster_directory(spec)), spec, disks=Disks(stored=spec)
+    )
+    facts = gathering.with_backups(facts._replace(is_reconfiguration=True))
+    return list(accepted(gathering.decide_watching(facts, lambda _waiting: None)).notes)
 
 
 def _answer(call: Any, seconds: float) -> Any:

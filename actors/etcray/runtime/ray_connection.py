@@ -73,6 +73,12 @@ _OWN_SETTINGS: Final = {
     "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
     "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0",
 }
+_OF_ANOTHER_RAY: Final = (
+    *("RAY_gcs_storage", "RAY_REDIS_", "RAY_external_storage_namespace", "RAY_ENABLE_GCS_LEADER_ELECTION"),
+    *("RAY_ADDRESS", "RAY_API_SERVER_ADDRESS", "RAY_GCS_SERVER_PORT", "RAY_CLOUD_INSTANCE_ID"),
+)
+"""Variables that begin like this name the state or the address of another Ray. An own Ray that got them would
+open that state, and could mark the other head as dead."""
 
 
 @dataclass(frozen=True, slots=True, eq=False, weakref_slot=True)
@@ -305,6 +311,7 @@ def _check_dashboard() -> None:
 
 def _start_in(directory: Path, dashboard: bool) -> RaySession:
     changes: ray_settings.Changes = {n: v for n, v in _OWN_SETTINGS.items() if n not in os.environ}
+    changes |= {name: None for name in os.environ if name.startswith(_OF_ANOTHER_RAY)}
     # Ray ends a driver on the spot if a message to the raylet fails and the process named here is dead. It
     # defaults to the parent, which counts as dead under systemd or in the background. Workers get their own.
     changes["RAY_RAYLET_PID"] = str(os.getpid())

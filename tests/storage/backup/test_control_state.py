@@ -10,10 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from etcray.config.option_table import LaunchOptions
+from etcray.config.options import merged
 from etcray.errors import ClusterRunningError, OptionsError
 from etcray.history.maintenance import backups
 from etcray.launching import gathering, launch
 from etcray.launching.facts import Action
+from etcray.operations import reconfiguring
 from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import BackupPlan, HistorySpec, stored_history
 from etcray.runtime import state_file
@@ -127,6 +129,11 @@ def test_an_idle_cluster_is_not_superseded_until_it_has_stopped(tmp_path: Path, 
         wait_for(lambda: overview_of(plan.directory).heartbeat, "a heartbeat")
         with pytest.raises(ClusterRunningError, match="still runs and writes to"):
             decide()
+        newest, options = overview_of(plan.directory).newest, options_in(tmp_path, name="test")
+        ancestors = newest.lineage.restored(newest.revision, newest.time_ms, newest.time_ms + 1, 0)
+        copy = replace(gathering.of_options(options, tmp_path / "copy").new, ancestors=ancestors)
+        with pytest.raises(ClusterRunningError, match=r"nothing was changed: .* still runs"):
+            reconfiguring._check_backup_location(copy, merged(copy, options, tmp_path / "copy"))
         service.finish_backups()
         wait_for(lambda: overview_of(plan.directory).has_stopped, "the last heartbeat")
     assert (decide(), len(waits)) == (Action.RESTORE, 1)
