@@ -363,13 +363,17 @@ def tradeoff(axes: Axes, panel: Panel, plot: Plot) -> str:
 def _label_loads(
     axes: Axes, timed: Sequence[tuple[Mark, float, float]], plot: Plot, how: Mapping[str, Any]
 ) -> None:
-    """A rate that was served needs no label, because the axis shows it."""
+    """A rate that was served needs no label, because the axis shows it. Saturated rates have nearly the same
+    throughput, so only the first gets one."""
     _ring_saturated(axes, timed)
+    first_saturated = next((mark for mark, _, _ in timed if mark.limit), None)
     for mark, rate, latency in timed:
         if mark.x == OFF:
             axes.plot(rate, latency, **how)
-        if plot.x != RATE or mark.limit or mark.x == OFF:
+        if plot.x != RATE or mark is first_saturated or mark.x == OFF:
             text = "closed loop" if (plot.x, mark.x) == (RATE, OFF) else shown(mark.x)
+            if plot.x == RATE and mark.x != OFF:
+                text += " offered"
             _annotate(axes, text, (rate, latency), (7, -10))
 
 
