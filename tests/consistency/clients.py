@@ -46,10 +46,6 @@ class _Call(Call):
 class CallConnection(Connection):
     """Single calls. When the connection is lost, they all end as Unavailable."""
 
-    @property
-    def is_lost(self) -> bool:
-        return self.lost.done()
-
     def call(self, path: str, message: bytes, on_end: OnEnd) -> None:
         """Send it with what else is sent in this turn of the loop."""
         self.begin(_Call(on_end), path, message)
