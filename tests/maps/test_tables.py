@@ -6,9 +6,11 @@ import collections
 import copy
 import datetime as dt
 import decimal
+import random
 import shutil
 from contextlib import suppress
 from functools import reduce
+from itertools import accumulate
 
 import duckdb
 import numpy
@@ -117,6 +119,45 @@ def test_records_with_optional_keys_are_one_table(jobs, tmp_path):
 
     assert jobs.map(extract, range(64), name="j", storage=tmp_path) == list(map(extract, range(64)))
     assert in_sql(jobs, what="count(id), sum(e)") == [(64, 32)]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_keys_that_vary_between_results_are_not_padded(jobs, tmp_path, seed):
+    draw = random.Random(seed)
+
+    def some(count, of):
+        return {f"k{n}": draw.random() for n in draw.sample(range(of), count)}
+
+    results = [
+        {"top": [some(2, 200) for _ in range(draw.randint(0, 3))], "best": some(3, 200), "named": some(4, 20)}
+        | some(1, 30)
+        for _ in range(60)
+    ]
+    assert computed(jobs, tmp_path, results) == results
+    assert [one for _, one in jobs.map_results("j")] == results
+    rows = in_sql(jobs, what="item_index, top, best, typeof(named)[:6], k7")
+    assert sorted(rows) == [
+        (n, one["top"], one["best"], "STRUCT", one.get("k7")) for n, one in enumerate(results)
+    ]
+
+
+def test_a_schema_with_maps_for_data_takes_in_every_narrower_one(monkeypatch):
+    monkeypatch.setattr(schemas, "OPTIONAL_KEYS_MAX", 1)
+    draw = random.Random(0)
+
+    def value(shape):
+        if not shape:
+            return draw.choice([1, 0.5, None])
+        keys = draw.sample("abcde", draw.randint(0, 3))
+        return (
+            [value(shape[1:]) for _ in keys] if shape[0] is list else {key: value(shape[1:]) for key in keys}
+        )
+
+    for _ in range(500):
+        shape = draw.choices([list, dict, dict], k=draw.randint(2, 4))
+        types = [schemas.as_column(values.Converter("json", {}).result(value(shape))[0]) for _ in range(4)]
+        steps = list(accumulate(types, schemas.widened, initial=schemas.NULL))
+        assert all(schemas.widened(steps[-1], one) == steps[-1] for one in types + steps)
 
 
 def test_keys_that_are_data_become_a_map(jobs, tmp_path, monkeypatch):

@@ -16,7 +16,8 @@ from typing import Any, Final, NamedTuple
 COLUMNS_MAX: Final = 1_024
 """The most columns of a schema, with nested ones. Beyond that, its widest structs become maps."""
 OPTIONAL_KEYS_MAX: Final = 16
-"""If the dictionaries of a list have more keys than this that their largest lacks, the keys are data."""
+"""If the dictionaries of one nested field or list have more keys than this that their largest lacks, the keys
+are data, and make a map."""
 DIGITS_MAX: Final = 38
 TYPES_CACHED_MAX: Final = 256
 
@@ -42,7 +43,8 @@ class Type(NamedTuple):
     """The types of a struct's fields; or the one of a list's elements, or of a map's values."""
     names: tuple[str, ...] = ()
     extent: int = 0
-    """Which wider types the values fit: the flags above, or a decimal's digits before the point."""
+    """Which wider types the values fit: the flags above, or a decimal's digits before the point. For a
+    struct, it is the number of fields that its largest dictionary lacks."""
     origin: tuple[str, str] | None = None
     """The class that the value had, unless it was Python's own, and its dtype."""
     empty_shape: tuple[int, ...] | None = None
@@ -125,9 +127,24 @@ def can_be_columns(names: tuple[str, ...]) -> bool:
     )
 
 
-def _record(fields: dict[str, Type]) -> Type:
+def _with_maps_for_data(kind: Type) -> Type:
+    """Replace the nested structs whose keys are data. The keys of a whole result stay columns."""
+    items = []
+    for one in kind.items:
+        is_data = one.kind == "struct" and one.extent > OPTIONAL_KEYS_MAX
+        items.append(_with_maps_for_data(_as_map(one.items) if is_data else one))
+    return _with_items(kind, tuple(items)) if items else kind
+
+
+def _most_keys(structs: Iterable[Type]) -> int:
+    return max(len(one.names) - one.extent for one in structs)
+
+
+def _record(fields: dict[str, Type], most_keys: int) -> Type:
     names, items = tuple(fields), tuple(fields.values())
-    return Type("struct", "", items, names) if can_be_columns(names) else _as_map(items)
+    if not can_be_columns(names):
+        return _as_map(items)
+    return Type("struct", "", items, names, extent=len(names) - most_keys)
 
 
 def of_elements(types: Iterable[Type]) -> Type:
@@ -139,9 +156,9 @@ def of_elements(types: Iterable[Type]) -> Type:
     for one in distinct:
         for name, kind in one.fields.items():
             fields.setdefault(name, []).append(kind)
-    if len(fields) > max(len(one.names) for one in distinct) + OPTIONAL_KEYS_MAX:
+    if len(fields) > _most_keys(distinct) + OPTIONAL_KEYS_MAX:
         return _as_map(kind for one in distinct for kind in one.items)
-    return _record({name: of_elements(kinds) for name, kinds in fields.items()})
+    return _record({name: of_elements(kinds) for name, kinds in fields.items()}, _most_keys(distinct))
 
 
 def common(one: Type, other: Type) -> Type:
@@ -152,9 +169,8 @@ def common(one: Type, other: Type) -> Type:
         return other
     if one.kind == other.kind == "struct":
         fields = one.fields
-        return _record(
-            fields | {name: common(fields.get(name, NULL), kind) for name, kind in other.fields.items()}
-        )
+        fields |= {name: common(fields.get(name, NULL), kind) for name, kind in other.fields.items()}
+        return _record(fields, _most_keys((one, other)))
     if {one.kind, other.kind} == {"decimal", "number"} and "f" not in one.unit + other.unit:
         decimal, integer = sorted((one, other))
         digits = len(str(2**64 if integer.extent & NO_FLOAT else 2**53))
@@ -170,12 +186,11 @@ def _of_unrelated(one: Type, other: Type) -> Type:
 
 
 def _of_related(one: Type, other: Type, unit: str) -> Type:
-    kind = Type(
-        "map" if one.kind == "struct" else one.kind,
-        unit,
-        extent=max(one.extent, other.extent) if one.kind == "decimal" else one.extent | other.extent,
-        is_missing=one.is_missing and other.is_missing,
-    )
+    if one.kind in ("struct", "map"):
+        kind = Type("map")
+    else:
+        extent = max(one.extent, other.extent) if one.kind == "decimal" else one.extent | other.extent
+        kind = Type(one.kind, unit, extent=extent, is_missing=one.is_missing and other.is_missing)
     shapes = {one.empty_shape, other.empty_shape} - {None}
     if one.origin == other.origin and len(shapes) <= 1 and _levels(one) == _levels(other):
         kind = kind._replace(origin=one.origin, empty_shape=next(iter(shapes), None))
@@ -200,10 +215,10 @@ def _common_unit(one: Type, other: Type) -> str | None:
 
 
 def widened(schema: Type, other: Type) -> Type:
-    """Like `common`, within the limit on the columns of a job."""
+    """Like `common`, within the limits on the optional keys and the columns of a job."""
     if schema == other:
         return schema
-    both = common(schema, other)
+    both = _with_maps_for_data(common(schema, other))
     while _columns(both) > COLUMNS_MAX:
-        both = _with_maps(both, _most_fields(both))
+        both = _with_maps_for_data(_with_maps(both, _most_fields(both)))
     return both

@@ -118,6 +118,8 @@ class Converter:
             if self._codec == "json":
                 converted = _converted(value)
                 return self._cell(converted, depth + (type(converted) not in (list, dict)))
+        if hasattr(kind, "model_dump"):
+            raise MisfitError(f'has the model {kind.__name__} instead of its model_dump(mode="json")')
         raise MisfitError(f"has a {kind.__name__} that no column can hold: {value!r:.60}")
 
     def _list(self, values: list[Any], depth: int) -> Cell:
