@@ -30,6 +30,10 @@ SWEEP_SECONDS: Final = 0.1
 DRAIN_SECONDS_MAX: Final = 30.0
 BACKLOG_MAX: Final = 1_000_000
 """Operations of an open loop that wait for a client. Further ones are never sent."""
+GROUPING_SHARE: Final = 0.02
+GROUPING_SECONDS_MAX: Final = 0.004
+"""An open loop wakes at most once in this share of the quickest recent answer's time. Waking and writing for
+each request would cost five times the CPU of a closed loop, which a cluster on the same cores then lacks."""
 
 
 class LogicalClient(Client):
@@ -77,6 +81,7 @@ class LogicalClient(Client):
         else:
             if is_done:
                 recorder.completed(operation.name, self.intended, self.sent, now)
+                driver.quickest_seconds = min(driver.quickest_seconds, now - self.sent)
                 driver.free(self)
 
     def failed(self, error: str, now: float) -> None:
@@ -133,6 +138,9 @@ class Driver:
         self.load = load
         self.recorder = Recorder(is_open=load.rate is not None, timeout=load.request_seconds_max)
         self.connections_lost = 0
+        self.quickest_seconds = math.inf
+        """The shortest duration of the operations that have ended since the last arrivals."""
+        self._grouping_seconds = 0.0
         wanted = min(len(clients), max(math.ceil(len(load.endpoints) / parts), load.connections // parts))
         self._links = [Link(self, part + parts * number) for number in range(wanted)]
         self.clients = [
@@ -206,8 +214,11 @@ class Driver:
             else:
                 self.recorder.never_began(schedule.next)
             schedule.step()
+        if self.quickest_seconds < math.inf:
+            self._grouping_seconds = min(GROUPING_SHARE * self.quickest_seconds, GROUPING_SECONDS_MAX)
+            self.quickest_seconds = math.inf
         if not self._stopping:
-            alarm.set(schedule.next)
+            alarm.set(max(schedule.next, now + self._grouping_seconds))
 
     def free(self, client: LogicalClient) -> None:
         """Handle a client whose operation has ended."""
