@@ -116,7 +116,7 @@ class Plot:
 
     @property
     def x_label(self) -> str:
-        return self.x.replace("_", " ")
+        return "offered requests per second" if self.x == "rate" else self.x.replace("_", " ")
 
 
 class Experiment:

@@ -93,7 +93,7 @@ def describe(sample: Sample) -> str:
     if limit := flow.limit_in(sample.figures):
         parts.append(f"SATURATED ({limit})")
     if count := sample.verified_keys:
-        parts.append(f"{count:,} key{'s' * (count > 1)} verified")
+        parts.append(f"{count:,} {'key' if count == 1 else 'keys'} verified")
     if sample.failures:
-        parts.append(f"{sample.failures} FAILED ({sample.first_failure})")
+        parts.append(f"{sample.failures:,} FAILED ({sample.first_failure})")
     return ", ".join(parts)

@@ -92,16 +92,18 @@ def plots_of(run: Run) -> list[Plot]:
 
 def _chosen(run: Run, varied: Sequence[str]) -> Iterator[Plot]:
     """Choose plots for the run, the experiment's own measures first. These measures and throughput are
-    plotted over each variable, latencies only over the first."""
+    plotted over each variable, latencies only over the first. A sweep of rates has only the rate as its x
+    axis: below saturation, no other variable changes the throughput."""
     samples = [sample for point in run.points for sample in point.samples]
     own = figures_of(samples)
     measures = [name for name in (*own, *STANDARD) if values(samples, name)]
     varied = sorted(varied, key=lambda name: name != RATE)
     first = varied[0] if varied else ""
     for name in measures:
-        for x in (varied[:1] if name in (P50, P99) else varied) or [first]:
+        only_first = not varied or first == RATE or name in (P50, P99)
+        for x in [first] if only_first else varied:
             yield _plot("scaling", name, x, _as_lines(run, [other for other in varied if other != x]))
-        if len(varied) > 1 and name in (THROUGHPUT, P50, *own):
+        if len(varied) > 1 and first != RATE and name in (THROUGHPUT, P50, *own):
             yield _plot("heatmap", name, first, (varied[1],))
     if len(run.points) <= LINES_MAX:
         yield _plot("percentiles", P99, lines=tuple(varied))

@@ -32,6 +32,10 @@ def table_of(run: Run) -> Table:
         [*(shown(one.variables.get(name, "")) for name in variables), *(_cell(one, name) for name in names)]
         for one in points
     ]
+    if any(sample.failures for sample in samples):
+        failures = [sum(sample.failures for sample in one.samples) for one in points]
+        rows = [[*row, f"{count:,}"] for row, count in zip(rows, failures, strict=True)]
+        names.append("failed")
     if any(saturation.limit_of(one.samples) for one in points):
         rows = [[*row, saturation.cell_of(one.samples)] for row, one in zip(rows, points, strict=True)]
         names.append("saturated")
