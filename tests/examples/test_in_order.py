@@ -76,10 +76,7 @@ def test_quick_start(machine):
 
 
 def test_python_client(machine):
-    stored = len(
-        [path for path in Path("/etc").rglob("*.conf") if path.is_file() and os.access(path, os.R_OK)]
-    )
-    assert machine.python(example("python-client.md", 'Path("/etc")')) == f"{stored} files\n"
+    assert machine.python(example("python-client.md", "kv.scan")) == "3 services\n"
     printed = machine.python(example("python-client.md", "kv.lock"))
     assert re.fullmatch(r"token \d+\n/reports/today running\n", printed)
     assert machine.python(example("python-client.md", "kv.cached")) == "on\n['/flags/search']\n100\n"
@@ -107,7 +104,8 @@ assert rows == [("active", 2, None), ("dead", 1, "not an image"), ("ready", 6, N
 
 def test_ray_programs(machine):
     check = ITEMS_IN_EVERY_STATE.format(query=example("ray-programs.md", "AS queue"))
-    machine.python("".join(examples("ray-programs.md", "python")) + check)
+    program = "".join(examples("ray-programs.md", "python"))
+    machine.python(program + program + check)  # a second run finds the data of the first
     assert re.search(r"(?s)thumbnails.*not an image", machine.run(example("ray-programs.md", "queue retry")))
     assert "not an image" not in machine.run("etcray queue stats thumbnails")
 

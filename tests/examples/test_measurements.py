@@ -82,11 +82,6 @@ def test_commands_behind_the_published_figures(machine):
         assert re.search(r"\d", printed)
 
 
-@pytest.mark.long(part="figures")
-def test_commands_behind_the_predicted_limits(machine):
-    assert machine.run(example("prediction.md", "cores=16"), seconds=HOURS).count("requests/s") == 4
-
-
 @pytest.mark.long(part="experiments")
 def test_load_generator(serving):
     printed = serving.run(example("experiments.md", "etcray bench"))

@@ -130,8 +130,10 @@ class Space:
     def rewrite_at(
         self, engine: Engine, size_bytes: int, read_through: int, quota_bytes: int, force: bool
     ) -> int | None:
-        """The revision at which a rewrite is worth its work, or asked for by `force`: the compact revision,
-        or what the history has read if that is less. None: there is nothing to do now."""
+        """Return the revision at which to rewrite the tables, or None if no rewrite is due.
+
+        A rewrite is due if it frees enough space, or with `force`. Its revision is the compact revision,
+        unless the history has not read that far."""
         self.count(engine)
         compact_revision = self._counted_revision
         assert compact_revision is not None, "nothing was counted"
