@@ -4,11 +4,9 @@ Each test continues where the one above it ended. Pages that ask for an empty di
 sample data are tested in other files."""
 
 import json
-import os
 import re
 import sys
 from importlib.util import find_spec
-from pathlib import Path
 
 import pytest
 

@@ -144,8 +144,8 @@ def describe(directory: Path, clusters: Sequence[Found], nodes: Nodes) -> list[s
             f"cluster {cluster.cluster_id} on {', '.join(nodes[node] for node in paths)}",
             f"revision {revision:,} or later" if revision else "revision unknown",
             f"last write {show_time(max(entry.written_ms for entry in cluster.entries))}",
-            "set aside" * cluster.is_set_aside,
-            "no cluster.json" * (cluster.record is None),
+            "set aside" if cluster.is_set_aside else "",
+            "no cluster.json" if cluster.record is None else "",
         ]
         lines.append("; ".join(filter(None, facts)))
     return lines

@@ -27,7 +27,10 @@ def parse_time(text: str, now: datetime, not_before: datetime | None = None) -> 
             return (now.astimezone() - timedelta(seconds=parse_seconds(duration))).astimezone()
         if not _TIME_OF_DAY.fullmatch(text):
             return datetime.fromisoformat(text.upper()).astimezone()
-        clock, near = time.fromisoformat("0" * (text[1] == ":") + text), (not_before or now).astimezone()
+        clock, near = (
+            time.fromisoformat(("0" if text[1] == ":" else "") + text),
+            (not_before or now).astimezone(),
+        )
         day = near.astimezone(clock.tzinfo).date()
         before, same, after = (datetime.combine(day + n * _DAY, clock).astimezone() for n in (-1, 0, 1))
     except (OverflowError, OSError, OptionsError) as error:

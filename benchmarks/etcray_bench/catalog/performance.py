@@ -31,7 +31,7 @@ class Row(NamedTuple):
 
 
 def _small(title: str, workload: str, clients: int) -> Row:
-    who = f"{clients} client{'s' * (clients > 1)}"
+    who = f"{clients} client{'s' if clients > 1 else ''}"
     return Row(f"{title}/s, {who}", {"workload": workload, "clients": clients})
 
 

@@ -308,7 +308,8 @@ def _by_protocol(trial: Trial) -> dict[str, float]:
             for name in sorted(ways, reverse=bool(pair % 2)):
                 begun = time.perf_counter()
                 ways[name]()
-                times[name] += [(time.perf_counter() - begun) * 1000] * (pair >= WARM_UP_PAIRS)
+                if pair >= WARM_UP_PAIRS:
+                    times[name].append((time.perf_counter() - begun) * 1000)
     times["added_ms"] = [b - a for a, b in zip(times["http_ms"], times["port_ms"], strict=True)]
     return {name: median(each) for name, each in times.items()}
 

@@ -94,7 +94,7 @@ def run_predictions(texts: Sequence[str], model_path: Path | None, source: str |
     for run in read_source(source):
         predictions, problems = predict_run(model, run, chosen)
         for problem in problems:
-            _say(f"{run.experiment}: {'some points are ' * bool(predictions)}not predicted: {problem}")
+            _say(f"{run.experiment}: {'some points are ' if predictions else ''}not predicted: {problem}")
         if predictions:
             has_any = True
             write_predictions(path, run.run_id, predictions)

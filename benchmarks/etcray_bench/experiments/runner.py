@@ -86,7 +86,7 @@ def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]]
             had = sum(canonical(point) in writer.done for point in points)
             progress.line(f"{experiment.name}: resuming {number}, which has {had} of {len(points)} points")
         else:
-            progress.line(f"{experiment.name}: {len(points)} point{'s' * (len(points) > 1)}, {number}")
+            progress.line(f"{experiment.name}: {len(points)} point{'s' if len(points) > 1 else ''}, {number}")
         if writer.left_behind is not None:
             progress.line(f"run {writer.left_behind} was interrupted at another commit, and is not resumed")
         for note in checking.notes(experiment, points, settings):

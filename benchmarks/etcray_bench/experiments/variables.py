@@ -68,7 +68,7 @@ def _plain(kind: Any, text: str) -> Value:
         number = int(text) if int in kinds else float(text)
         if number >= 0 and isfinite(number):
             return number
-    raise ValueError(f"expected a {'whole ' * (int in kinds)}number that is not negative")
+    raise ValueError(f"expected a {'whole ' if int in kinds else ''}number that is not negative")
 
 
 def _size(text: str) -> Value:

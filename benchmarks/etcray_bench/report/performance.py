@@ -42,7 +42,7 @@ def _heading(cluster: str, run: Run) -> str:
     transport, _, gateways = cluster.partition("-")
     if cluster == ETCD:
         return f"etcd {run.environment.versions.get(ETCD, '')}".strip()
-    return f"{transport}, {gateways} gateway{'s' * (gateways != '1')}"
+    return f"{transport}, {gateways} gateway{'s' if gateways != '1' else ''}"
 
 
 def _cells(point: Point, etcd: Point | None, measure: str) -> tuple[str, ...]:

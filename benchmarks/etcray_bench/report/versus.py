@@ -20,7 +20,7 @@ Of = Callable[[Sample], float | None]
 
 def tables_of(run: Run) -> list[Table]:
     is_repeated = any(len(point.samples) > 1 for point in run.points)
-    title = "Side by side" + ", geometric means of the repetitions (lowest-highest)" * is_repeated
+    title = "Side by side" + (", geometric means of the repetitions (lowest-highest)" if is_repeated else "")
     speed = (
         "load",
         "system",

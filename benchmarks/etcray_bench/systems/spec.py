@@ -54,7 +54,7 @@ class SystemSpec:
     @property
     def name(self) -> str:
         """The system, and what differs from the defaults."""
-        parts = [self.system, f"{self.members} member{'s' * (self.members > 1)}"]
+        parts = [self.system, f"{self.members} member{'s' if self.members > 1 else ''}"]
         parts += [f"{self.learners} learners"] if self.learners else []
         if self.system != ETCD:
             parts += [f"{self.gateways} gateways"] if self.gateways > 1 else []

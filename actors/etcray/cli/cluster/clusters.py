@@ -33,7 +33,8 @@ def list_clusters(address: str | None, at: OutputOptions) -> None:
             one.name,
             one.state,
             f"{one.serving_members}/{one.members or '?'}",
-            ",".join(one.endpoints[:ENDPOINTS_SHOWN]) + ",..." * (len(one.endpoints) > ENDPOINTS_SHOWN)
+            ",".join(one.endpoints[:ENDPOINTS_SHOWN])
+            + (",..." if len(one.endpoints) > ENDPOINTS_SHOWN else "")
             or "-",
             one.data_directory or "-",
             one.ray_address or "-",

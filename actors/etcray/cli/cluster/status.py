@@ -225,7 +225,8 @@ def _public(left: Survivors, problem: str, *, is_missing_in_ray: bool) -> Answer
         unknown = f"the leader, alarms, the supervisor, the history and backups: {problem}"
         unchecked = kinds.UNKNOWN.found(f"cannot be checked: {problem}")
         found = [msgspec.structs.replace(unchecked, degrades=(kinds.HEALING, kinds.BACKUPS))]
-        found += [kinds.SUPERVISOR_DOWN.found()] * is_missing_in_ray
+        if is_missing_in_ray:
+            found.append(kinds.SUPERVISOR_DOWN.found())
     conditions = _with_probes(left, found)
     state = _state(left, conditions)
     headline = left.describe(state if is_missing_in_ray else state.removeprefix("still "))
@@ -234,7 +235,7 @@ def _public(left: Survivors, problem: str, *, is_missing_in_ray: bool) -> Answer
         *map(condition_line, conditions),
         *(f"{name} does not answer" for name in silent),
         f"unknown: {unknown}",
-        *[survivors.ADVICE_IF_LOST] * is_missing_in_ray,
+        *([survivors.ADVICE_IF_LOST] if is_missing_in_ray else []),
     ]
     content = _common(left, unknown) | {
         "supervised": False if is_missing_in_ray else None,

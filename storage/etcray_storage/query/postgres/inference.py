@@ -122,7 +122,8 @@ def _places(tree: Node, parameters: QueryParameters, describes: bool) -> list[_P
                 is_open = isinstance(value, list) and all(isinstance(one, str | None) for one in value)
             else:
                 is_open = value is None if describes else _may_be_bytea(value)
-            places += [place._replace(name=f"parameter{node['identifier']}")] * (is_given and is_open)
+            if is_given and is_open:
+                places.append(place._replace(name=f"parameter{node['identifier']}"))
         elif place.is_array and _strings(node):
             places.append(place)
             within |= {id(text): {"class": "listed"} for text in _strings(node)}

@@ -228,8 +228,8 @@ def _bounded(reference: Reference, parameters: QueryParameters) -> Reference:
             reference = reference._replace(first=first, last=last)
         elif column == "committed_at" and _is_constant(right):
             earliest, latest = (
-                reference.earliest + (right,) * is_lower,
-                reference.latest + (right,) * is_upper,
+                reference.earliest + ((right,) if is_lower else ()),
+                reference.latest + ((right,) if is_upper else ()),
             )
             reference = reference._replace(
                 earliest=earliest, latest=latest, bounded=(*reference.bounded, left)

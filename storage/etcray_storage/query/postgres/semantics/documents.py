@@ -113,7 +113,7 @@ def _path(steps: Sequence[Any]) -> str | None:
     for step in steps:
         key = step[0] if isinstance(step, list) and not _INDEX.fullmatch(step[0] or "0") else step
         if isinstance(key, int):
-            path += f"[{'#' * (key < 0)}{key}]"
+            path += f"[{'#' if key < 0 else ''}{key}]"
         elif isinstance(key, str) and _KEY.fullmatch(key):
             path += f'."{key}"'
         else:
@@ -134,11 +134,16 @@ def _constant_steps(key: Value, is_path: bool) -> list[Any] | None:
 def extract(builder: Builder, document: Value, key: Value, *, is_path: bool, as_text: bool) -> Value:
     """Translate `->`, `->>`, `#>` and `#>>`. A chain of them with constant keys reads the document once."""
     kind, is_jsonb = "text" if as_text else document.kind, document.kind == "jsonb"
-    options, suffix = constant("b" * is_jsonb + "t" * as_text), "" if as_text else "::JSON"
+    options, suffix = (
+        constant(("b" if is_jsonb else "") + ("t" if as_text else "")),
+        "" if as_text else "::JSON",
+    )
     exact = f"postgres_json_part(a::VARCHAR, b::VARCHAR, c){suffix}"
     if (steps := _constant_steps(key, is_path)) is None:
         listed = builder.build("to_json(a::VARCHAR[])" if is_path else "to_json([a])", "json", key)
-        return builder.build(exact, kind, document, listed, constant(f"{options.text}{'p' * is_path}"))
+        return builder.build(
+            exact, kind, document, listed, constant(f"{options.text}{'p' if is_path else ''}")
+        )
     base, *earlier = document.parts or (document,)
     steps = [*(json.loads(earlier[0].text or "") if earlier else ()), *steps]
     given = constant(json.dumps(steps))

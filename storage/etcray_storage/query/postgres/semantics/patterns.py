@@ -177,5 +177,5 @@ def format_number(number: str, text: str) -> str:
     if trims:
         after = after.rstrip("0").ljust(len(fraction.rstrip("9")), "0")
         shown = shown or ("" if after else "0")
-    shown = ("-" * (value < 0) + shown).rjust(0 if trims else len(whole) + 1)
+    shown = (("-" if value < 0 else "") + shown).rjust(0 if trims else len(whole) + 1)
     return f"{shown}.{after}" if fraction else shown

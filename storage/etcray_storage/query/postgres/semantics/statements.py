@@ -194,7 +194,7 @@ class _Translation:
                 value.node["alias"] = self._name_of(original)
             name = ANY_NAME if has_star else original["alias"] or original.get("column_names", [""])[-1]
             columns.append(
-                Column("quoted" * (value.kind == UNKNOWN and value.text is not None), name, value.kind)
+                Column("quoted" if value.kind == UNKNOWN and value.text is not None else "", name, value.kind)
             )
             items.append(value.node)
         node["select_list"] = items
@@ -276,7 +276,7 @@ class _Translation:
         node["function"] = {**value.for_duckdb, "alias": ""}
         if node["alias"] and not node["column_name_alias"] and name not in self._names:
             node["column_name_alias"] = [node["alias"]]  # as in PostgreSQL, where it also names the column
-        numbers = [Column("", "ordinality", "int8")] * (node["with_ordinality"] == "WITH_ORDINALITY")
+        numbers = [Column("", "ordinality", "int8")] if node["with_ordinality"] == "WITH_ORDINALITY" else []
         return _FOREIGN if value.kind == FOREIGN else [Column("", name, value.kind), *numbers]
 
     def _join(self, node: Node, outer: Scope, tables: _Tables) -> list[Column]:
