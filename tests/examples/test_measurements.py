@@ -64,7 +64,7 @@ def test_the_experiment_of_the_readme(machine):
 @pytest.mark.long(part="experiments")
 def test_latency_against_load(machine):
     require_etcd()
-    assert "10 of 10 points done" in machine.run(example("experiments.md", "rates.pdf"), seconds=HOURS)
+    assert "14 of 14 points done" in machine.run(example("experiments.md", "rates.pdf"), seconds=HOURS)
     assert (machine.home / "rates.pdf").read_bytes().startswith(b"%PDF")
 
 

@@ -34,6 +34,8 @@ GROUPING_SHARE: Final = 0.02
 GROUPING_SECONDS_MAX: Final = 0.004
 """An open loop wakes at most once in this share of the quickest recent answer's time. Waking and writing for
 each request would cost five times the CPU of a closed loop, which a cluster on the same cores then lacks."""
+GROUPING_RATE_MIN: Final = 2_000
+"""Below this rate of one process, there is little CPU to save."""
 
 
 class LogicalClient(Client):
@@ -214,7 +216,7 @@ class Driver:
             else:
                 self.recorder.never_began(schedule.next)
             schedule.step()
-        if self.quickest_seconds < math.inf:
+        if self.quickest_seconds < math.inf and (self._rate or 0) >= GROUPING_RATE_MIN:
             self._grouping_seconds = min(GROUPING_SHARE * self.quickest_seconds, GROUPING_SECONDS_MAX)
             self.quickest_seconds = math.inf
         if not self._stopping:

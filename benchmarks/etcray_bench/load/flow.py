@@ -12,8 +12,9 @@ SHORTFALL_MIN: Final = 10
 """A load is saturated if its answers fall short of what was offered by this share, and by this number."""
 GENERATOR_CPU_SHARE_MAX: Final = 0.85
 """The share of one core at which a generator process is the bottleneck."""
-GENERATOR_DELAY_SHARE_MAX: Final = 0.25
-"""So is one that lacks a core, and is late by this share of the service time."""
+GENERATOR_DELAY_SHARE_MAX: Final = 0.125
+"""So is one that lacks a core, and is late by this share of the service time. It then sends half a turn of
+its event loop late, and reads the answers up to three turns later."""
 
 CLUSTER: Final = "cluster"
 GENERATOR: Final = "generator"

@@ -59,6 +59,7 @@ class Server:
     generator_seconds: float = 0.0
     """The time that the generator takes to send a request."""
     revision: int = 0
+    socket_reads: int = 0
     _free_at: list[float] = field(default_factory=list)
 
     async def connect(self, endpoint):
@@ -71,6 +72,7 @@ class Server:
 
     def _read(self, made, data):
         data, loop, at = data.removeprefix(frames.PREFACE), asyncio.get_running_loop(), 0
+        self.socket_reads += 1
         while at < len(data):
             if data[at + 3] == frames.DATA:
                 loop.clock.now += self.generator_seconds

@@ -42,6 +42,14 @@ def test_an_open_loop_has_as_many_requests_in_flight_as_it_needs(check):
     check(measured(Server(1_000, 0.5), rate=400), 400, lambda _: 500, (800, 800, 800, 0, 200))
 
 
+def test_a_high_rate_is_sent_in_groups_that_add_at_most_two_percent():
+    server = Server(1_000, 0.1)
+    result = measured(server, rate=2_000, connections=1)
+    assert (result.limit, result.flow.answered) == ("", pytest.approx(4_000, abs=4))
+    assert 100 < result.latency.mean_ms < result.latency.max_ms < 102.2
+    assert server.socket_reads == pytest.approx(200 + 2.9 / 0.002, rel=0.01)
+
+
 def test_twice_the_capacity_builds_a_queue_in_the_cluster(check):
     """A request that is due after t seconds waits for t seconds."""
     result = measured(Server(1, 0.005), rate=400)
@@ -68,8 +76,9 @@ def test_a_request_that_is_pending_at_the_end_has_its_latency(check, timeout, lo
     assert result.longest_pause_ms == pytest.approx(1_000, rel=0.01)
 
 
-def test_a_slow_generator_is_not_taken_for_a_slow_cluster():
-    assert measured(Server(1_000, 0.001, generator_seconds=0.004), rate=300).limit == "generator"
+@pytest.mark.parametrize("rate", [300, 2_000])
+def test_a_slow_generator_is_not_taken_for_a_slow_cluster(rate):
+    assert measured(Server(1_000, 0.001, generator_seconds=1.2 / rate), rate=rate).limit == "generator"
 
 
 def test_no_request_is_lost_track_of_when_connections_are():
