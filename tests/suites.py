@@ -32,6 +32,7 @@ PARTS: Final = {
     "figures": "measurements: the commands behind the published figures",
     "prediction": "measurements: calibration, and emulated networks",
     "clients": "need kube-apiserver, PostgreSQL, or libraries from Maven, npm and Go",
+    "kubernetes": "need Kubernetes' own storage tests, which are built from their Go module",
     "backups": "need emulators of S3, GCS and Azure",
     "ray-libraries": "need Ray Serve, Ray Data, Ray Train, torch or a pretrained model",
     "versions": "need other builds of etcray, or other versions of its dependencies",
