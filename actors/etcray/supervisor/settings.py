@@ -9,6 +9,8 @@
 
 The actors read a user's change from the log. Only the `Overrides` are sent to them, before their commit.
 Below cluster version 9 the log cannot hold settings: the spec's then count, and other changes are refused.
+
+`State` says where the controller is in this protocol, and `Stage` where each user's change is.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ import secrets
 import threading
 from collections import deque
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from math import inf
 from typing import Final, NamedTuple
 
@@ -51,6 +54,42 @@ _OVERRIDES: Final = {*_VERSION, "quota_backend_bytes", "quota_prefix"}
 """The options that change nothing but the `Overrides`."""
 
 
+class State(Enum):
+    READING = auto()
+    """No member is known to have applied all that was committed before this supervisor started."""
+    SPEC_ONLY = auto()
+    """The log was read, but its cluster version is too low for settings."""
+    IDLE = auto()
+    """The log was read, and no proposal is under way."""
+    PROPOSING = auto()
+    """One proposal is repeated until the log has a newer record, from this supervisor or another."""
+
+
+_NEXT_STATES: Final = {
+    State.READING: {State.SPEC_ONLY, State.IDLE},
+    State.SPEC_ONLY: {State.IDLE},
+    State.IDLE: {State.PROPOSING},
+    State.PROPOSING: {State.IDLE},
+}
+
+
+class Stage(Enum):
+    QUEUED = auto()
+    """The change has no effect yet, but may be part of the proposal."""
+    IN_FORCE = auto()
+    """It changes only overrides, and the spec has it. It is kept until its commit, also without a caller."""
+    COMMITTED = auto()
+    REFUSED = auto()
+
+
+_NEXT_STAGES: Final[dict[Stage, set[Stage]]] = {
+    Stage.QUEUED: {Stage.IN_FORCE, Stage.COMMITTED, Stage.REFUSED},
+    Stage.IN_FORCE: {Stage.COMMITTED, Stage.REFUSED},
+    Stage.COMMITTED: set(),
+    Stage.REFUSED: set(),
+}
+
+
 @dataclass(eq=False)
 class Request:
     """A change that a caller waits for."""
@@ -60,16 +99,29 @@ class Request:
     lines: list[str] = field(default_factory=list)
     """One line for each setting that the request has changed."""
     refusal: str = ""
-    is_applied: bool = False
-    is_committed: bool = False
+    stage: Stage = Stage.QUEUED
     waits_for: str = "the supervisor has not begun it"
     done: threading.Event = field(default_factory=threading.Event)
+    """The caller has its answer, or has given up."""
+
+    @property
+    def needs_commit(self) -> bool:
+        return self.stage is Stage.IN_FORCE or (self.stage is Stage.QUEUED and not self.done.is_set())
+
+    def changes_only(self, names: set[str]) -> bool:
+        return decode_changes(self.options).keys() <= names
+
+    def advance(self, stage: Stage) -> None:
+        assert stage in _NEXT_STAGES[self.stage], f"a request goes from {self.stage} to {stage}"
+        self.stage = stage
 
     def refuse(self, reason: str) -> None:
+        self.advance(Stage.REFUSED)
         self.refusal = reason
         self.done.set()
 
     def apply(self, spec: ClusterSpec) -> ClusterSpec:
+        """The spec with this change. If it does not fit, the request is refused and the spec stays."""
         try:
             after = changed(spec, self.options)
         except OptionsError as error:
@@ -87,6 +139,21 @@ class _Proposal(NamedTuple):
     requests: list[Request]
 
 
+@dataclass
+class _Sending:
+    """What was sent to one process of a leader."""
+
+    process: tuple[str, int]
+    """The member's name and generation."""
+    writer: int | None = None
+    """Identifies the last proposal."""
+    repeat_at: float = 0.0
+    unanswered: int = 0
+
+    def is_due(self, writer: int, now: float) -> bool:
+        return self.unanswered < PROPOSALS_MAX and (writer != self.writer or now >= self.repeat_at)
+
+
 class SettingsController:
     """Only `submit` may be used outside the control loop."""
 
@@ -100,18 +167,18 @@ class SettingsController:
         self._store = spec_store
         self._launch = launched.launch
         self._note = note
+        self._state = State.READING
         self._read_version = 0
         self._read_index = inf
         """The lowest last index that any leader has reported to this supervisor. Every entry that was
         committed before the supervisor started is at or below it."""
-        self._has_read = self._has_log = False
+        self._cluster_version = 0
+        """The highest that a member has reported."""
         self._logged: Settings | None = None
         """The log's settings, if this supervisor wrote them."""
         self._leader: MemberRecord | None = None
         self._proposal: _Proposal | None = None
-        self._sent: tuple[object, float] = None, 0.0
-        """What was last sent to which process, and when to repeat that."""
-        self._unanswered: tuple[object, int] = None, 0
+        self._sending: _Sending | None = None
         self._submitted: queue.SimpleQueue[Request] = queue.SimpleQueue()
         """Bounded by the number of the supervisor's threads, because each waits for its request."""
         self._requests: deque[Request] = deque(maxlen=REQUESTS_MAX)
@@ -126,74 +193,107 @@ class SettingsController:
     @property
     def is_current(self) -> bool:
         """Whether controllers may act on the spec."""
-        return self.is_committed or (self._has_read and self._leader is not None and not self._has_log)
+        return self.is_committed or (self._state is State.SPEC_ONLY and self._leader is not None)
 
     def turn(self) -> None:
         self._read_log()
         self._raise_version()
         while not self._submitted.empty():
-            request = self._submitted.get()
-            if self._has_log and len(self._requests) == REQUESTS_MAX:  # a dropped override could expire
-                request.refuse(f"nothing was changed: {REQUESTS_MAX} earlier changes wait for a quorum")
-                continue
-            self._requests.append(request)
-            if not request.done.is_set() and decode_changes(request.options).keys() <= _OVERRIDES:
-                self._store.set_settings(request.apply(self._store.spec).settings)
-                request.is_applied = True
+            self._admit(self._submitted.get())
 
-    def propose(self) -> None:
-        """Call this after all controllers have had their turn."""
-        leader, spec, now = self._leader, self._store.spec, self._lifecycle.clock()
-        if leader is None or not (leader.is_serving and self._has_read and self._has_log) or self._obstacle():
+    def _enter(self, state: State, proposal: _Proposal | None = None) -> None:
+        assert state in _NEXT_STATES[self._state], f"the settings go from {self._state} to {state}"
+        assert (proposal is not None) == (state is State.PROPOSING), f"the proposal does not fit {state}"
+        self._state, self._proposal = state, proposal
+
+    # --- requests -----------------------------------------------------------------------------
+
+    def _admit(self, request: Request) -> None:
+        can_commit = self._cluster_version >= versions.CONTROL_RECORDS
+        if can_commit and len(self._requests) == REQUESTS_MAX:  # a dropped override could expire
+            request.refuse(f"nothing was changed: {REQUESTS_MAX} earlier changes wait for a quorum")
             return
-        if self._proposal is None:
-            requests = [one for one in self._requests if not one.is_committed]
-            if self.is_committed and not requests:
-                return
-            requests = [one for one in requests if one.is_applied or not one.done.is_set()]
-            for request in requests:
-                spec = spec if request.is_applied else request.apply(spec)
-            self._proposal = _Proposal(secrets.randbits(63), spec, requests)
-        process, (writer, spec, _) = (leader.name, leader.state.generation), self._proposal
-        unanswered = self._unanswered[1] if self._unanswered[0] == process else 0
-        if unanswered >= PROPOSALS_MAX or ((process, writer) == self._sent[0] and now < self._sent[1]):
-            return
-
-        def on_reply(_reply: object) -> None:
-            if self._unanswered[0] == process:
-                self._unanswered = process, self._unanswered[1] - 1
-            if leader.is_serving:
-                self._lifecycle.refresh(leader, lambda: None)
-
-        self._sent, self._unanswered = ((process, writer), now + PROPOSE_SECONDS), (process, unanswered + 1)
-        batch = calls.own_batch(CommandKind.CONTROL, logged_settings.command_for(spec, writer))
-        self._lifecycle.call(leader, calls.PROPOSE, batch, then=on_reply)
+        self._requests.append(request)
+        if request.needs_commit and request.changes_only(_OVERRIDES):
+            request.advance(Stage.IN_FORCE)
+            self._store.set_settings(request.apply(self._store.spec).settings)
 
     def answer(self, behind: list[str]) -> None:
         """Wake the callers whose change is committed, once no actor is `behind` it."""
         for request in list(self._requests):
             if not request.done.is_set():
                 self._answer(request, behind)
-            if request.done.is_set() and (request.is_committed or request.refusal or not request.is_applied):
+            if request.done.is_set() and not request.needs_commit:
                 self._requests.remove(request)
 
     def _answer(self, request: Request, behind: list[str]) -> None:
-        obstacle = "" if request.is_committed else self._obstacle()
-        if request.is_committed or (request.is_applied and obstacle):
-            if obstacle:  # overrides concern only the members
-                behind = [one.name for one in self._store.hints.members if one.name in behind]
-            request.waits_for = f"it is stored, but not yet applied by {', '.join(behind)}"
-            if not behind:
-                if obstacle and not decode_changes(request.options).keys() <= _VERSION:
-                    until = "there is a quorum" if obstacle == NO_QUORUM else "the cluster version is raised"
-                    request.lines.append(f"warning: this is in force, but only in cluster.json until {until}")
-                request.done.set()
-        elif not obstacle or (self._proposal is not None and request in self._proposal.requests):
+        assert request.stage is not Stage.REFUSED, "a refusal is an answer"
+        obstacle = self._obstacle()
+        is_proposed = self._proposal is not None and request in self._proposal.requests
+        if request.stage is Stage.COMMITTED:
+            _finish_unless_behind(request, behind)
+        elif request.stage is Stage.IN_FORCE and obstacle:
+            self._answer_override(request, behind, obstacle)
+        elif is_proposed or not obstacle:
             request.waits_for = f"it is not committed, but may still be: {obstacle or 'no leader answers'}"
         elif obstacle == NO_QUORUM:
             request.waits_for = f"nothing was changed: {obstacle}"
         else:
             request.refuse(f"nothing was changed: {obstacle}")
+
+    def _answer_override(self, request: Request, behind: list[str], obstacle: str) -> None:
+        """An override that cannot be committed now is answered once the members have it."""
+        members = [one.name for one in self._store.hints.members if one.name in behind]
+        if not members and not request.changes_only(_VERSION):
+            until = "there is a quorum" if obstacle == NO_QUORUM else "the cluster version is raised"
+            request.lines.append(f"warning: this is in force, but only in cluster.json until {until}")
+        _finish_unless_behind(request, members)
+
+    # --- writing the log ----------------------------------------------------------------------
+
+    def propose(self) -> None:
+        """Call this after all controllers have had their turn."""
+        leader = self._leader
+        if leader is None or not leader.is_serving or self._obstacle():
+            return
+        if self._state is State.IDLE:
+            requests = [one for one in self._requests if one.needs_commit]
+            if requests or not self.is_committed:
+                self._enter(State.PROPOSING, self._proposal_for(requests))
+        if self._state is State.PROPOSING:
+            self._send(leader)
+
+    def _proposal_for(self, requests: list[Request]) -> _Proposal:
+        spec = self._store.spec
+        for request in requests:
+            if request.stage is Stage.QUEUED:
+                spec = request.apply(spec)
+        return _Proposal(secrets.randbits(63), spec, requests)
+
+    def _send(self, leader: MemberRecord) -> None:
+        proposal, now = self._proposal, self._lifecycle.clock()
+        assert proposal is not None, f"nothing is proposed in {self._state}"
+        process = leader.name, leader.state.generation
+        if self._sending is None or self._sending.process != process:
+            self._sending = _Sending(process)
+        sending = self._sending
+        if not sending.is_due(proposal.writer, now):
+            return
+
+        def on_reply(_reply: object) -> None:
+            assert sending.unanswered > 0, f"{leader.name} has answered more proposals than it got"
+            sending.unanswered -= 1
+            if leader.is_serving:
+                self._lifecycle.refresh(leader, lambda: None)
+
+        sending.writer, sending.repeat_at = proposal.writer, now + PROPOSE_SECONDS
+        sending.unanswered += 1
+        command = logged_settings.command_for(proposal.spec, proposal.writer)
+        self._lifecycle.call(
+            leader, calls.PROPOSE, calls.own_batch(CommandKind.CONTROL, command), then=on_reply
+        )
+
+    # --- reading the log ----------------------------------------------------------------------
 
     def _read_log(self) -> None:
         members, leader = members_of(self._lifecycle.records), find_leader(self._lifecycle)
@@ -202,45 +302,70 @@ class SettingsController:
             self._read_index = min(self._read_index, self._leader.status.last_index)
         if (newest := newest_status(self._lifecycle)) is None:
             return
-        self._has_read |= newest.applied_index >= self._read_index
-        self._has_log |= newest.cluster_version >= versions.CONTROL_RECORDS
-        self.are_known |= self._has_read and not (self._has_log or self._store.are_settings_logged)
+        self._follow_members(newest.applied_index, newest.cluster_version)
         if newest.settings_version > self._read_version:
             try:
                 self._take(newest.settings_version, newest.settings)
                 self._read_version, self.refusal = newest.settings_version, ""
             except OptionsError as error:
-                if self._has_read:  # a newer record may still fit
+                if self._state is not State.READING:  # until then, a newer record may still fit
                     self.refusal = (
                         f"this start does not fit the settings that the cluster has stored: {error}"
                     )
 
+    def _follow_members(self, applied_index: int, cluster_version: int) -> None:
+        self._cluster_version = max(self._cluster_version, cluster_version)
+        can_commit = self._cluster_version >= versions.CONTROL_RECORDS
+        if self._state is State.READING and applied_index >= self._read_index:
+            self._enter(State.IDLE if can_commit else State.SPEC_ONLY)
+        elif self._state is State.SPEC_ONLY and can_commit:
+            self._enter(State.IDLE)
+        if self._state is State.SPEC_ONLY and not self._store.are_settings_logged:
+            self.are_known = True
+
     def _take(self, version: int, stored: bytes) -> None:
         """Take a record of the log. Raises OptionsError if the start cannot use it."""
-        record, own, proposal = logged_settings.decode(stored), self._store.spec, self._proposal
+        record, own = logged_settings.decode(stored), self._store.spec
         has_launch = record.settings.launch_id == self._launch.launch_id
-        if proposal is not None and record.writer == proposal.writer:
-            self._logged = proposal.spec.settings
-            settings = taking(self._logged, own.settings, *PROGRESS)  # the controllers may have gone on
-            for request in proposal.requests:
-                request.is_committed = not request.refusal
-            for line in () if self.are_known else settings.launch_changes:
-                self._note("setting", reason=line)
+        if self._proposal is not None and record.writer == self._proposal.writer:
+            settings = self._take_own(self._proposal)
         elif version < own.settings_version:  # the member lags, or a recovery lost the end of the log
             self.are_known |= has_launch
             return
         else:
-            logged, self._logged = logged_settings.with_logged(own, version, stored), None
-            settings = logged.settings
-            if not has_launch:
-                settings = with_launch(logged, self._launch, is_complete=is_complete(stored))
-            if version == own.settings_version:  # an earlier supervisor could not commit these
-                settings = replace(settings, upkeep=own.overrides.applied_to(settings.upkeep))
-                settings = taking(settings, own.settings, *PROGRESS)
-        for override in [one for one in self._requests if one.is_applied and not one.is_committed]:
-            settings = override.apply(own.with_settings(settings)).settings  # or it would expire now
+            settings = self._take_foreign(version, stored, has_launch=has_launch)
+        for request in self._requests:
+            if request.stage is Stage.IN_FORCE:  # it would otherwise expire now
+                settings = request.apply(own.with_settings(settings)).settings
         self._store.set_settings(settings, version)
-        self._proposal, self.are_known = None, self.are_known or has_launch
+        self.are_known |= has_launch
+        if self._state is State.PROPOSING:  # the proposal is committed, or its compare-and-swap will fail
+            self._enter(State.IDLE)
+
+    def _take_own(self, proposal: _Proposal) -> Settings:
+        self._logged = proposal.spec.settings
+        for request in proposal.requests:
+            if request.stage is not Stage.REFUSED:
+                request.advance(Stage.COMMITTED)
+        if not self.are_known:
+            for line in self._logged.launch_changes:
+                self._note("setting", reason=line)
+        return taking(self._logged, self._store.spec.settings, *PROGRESS)  # the controllers may have gone on
+
+    def _take_foreign(self, version: int, stored: bytes, *, has_launch: bool) -> Settings:
+        """Take the record of another supervisor. Raises OptionsError."""
+        own = self._store.spec
+        logged = logged_settings.with_logged(own, version, stored)
+        self._logged = None
+        settings = logged.settings
+        if not has_launch:
+            settings = with_launch(logged, self._launch, is_complete=is_complete(stored))
+        if version == own.settings_version:  # an earlier supervisor could not commit these
+            settings = replace(settings, upkeep=own.overrides.applied_to(settings.upkeep))
+            settings = taking(settings, own.settings, *PROGRESS)
+        return settings
+
+    # --- the cluster version ------------------------------------------------------------------
 
     def _raise_version(self) -> None:
         """The leader raises the cluster version to the spec's, once all members support that."""
@@ -261,7 +386,7 @@ class SettingsController:
         """Why no change can be committed; empty if one can, or will in a moment."""
         if self._leader is None or self._leader.silent_seconds(self._lifecycle.clock()) >= SILENT_SECONDS:
             return NO_QUORUM
-        if self._has_log or not self._has_read:
+        if self._state is not State.SPEC_ONLY:
             return self.refusal
         needs = f"changes need cluster version {versions.CONTROL_RECORDS}"
         upkeep = self._store.settings.upkeep
@@ -274,3 +399,9 @@ class SettingsController:
             )
         away = [one.name for one in members_of(self._lifecycle.records) if not one.is_serving]
         return f"{needs}, which waits until {', '.join(away)} serves or is replaced" if away else ""
+
+
+def _finish_unless_behind(request: Request, behind: list[str]) -> None:
+    request.waits_for = f"it is stored, but not yet applied by {', '.join(behind)}"
+    if not behind:
+        request.done.set()
