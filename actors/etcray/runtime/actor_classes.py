@@ -12,21 +12,26 @@ name must stay; tests/upgrade/test_surface.py lists them.
 from __future__ import annotations
 
 import inspect
+from collections.abc import Callable
 from functools import partial
 from importlib import import_module
 from typing import Any
 
 
-def portable(actor_class: type[Any]) -> type[Any]:
-    """Return a subclass whose pickle names only `actor_class`. It looks each method up when it is called."""
+def portable(actor_class: type[Any], prepare: Callable[[type[Any]], None]) -> type[Any]:
+    """Return a subclass whose pickle names only `actor_class`. It looks each method up when it is called.
+
+    `prepare` is called with the class before an instance is made, if the loading version has that function.
+    Its module must exist in every version."""
+    module, function = prepare.__module__, prepare.__name__
     methods = inspect.getmembers(actor_class, inspect.isfunction)
     namespace = {name: _forwarder(actor_class, name, method) for name, method in methods}
 
     def create(cls: type[Any]) -> Any:
         # By name, because the version that loads this class may lack the function.
-        prepare = getattr(import_module("etcray.runtime.ray_runtime"), "prepare_actor_process", None)
-        if prepare is not None:
-            prepare(cls)
+        found = getattr(import_module(module), function, None)
+        if found is not None:
+            found(cls)
         return object.__new__(cls)
 
     # Not `__init__`, for whose arguments Ray sets up its serializers. Ray would take a plain function for a

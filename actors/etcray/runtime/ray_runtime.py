@@ -252,7 +252,7 @@ def create_actor(
     usual = {"max_restarts": 0, "max_task_retries": 0, "scheduling_strategy": on_node(node)}
     decorator: Any = ray.remote  # its annotations lack several options
     remote = decorator(num_cpus=0, enable_task_events=False, **usual | _in_environment_on(node) | options)
-    configured = remote(portable(actor_class)).options(
+    configured = remote(portable(actor_class, prepare_actor_process)).options(
         name=name, namespace=RAY_NAMESPACE, lifetime="detached"
     )
     return configured.remote(*arguments)
