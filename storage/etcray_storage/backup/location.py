@@ -45,7 +45,7 @@ class Location:
     def __init__(self, root: Directory, name: str, cluster_id: str, receipts: Receipts | None = None) -> None:
         """`name` is the path or the URL of `root`."""
         self.root: Final = root
-        self._name = name
+        self.name: Final = name
         self._cluster_id = cluster_id
         self._receipts = receipts
         self._host = "" if root.is_remote else os.uname().nodename
@@ -63,7 +63,7 @@ class Location:
 
     @property
     def _receipt(self) -> Receipt | None:
-        return None if self._receipts is None else self._receipts.of(self._name)
+        return None if self._receipts is None else self._receipts.of(self.name)
 
     def survey(self, *, accepts_loss: bool = False) -> Generations:
         """Raises SupersededError, or LostError unless `accepts_loss`."""
@@ -153,7 +153,7 @@ class Location:
         return found
 
     def _keep_receipt(self, generation: int, number: int) -> None:
-        key, warning = key_of(self._name), self.persistent_warning
+        key, warning = key_of(self.name), self.persistent_warning
         receipt = Receipt(
             location=key, generation=generation, number=number, host=self._host, warning=warning
         )

@@ -258,3 +258,18 @@ def test_a_clean_stop_backs_up_the_last_writes(tmp_path: Path, monkeypatch: pyte
         cluster.put(SESSION, 1, b"key", b"1")
         service.finish_backups()
     assert find(tmp_path / "b", Point(), str).revision == 2
+
+
+@pytest.mark.slow
+def test_a_request_waits_for_a_continuous_backup_also_through_a_link(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(backup_schedule, "CONTINUOUS_SECONDS", 0.02)
+    (tmp_path / "b").mkdir()
+    (tmp_path / "link").symlink_to("b")
+    plan = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600, is_continuous=True)
+    with (
+        LocalCluster(tmp_path / "m", 1) as cluster,
+        serving_history(cluster, tmp_path / "h", plan) as service,
+        Writer(cluster),
+    ):
+        for _ in range(6):
+            make(service, tmp_path / "link")

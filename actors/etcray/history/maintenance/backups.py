@@ -27,6 +27,7 @@ from etcray.history.links import NoAnswerError
 from etcray.history.maintenance.backup_schedule import Schedule, advised
 from etcray.history.maintenance.control import ControlCache
 from etcray.history.maintenance.current_values import current_values
+from etcray.history.maintenance.location_locks import LocationLocks
 from etcray.history.threads import Threads
 from etcray.protocol.history import BackupReply, BackupStatus
 from etcray.protocol.spec import BackupPlan
@@ -105,6 +106,9 @@ class Backups:
         """Held during a backup, so that requested and scheduled backups run one at a time."""
         self._making_elsewhere = threading.Lock()
         """Replaces `_making` for backups to other directories, so that they do not delay the schedule."""
+        self._locations = LocationLocks()
+        """Taken after those two. Another directory may be a link to the plan's, or the plan may be set while
+        a request runs, as it is just after a start."""
         self._last: Future[str] | None = None
         """The request for the last backup before a stop, which the thread answers with its problem."""
         self._schedule: Schedule | None = None
@@ -209,7 +213,8 @@ class Backups:
                 location = partial(self._location, plan.directory, self._schedule_staging)
                 schedule = self._schedule = Schedule(plan, location, self, self._not_before)
             try:
-                _retrying(partial(schedule.step, is_last=is_last))
+                with self._locations.holding(plan.directory):
+                    _retrying(partial(schedule.step, is_last=is_last))
             except _FAILURES as error:
                 schedule.fail(error, self._problem_of(error))
             finally:
@@ -258,7 +263,7 @@ class Backups:
             with self._content(self._store.snapshot_to_copy, is_scheduled=False) as content:
                 return location.back_up(generations, content, keep, checker_of)
 
-        with self._making if is_planned else self._making_elsewhere:
+        with self._making if is_planned else self._making_elsewhere, self._locations.holding(location.name):
             written = _retrying(add)
             if is_planned and self._schedule is not None and not written.warnings:
                 self._schedule.forget_warnings()
@@ -270,7 +275,7 @@ class Backups:
             with self._content(self._store.snapshot_to_copy, is_scheduled=False) as content:
                 return location.take_over(content, keep)
 
-        with self._making:
+        with self._making, self._locations.holding(location.name):
             written = _retrying(take_over)
             if ends_alarm:
                 self._schedule = None
