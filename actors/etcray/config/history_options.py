@@ -61,10 +61,13 @@ def check(options: LaunchOptions, *, has_history: bool) -> None:
 
 
 def notes(spec: ClusterSpec) -> Iterator[str]:
-    """Warns of prefixes that may have been meant as patterns, and would then leave secrets in the history."""
+    """Warns of prefixes that may have been meant as patterns, and would then miss their keys."""
     for prefix in (*stored_history(spec).redact, *spec.source.drop_values):
         if (shown := PREFIXES.show([prefix])) != prefix:
             yield f"warning: the prefix '{shown}' hides only values of keys that begin with {prefix!r}"
+    for prefix, _ in spec.upkeep.prefix_quotas:
+        if (shown := PREFIXES.show([prefix])) != prefix:
+            yield f"warning: the quota of '{shown}' counts only keys that begin with {prefix!r}"
 
 
 def with_backups(settings: Settings, chosen: BackupOptions) -> HistorySpec:

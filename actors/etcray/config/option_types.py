@@ -149,13 +149,20 @@ def _by_prefix(stored: dict[str, int], given: Iterable[str], *, has_sizes: bool)
         elif not has_sizes:
             stored[parse_prefix(item)] = 0
         elif prefix and (size := parse_bytes(value)):
-            stored[parse_prefix(prefix)] = size
+            stored[parse_prefix(prefix, is_item=_is_quota)] = size
         else:
             raise OptionsError(f"must be PREFIX=SIZE above 0, such as /a/=500M,/b/=off, not {item!r}")
     most, what = (PREFIX_QUOTAS_MAX, "a quota") if has_sizes else (REDACTED_PREFIXES_MAX, "no values")
     if len(stored) > most:
         raise OptionsError(f"at most {most} prefixes may have {what}, not {len(stored)}")
     return dict(sorted(stored.items()))
+
+
+def _is_quota(item: str) -> bool:
+    try:
+        return bool(_by_prefix({}, [item], has_sizes=True))
+    except OptionsError:
+        return False
 
 
 def _prefixes(

@@ -55,7 +55,7 @@ def parse_duration(text: str) -> float:
     """Seconds, from a number or a duration as Go writes it: 500ms, 1.5h, 1h30m. Raises OptionsError."""
     seconds = _duration(text + "s" if re.fullmatch(_NUMBER, text.strip()) else text)
     if seconds is None:
-        raise OptionsError(f"{text!r} is not a duration: use a form such as 5s, 500ms or 1m30s")
+        raise OptionsError(f"{text!r} is not a duration: use a form such as 5s, 2000ms or 1m30s")
     return float(seconds)
 
 

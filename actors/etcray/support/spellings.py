@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from typing import Final
 
@@ -20,6 +20,7 @@ SWITCH_WORDS: Final = (*OFF_WORDS, "on", "true", "yes", "none", "null", "nil", "
 """These words are taken as switches, and never as the name of a file, a host or a prefix."""
 
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d"
+_NAME: Final = re.compile(rf"[^\s,;{_QUOTES}]+")
 _ESCAPE: Final = re.compile(rb"\\x([0-9a-fA-F]{2})")
 _SWITCH: Final = f"(?i:{'|'.join(SWITCH_WORDS)})"
 _DOUBTFUL_IN_PREFIX: Final = re.compile(
@@ -68,10 +69,14 @@ def parse_names(text: str) -> str:
     """Hosts, URLs or other names, separated by commas alone."""
     given = ",".join(filter(None, split_items(text)))
     bare = given if re.fullmatch(r"\[[0-9a-fA-F]*:.*", given) else re.sub(r"^\[(.*)\]$", r"\1", given)
-    meant = ",".join(re.findall(rf"[^\s,;{_QUOTES}]+", bare))
-    if meant != given:
-        raise OptionsError(f"separate the items by commas, without quotes or brackets: write '{meant}'")
-    return given
+    if ",".join(_NAME.findall(bare)) == given:
+        return given
+    problem = "separate the items by commas, without quotes or brackets"
+    # Neither the words of a comment nor the dash of a YAML item may become a name.
+    names = [name for name in _NAME.findall(re.sub(r"(^|\s)#[^,]*", "", bare)) if name != "-"]
+    if not names or any(name.lower() in SWITCH_WORDS or not re.search(r"\w", name) for name in names):
+        raise OptionsError(problem)
+    raise OptionsError(f"{problem}: write '{','.join(names)}'")
 
 
 def parse_path(text: str) -> str:
@@ -94,9 +99,10 @@ def show_prefix(prefix: str) -> str:
     return "".join(letter if letter.isprintable() else escape(letter) for letter in shown)
 
 
-def parse_prefix(text: str, *, is_new: bool = True) -> str:
+def parse_prefix(text: str, *, is_new: bool = True, is_item: Callable[[str], bool] = bool) -> str:
     """Parse a key prefix, in which \\xNN is a byte. Only a prefix that `is_new` is checked for likely
-    mistakes, so that a stored mistake can be removed by typing it again."""
+    mistakes, so that a stored mistake can be removed by typing it again. The advice splits the text only
+    if each part before the last `is_item` of the option's list."""
     try:
         prefix = _ESCAPE.sub(lambda found: bytes([int(found[1], 16)]), text.encode()).decode()
     except UnicodeError:
@@ -104,7 +110,8 @@ def parse_prefix(text: str, *, is_new: bool = True) -> str:
     if not prefix:
         raise OptionsError(f"{text!r} is not a prefix in UTF-8, such as /secrets/")
     if is_new and _is_mistake(text):
-        meant = ",".join(_probably_meant(text))
+        parts = _probably_meant(text)
+        meant = ",".join(parts) if all(map(is_item, parts[:-1])) else ""
         advice = f"write '{meant}'" if meant else "give the keys' beginning, such as /secrets/"
         raise OptionsError(
             f"prefixes are plain text, separated by commas, so instead of {text!r}, {advice}. If keys do "
