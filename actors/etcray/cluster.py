@@ -44,6 +44,7 @@ from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_
 from etcray.launching.readiness import Waiting, notes_of_copy
 from etcray.maps import calls
 from etcray.maps.calls import Programs
+from etcray.operations import redactions
 from etcray.operations.backing_up import (
     back_up,
     scheduled_location,
@@ -471,7 +472,7 @@ class Cluster(Membership, Programs):
             status = self.look()
             if status is not None and status.serving and self._owes_changes:
                 self._owes_changes = False
-                for line in status.launch_changes:
+                for line in (*status.launch_changes, *self._redaction_warnings(status)):
                     tell(line)
             watch(status)
             if waiting.is_over(status, clock()):
@@ -481,6 +482,12 @@ class Cluster(Membership, Programs):
                 self.announce(status)
                 return status
             time.sleep(0.05)
+
+    def _redaction_warnings(self, status: ClusterStatus) -> list[str]:
+        if status.history is None or not status.history.redact:
+            return []
+        with ray_connection.calls(self._session):
+            return redactions.warnings_of(status.history.redact, status)
 
     def announce(self, status: ClusterStatus) -> None:
         """Record the endpoints for this user's `etcray` commands, if this program launched the cluster."""
@@ -499,11 +506,11 @@ class Cluster(Membership, Programs):
 
     def configure_with(self, options: LaunchOptions, *, timeout: float = CONFIGURE_SECONDS) -> list[str]:
         """As `configure`, with the options as one object."""
-        self.status()  # raises for a release that is too old
+        status = self.status()  # raises for a release that is too old
         with ray_connection.calls(self._session):
             if options.backups.directory not in (None, "", OFF):
                 ray_client.check_absolute(options.backups.directory or "")
-            return reconfigure(self._supervisor, options, timeout)
+            return reconfigure(self._supervisor, status, options, timeout)
 
     def restart(
         self, *, timeout: float = CHANGE_SECONDS, tell: Teller = silent, hold_cluster_version: bool = False

@@ -155,6 +155,14 @@ class ObjectStore:
                 raise TimeoutError(f"no answer for {PROBE_AFTER_SECONDS + SILENCE_SECONDS} s")
         return answer.result()
 
+    def check_readable(self, name: str) -> None:
+        """Raises like `download`, but reads only one byte."""
+        with (
+            self._requesting("read", name, may_be_missing=True),
+            self._files.open_input_stream(self._at(name), compression=None) as source,
+        ):
+            retried_read(lambda: source.read(1))
+
     def download(self, name: str, target: Path) -> None:
         """After an error `target` does not exist."""
         try:

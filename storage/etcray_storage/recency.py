@@ -26,6 +26,10 @@ class Recency(NamedTuple):
     """See `last_removal_in`. A copy that has started unchecked raises its own `control_version`, and so may
     reach that of a newer copy, but it does not raise this."""
 
+    @property
+    def has_authentication(self) -> bool:
+        return bool(self.auth_changes & 1)
+
     def lacks(self, other: Recency) -> str:
         """Name what only the other copy has. The result is empty unless that copy is newer."""
         kinds = (

@@ -20,6 +20,7 @@ as a member, because the cluster file was changed before step 1.
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -45,7 +46,7 @@ from etcray_storage.errors import (
     OperatingError,
     StorageCorruptError,
 )
-from etcray_storage.files.data_directory import DataDirectory, read_identity
+from etcray_storage.files.data_directory import DataDirectory, copy_stopped, read_identity
 from etcray_storage.limits import LOG_RECORD_BYTES_MAX
 from etcray_storage.loading import load_machine
 from etcray_storage.log import Log
@@ -177,12 +178,16 @@ def recency_in(
     incarnations: Mapping[MemberId, int],
     founders: list[ListedMember],
     enough: Recency,
+    *,
+    is_read_only: bool = False,
 ) -> dict[MemberId, Recency]:
     """Read the members' directories among the paths, until one is at least as recent as `enough`.
 
     After a clean stop the tables are up to date. After a crash the log has to be applied to them, which takes
     as long as the member's start. A directory whose incarnation is below its entry in `incarnations` is an
-    outdated copy. It is skipped, because reading it would raise its incarnation."""
+    outdated copy. It is skipped, because reading it would raise its incarnation.
+
+    Opening a log writes to it. So with `is_read_only`, the log is applied in a temporary copy."""
     members: dict[Path, MemberId] = {}
     for path in paths:
         with suppress(OSError, OperatingError):
@@ -195,13 +200,23 @@ def recency_in(
         if not (recency := stored_recency(path)).lacks(enough):
             return {member: recency}
     reached = {}
+    read = _survey_copy if is_read_only else survey
     for path, member in members.items():
         with suppress(DataDirectoryInUseError):
-            if not (survivor := survey(path, [cluster_id], founders)).problem:
+            if not (survivor := read(path, [cluster_id], founders)).problem:
                 reached[member] = survivor.recency
                 if not survivor.recency.lacks(enough):
                     break
     return reached
+
+
+def _survey_copy(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember]) -> Survivor:
+    with tempfile.TemporaryDirectory(prefix="etcray-member-") as copy:
+        try:
+            copy_stopped(path, Path(copy))
+        except OSError as error:
+            return Survivor(path, path.name, NOBODY, f"{path} cannot be copied: {error}")
+        return survey(Path(copy), cluster_ids, founders)._replace(path=path)
 
 
 def _inspect(directory: DataDirectory, founders: list[ListedMember]) -> Survivor:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import io
+
 import typer
+from msgspec.structs import replace
 from typer.testing import CliRunner
 
-from etcray.cli.cluster.up import _ChildOutput
+from etcray.cli.cluster.screen import LineScreen, condition_line
 from etcray.cli.main import app
 from etcray.cli.summaries import GROUPS
+from etcray.health import kinds
+from etcray.health.supervised import conclude
+from etcray.protocol.tuning import WRITTEN_WARNING, Durability
+from tests.cli.test_running_clusters import STATUS
 
 
 def test_every_command_is_in_one_group_with_its_whole_summary_on_one_line():
@@ -18,14 +25,12 @@ def test_every_command_is_in_one_group_with_its_whole_summary_on_one_line():
     assert {f"{name} {summary}" for name, summary in rows} | {f"{title}:" for title in GROUPS} <= lines
 
 
-def test_a_detached_start_shows_progress_and_warnings_but_not_the_status(capsys):
-    lines = [
-        "10:00:00 starting Ray",
-        "10:00:05 cluster default (20d3199a) is ready; member1 leads",
-        "10:00:05 member1 leader",
-        "",
-        "10:00:05 WARNING: durability is written",
-        "10:00:05 endpoint 127.0.0.1:2379",
-    ]
-    _ChildOutput().add("\n".join(lines), is_last=True)
-    assert capsys.readouterr().err.splitlines() == [lines[0], lines[4]]
+def test_a_detached_start_shows_progress_and_warnings_but_not_the_status():
+    log, forwarded = io.StringIO(), []
+    screen = LineScreen(log, "data", forwarded.append)
+    screen.step("starting Ray")
+    status = replace(STATUS, tuning=replace(STATUS.tuning, durability=Durability.WRITTEN))
+    screen.show(status := conclude(status, [kinds.NO_LEADER.found()]))
+    shown = [line.partition(" ")[2] for line in forwarded]
+    assert shown == ["starting Ray", condition_line(status.conditions[0]), WRITTEN_WARNING]
+    assert set(forwarded) < set(log.getvalue().splitlines())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from contextlib import closing
 from types import SimpleNamespace
 from unittest import mock
 
@@ -12,7 +13,9 @@ import pytest
 
 from etcray.config.option_table import LaunchOptions
 from etcray.errors import NotReadyError
-from etcray.launching import awaiting_nodes, launch
+from etcray.launching import awaiting_nodes, environments, launch, preparing
+from etcray.launching.decisions import Start, Wait
+from etcray.launching.inquiry import Inquiry
 from etcray.runtime import autoscaler, ray_runtime
 from etcray.runtime.ray_connection import RaySession
 
@@ -80,7 +83,7 @@ def ray(monkeypatch):
     return ray
 
 
-@pytest.mark.parametrize(
+ARRIVALS = pytest.mark.parametrize(
     ("least", "scales", "joins", "seconds"),
     [
         (None, False, [], 0),
@@ -92,6 +95,9 @@ def ray(monkeypatch):
         (4, True, [0, 0, 0, 50], 50),
     ],
 )
+
+
+@ARRIVALS
 def test_a_launch_waits_for_enough_nodes_and_briefly_for_the_others(ray, least, scales, joins, seconds):
     ray.scales, ray.joins = scales, joins
     with awaiting_nodes.awaited_nodes("c", least, 3, ["disk"], ray.told.append) as are_requested:
@@ -100,6 +106,29 @@ def test_a_launch_waits_for_enough_nodes_and_briefly_for_the_others(ray, least, 
         assert are_requested == bool(ray.requests)
     assert ray.requests == ([(max(least or 0, 3), "disk"), "cancelled"] if scales and seconds else [])
     assert bool(ray.told) == bool(seconds)
+
+
+@ARRIVALS
+def test_a_start_decides_after_that_wait_and_a_dry_run_only_announces_it(
+    ray, least, scales, joins, seconds, tmp_path, monkeypatch
+):
+    def decided(*, is_dry_run):
+        options = LaunchOptions(data_dir=tmp_path, address="auto", wait_for_nodes=least, members_on="disk")
+        facts = launch.first_facts(options)._replace(is_dry_run=is_dry_run)
+        with closing(Inquiry(facts, ray.told.append, RaySession("127.0.0.1:1", ""))) as inquiry:
+            inquiry.gather()
+            decision = inquiry.decide()
+            assert len(ray.requests) == inquiry.has_requested_nodes, "a request lasts until the inquiry ends"
+            return type(decision), ray.now
+
+    ray.scales, ray.joins = scales, joins
+    monkeypatch.setattr(ray_runtime, "find_actor", lambda _name: None)
+    monkeypatch.setattr(ray_runtime, "actor_names", lambda _prefix: [])
+    monkeypatch.setattr(ray_runtime, "nodes_from_here", list)
+    monkeypatch.setattr(environments, "prepare", lambda *_: {})
+    assert (decided(is_dry_run=True), ray.requests) == ((Wait if seconds else Start, 0), [])
+    assert decided(is_dry_run=False) == (Start, seconds)
+    assert ray.requests[1:] == (["cancelled"] if scales and seconds else [])
 
 
 def test_nodes_that_never_come_end_the_launch_and_the_request(ray):
@@ -115,12 +144,14 @@ def test_nodes_that_never_come_end_the_launch_and_the_request(ray):
 def test_a_launch_that_is_interrupted_while_it_keeps_nodes_ends_its_supervisor(tmp_path, monkeypatch):
     supervisor, ended = mock.Mock(), []
 
-    def gather(facts, undo, *_):
+    def join(_facts, undo, _report):
         undo.callback(ended.append, "session")
-        return facts, RaySession("127.0.0.1:1", ""), True
+        return RaySession("127.0.0.1:1", "")
 
-    monkeypatch.setattr(launch, "_gather", gather)
-    monkeypatch.setattr(launch, "_prepare", lambda _facts, start, session, *_: (start.spec, None, session))
+    monkeypatch.setattr(launch, "join_ray", join)
+    monkeypatch.setattr(Inquiry, "gather", lambda inquiry: setattr(inquiry, "has_requested_nodes", True))
+    monkeypatch.setattr(launch, "_decide", lambda inquiry, *_: inquiry.decide())
+    monkeypatch.setattr(preparing, "prepare", lambda _facts, start, session, *_: (start.spec, session, ""))
     monkeypatch.setattr(launch, "create_supervisor", lambda *_: supervisor)
     monkeypatch.setattr(ray_runtime, "wait_for", mock.Mock(side_effect=KeyboardInterrupt))
     monkeypatch.setattr(ray_runtime, "end_actor", ended.append)

@@ -18,7 +18,7 @@ from etcray.config.options import LaunchOptions, check_options, in_force, notes
 from etcray.config.settings import changed, settings_of
 from etcray.config.sources import variable_of
 from etcray.errors import OptionsError
-from etcray.launching import launch
+from etcray.launching import launch, preflight
 from etcray.launching.launch import checked
 from etcray.runtime import state_file
 from tests.cli.parsing import parse
@@ -198,6 +198,6 @@ def test_client_commands_take_go_durations(text, seconds):
 
 
 def test_without_any_option_the_gateway_is_at_etcds_address(tmp_path, monkeypatch):
-    monkeypatch.setattr(launch.gateways, "check_ports", lambda gateways: None)
+    monkeypatch.setattr(preflight.gateways, "check_ports", lambda gateways: None)
     new = in_force(launch.checked(LaunchOptions(), tmp_path)[1], LaunchOptions(), tmp_path)
-    assert [gateway.endpoint for gateway in launch._with_gateways(new, []).gateways] == ["127.0.0.1:2379"]
+    assert [gateway.endpoint for gateway in preflight.with_gateways(new, []).gateways] == ["127.0.0.1:2379"]

@@ -1,5 +1,6 @@
 """The pages about secrets and the change feed, on one real cluster."""
 
+import re
 import shlex
 
 import pytest
@@ -29,7 +30,9 @@ def test_redaction_erasure_and_following(machine):
 
     # The history loses its directory while the members still have the value.
     assert files_with(LEAKED, machine.home / "etcray-data")
-    machine.run("etcray down && rm -r etcray-data/default/history && etcray up --detach")
+    restart = "etcray down && rm -r etcray-data/default/history && etcray up --detach"
+    told = machine.run(f"{restart} --history-redact /typo/ && etcray config set history-redact=/wrong/")
+    assert re.findall("no key begins with '(.*?)'", told) == ["/typo/", "/wrong/"]
     assert "v1  (erased)" in machine.retry("etcray log /app/token")
     assert files_with(b"hunter2", machine.home / "etcray-data/default/history") == []
     assert "keeps no values under /secrets/" in machine.run("etcray history status")

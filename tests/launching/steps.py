@@ -6,8 +6,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from etcray.config.option_table import LaunchOptions
-from etcray.launching import deciding, gathering, launch
-from etcray.launching.facts import Facts, Start
+from etcray.launching import deciding, gathering, launch, preparing, wording
+from etcray.launching.decisions import Start
+from etcray.launching.facts import Facts
 from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import inventory
 
@@ -19,9 +20,9 @@ def select(
 ) -> ClusterSpec | None:
     """Decide by the disks, and set other clusters aside. Returns the stored cluster, if any."""
     facts = gathering.with_disks(gathering.of_options(options, directory), nodes)
-    for note in launch.accepted(deciding.decide(facts)).notes:
+    for note in wording.notes_of(launch.accepted(deciding.decide(facts))):
         report(note)
-    launch.arrange(facts, nodes)
+    preparing.arrange(facts, nodes)
     return facts.disks.stored
 
 

@@ -20,7 +20,9 @@ from etcray.cli.cluster.drills import options_of_drill
 from etcray.config.option_table import LaunchOptions, options_from
 from etcray.config.options import check_options, merged
 from etcray.launching import deciding, gathering
-from etcray.launching.facts import Action, Disks, Facts, Refuse, Running, Start, Wait
+from etcray.launching.decisions import Refuse, Start, Wait
+from etcray.launching.facts import Action, Disks, Facts, Running
+from etcray.launching.wording import error_for, notes_of
 from etcray.protocol.logged_settings import command_for
 from etcray.protocol.spec import ClusterSpec, stored_history
 from etcray.runtime.run_file import RunRecord
@@ -142,7 +144,7 @@ def test_no_start_weakens_anything_unasked_or_in_silence(starts) -> None:
     for world, start in starts:
         if start.action is Action.CREATE:
             continue
-        history, said = stored_history(start.spec), "\n".join((*start.notes, *start.changes))
+        history, said = stored_history(start.spec), "\n".join((*notes_of(start), *start.changes))
         kept = {
             "cert_file": start.spec.client_tls,
             "audit": history.audit_bytes,
@@ -192,7 +194,7 @@ ADVICE = {
 def follow_advice(world: World, earlier: tuple[str, ...] = ()) -> Iterator[str]:
     """Follow every piece of advice to a start. Another obstacle may come up, but never the same again."""
     if isinstance(decision := decided(world), Refuse):
-        text = str(decision.error)
+        text = str(error_for(decision.reason))
         assert text not in earlier, world
         assert not re.search(r"\b(delete|remove|rm)\b", text, re.IGNORECASE), text
         fitting = [one for one in ADVICE if re.search(one, text)]
@@ -246,5 +248,46 @@ def test_a_recovery_says_that_the_backups_are_newer_and_revives_no_access_unaske
     world = World(given, True, CURRENT._replace(**{behind: 8}), "crashed", 0, Running())
     assert isinstance(decided(world, is_recovery=True), Refuse) == (behind == "auth_changes")
     accepting = world.giving(auto_restore=True, accept_data_loss=True)
-    assert "The backups in /b are newer" in decided(accepting, is_recovery=True).notes[0]
-    assert "still runs" in str(decided(accepting._replace(owner="lives"), is_recovery=True).error)
+    assert "The backups in /b are newer" in notes_of(decided(accepting, is_recovery=True))[0]
+    assert "still runs" in str(error_for(decided(accepting._replace(owner="lives"), is_recovery=True).reason))
+
+
+PROTECTIONS = {
+    "clients no longer need a certificate": {"trusted_ca_file": "/ca"},
+    "clients may now use TLS1.2": {"tls_min_version": "TLS1.3"},
+    "requests are no longer audited": {"audit": "1G"},
+    "keeps new values under /secret/": {"history_redact": ["/secret/"]},
+    "passwords are faster to guess": {"bcrypt_cost": 14},
+}
+
+
+def test_outdated_disks_that_leave_their_backups_name_exactly_the_protections_that_they_drop() -> None:
+    def options_with(protections: set[str], backup_dir: str = "/b") -> LaunchOptions:
+        given = {"name": "jobs", "cert_file": "/c", "key_file": "/k", "backup_dir": backup_dir}
+        return options_from(given | dict(pair for one in protections for pair in PROTECTIONS[one].items()))
+
+    facts = gathering.of_options(PROTECTED, HOME)
+    for seed in range(100):
+        draw = random.Random(seed)
+        old, backed_up, given = ({one for one in PROTECTIONS if draw.random() < p} for p in (0.2, 0.8, 0.2))
+        later = merged(facts.new, options_with(backed_up), HOME)
+        newest = replace(
+            NEWEST,
+            cluster_id=f"{later.cluster_id:x}",
+            settings=decode_change(command_for(later, 0)).settings,
+            erasures=NEWEST.erasures if later.history.redact else (),
+        )
+        own = Recency(8, draw.choice((7, 8, 9)), 8, draw.choice((8, 9)))
+        stored = merged(facts.new, options_with(old), HOME)
+        start = deciding.decide(
+            facts._replace(
+                options=options_with(given, draw.choice(("/new", "off"))),
+                disks=Disks(stored=stored, recency=own, has_majority=draw.random() < 0.7),
+                source=Overview("/b", has_manifests=True, newest=newest),
+            )
+        )
+        said = "\n".join(notes_of(start))
+        assert {one for one in PROTECTIONS if one in said} == backed_up - old - given, seed
+        assert ("authentication is disabled" in said) == (own.auth_changes == 8), seed
+        assert ("revoked access" in said) == (own.auth_changes == 7), seed
+        assert ("were erased" in said) == (own.last_removal == 8), seed

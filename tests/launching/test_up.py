@@ -12,7 +12,7 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
-from etcray.cli.cluster import up
+from etcray.cli.cluster import detaching, up
 from etcray.cli.cluster.screen import changes
 from etcray.cli.main import app, exit_code_of
 from etcray.config.options import LaunchOptions
@@ -114,32 +114,30 @@ def test_the_exit_code_of_status_says_whether_the_cluster_serves(monkeypatch, st
     assert (done.exit_code, "member1" in done.stdout) == (code, True)
 
 
+CHILD = """
+import logging, os
+from etcray.cli.cluster import detaching
+from etcray.errors import *
+with detaching.reporting() as parent:
+    """
+ENDED = "the background process ended with exit code"
+
+
 @pytest.mark.parametrize(
     ("script", "code", "error", "copied"),
     [
-        (
-            "echo 'warning: of an option'; echo '10:00:00 warning: old'; printf 'Error: no\\nway'; exit 2",
-            2,
-            "no\nway",
-            "10:00:00 warning: old\n",
-        ),
-        ("echo 'ImportError: no ray' >&2; exit 1", 1, "ImportError: no ray", ""),
-        (
-            "echo '10:00:00 starting'; exit 7",
-            1,
-            "the background process ended with exit code 7",
-            "10:00:00 starting\n",
-        ),
+        ("print('Error: noise'); parent.show('old'); raise OptionsError('no\\nway')", 2, "no\nway", "old\n"),
+        ("logging.getLogger('etcray').warning('logged'); raise RayError('no Ray')", 1, "no Ray", "logged\n"),
+        ("raise SystemExit('ImportError: ray')", 1, f"{ENDED} 1. Its log ends with:\nImportError: ray", ""),
+        ("parent.show('starting'); os._exit(7)", 1, f"{ENDED} 7", "starting\n"),
     ],
 )
 def test_a_detached_start_passes_on_warnings_the_error_and_the_exit_code(
-    tmp_path, monkeypatch, capsys, script, code, error, copied
+    tmp_path, capsys, script, code, error, copied
 ):
-    (tmp_path / "python").write_text(f"#!/bin/sh\n{script}")
-    (tmp_path / "python").chmod(0o700)
-    monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
+    (tmp_path / "log").write_text("an earlier start\n")
     with pytest.raises(ClusterError) as failed:
-        up.run_detached(LaunchOptions(data_dir=str(tmp_path)), False, [])
+        detaching.start([sys.executable, "-c", CHILD + script], tmp_path / "log")
     assert (exit_code_of(failed.value), str(failed.value), capsys.readouterr().err) == (code, error, copied)
 
 

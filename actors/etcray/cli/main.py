@@ -127,7 +127,7 @@ def up(
     from etcray.launching.platforms import check_platform
 
     check_platform()
-    from etcray.cli.cluster import drills
+    from etcray.cli.cluster import detaching, drills
     from etcray.cli.cluster import up as command
 
     options = launch_options(vars(flags))
@@ -138,8 +138,9 @@ def up(
     elif detach:
         command.run_detached(options, json, context.meta[WORDS])
     else:
-        with nullcontext() if drill is None else drills.temporary_data(options):
-            command.run(options, json)
+        data = nullcontext() if drill is None else drills.temporary_data(options)
+        with detaching.reporting() as parent, data:
+            command.run(options, json, parent)
 
 
 @app.command()

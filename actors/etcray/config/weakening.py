@@ -5,12 +5,30 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from etcray.protocol.spec import ClientTls, ClusterSpec, stored_history
+from etcray_storage.recency import Recency
 
 
 def weakened(before: ClusterSpec, now: ClusterSpec) -> dict[str, str]:
     """A warning for each protection that is lost, keyed by the name of the option that removes it."""
-    losses = _protections(before, now)
-    return {name: f"warning: because of --{name}, {loss}" for name, is_lost, loss in losses if is_lost}
+    return {name: f"warning: because of --{name}, {loss}" for name, loss in losses(before, now).items()}
+
+
+def losses(before: ClusterSpec, now: ClusterSpec) -> dict[str, str]:
+    """The effect of each protection that is lost, keyed like `weakened`."""
+    return {name: loss for name, is_lost, loss in _protections(before, now) if is_lost}
+
+
+def losses_of_state(before: Recency, now: Recency | None) -> Iterator[str]:
+    """Like `losses`, for the protections that are not settings. `now` is None if it is not known."""
+    if before.has_authentication:
+        if now is None:
+            yield "authentication may be disabled, and revoked access may be valid again"
+        elif not now.has_authentication:
+            yield "authentication is disabled"
+        elif now.auth_changes < before.auth_changes:
+            yield "revoked access and old passwords may be valid again"
+    if before.last_removal > (0 if now is None else now.last_removal):
+        yield "values that were erased or redacted may be readable again"
 
 
 def _protections(before: ClusterSpec, now: ClusterSpec) -> Iterator[tuple[str, object, str]]:

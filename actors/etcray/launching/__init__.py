@@ -1,8 +1,14 @@
 """Starts a cluster from its options, and finds running clusters.
 
-Every start has three steps. `gathering` collects the `facts`, `deciding` turns them into a decision without
-any I/O, and `launch` acts on it. `etcray up --dry-run` stops before the third step, and `etcray recover` has
-a third step of its own.
+Every start has three steps, which `launch` takes after `claiming` the cluster's name:
+
+1. Gather. An `inquiry` collects the `facts` with the readers in `gathering`.
+2. Decide. `deciding` turns the facts into one of the `decisions`, without any I/O. It gives typed `reasons`,
+   for which `wording` has the sentences. The inquiry waits and asks again while the decision says so.
+   `preflight` then tries the ports and the files that the decided start needs.
+3. Act. `preparing` puts the data in place, and `launch` creates the supervisor.
+
+`etcray up --dry-run` stops before the third step, and `etcray recover` has a third step of its own.
 
 On the way, `platforms` checks the OS, `awaiting_nodes` waits for the Ray nodes, and `environments` ships
 etcray to them. `restoring` and `auto_restore` build a cluster from a snapshot or a backup. `ray_client` runs

@@ -25,6 +25,19 @@ REPORT_SECONDS: Final = 5.0
 """The interval of progress lines. `etcray up` reacts to Ctrl-C only when it prints one."""
 
 
+def count_missing(
+    least: int | None, members: int, words: Sequence[str], report: Callable[[str], None]
+) -> int:
+    """How many more nodes `awaited_nodes` would need before it enters."""
+    nodes = ray_runtime.living_nodes()
+    present = len(suited(nodes, words))
+    if least is not None:
+        return max(0, least - present)
+    if present or autoscaler.requestable(words, nodes) is None:
+        return 0
+    return members // 2 + 1 if _has_autoscaler(autoscaler.head_of(nodes), report) else 0
+
+
 @contextmanager
 def awaited_nodes(
     cluster: str, least: int | None, members: int, words: Sequence[str], report: Callable[[str], None]

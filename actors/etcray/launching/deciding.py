@@ -11,7 +11,6 @@
 from __future__ import annotations
 
 import dataclasses
-import shlex
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -20,18 +19,19 @@ from etcray.config.history_options import redacting
 from etcray.config.option_table import BLANK_SPEC, OPTIONS, RESTORING, UNSET, LaunchOptions, without
 from etcray.config.options import check_against_stored, merged, restore_source
 from etcray.config.settings import announced, settings_of
-from etcray.config.weakening import weakened
-from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
-from etcray.launching.facts import Action, Decision, Facts, Refuse, Start, Wait
+from etcray.config.weakening import losses, losses_of_state, weakened
+from etcray.errors import OptionsError
+from etcray.launching import reasons
+from etcray.launching.decisions import Decision, Refuse, Start, Wait
+from etcray.launching.facts import Action, Facts
 from etcray.protocol.logged_settings import is_complete, shown_in
 from etcray.protocol.spec import ClusterSpec, HistorySpec, Settings, cluster_directory
 from etcray.runtime import identity
 from etcray.runtime.identity import Reason
-from etcray.support.quantities import show_time
 from etcray_storage import urls
-from etcray_storage.errors import DataDirectoryError
 
 if TYPE_CHECKING:
+    from etcray_storage.backup.manifests import Backup
     from etcray_storage.backup.overview import Overview
 
 SILENT_SECONDS: Final = 15.0
@@ -39,30 +39,33 @@ SILENT_SECONDS: Final = 15.0
 CLOCK_SKEW_MS: Final = 600_000
 """A heartbeat that is older than this by the starting machine's clock is not watched."""
 
-RESTART_RAY: Final = (
-    "Ray on those machines (`ray stop`, then `ray start --address`), and run `etcray up` again. The members "
-    "keep their data"
-)
-_DRILL: Final = (
-    "To try a restore beside it, add `--drill :PORT` to `etcray up`. For a copy that keeps its data, "
-    'see "Restore drills" in the manual'
-)
-
 
 def decide(facts: Facts) -> Decision:
+    if facts.is_reconfiguration:
+        running = Start(Action.CONNECT, facts.new, facts.options, reasons.AlreadyRuns(facts.new.name))
+        return _beside_owner(facts, running)
     try:
-        if facts.is_reconfiguration:
-            return _beside_owner(facts, Start(Action.CONNECT, facts.new, facts.options, "it runs"))
-        facts = facts._replace(options=applicable(facts))
-        if (decision := _beside_running(facts)) is not None:
-            return decision
-        if facts.missing_nodes:
-            return Wait(f"waiting for {facts.missing_nodes} more of the Ray nodes of --wait-for-nodes")
-        _check_identity(facts)
-        stored = facts.disks.stored
-        return _beside_owner(facts, _without_data(facts) if stored is None else _with_data(facts, stored))
-    except (ClusterRunningError, NotReadyError, OptionsError, DataDirectoryError) as error:
-        return Refuse(error)
+        return _decide_start(facts._replace(options=applicable(facts)))
+    except OptionsError as error:  # from `etcray.config`, which merges the options with the stored settings
+        return Refuse(reasons.FailedCheck(error))
+
+
+def _decide_start(facts: Facts) -> Decision:
+    running, disks = facts.running, facts.disks
+    if running.record is not None and running.launcher_lives:
+        return Refuse(reasons.LauncherRuns(facts.options, running.record))
+    if running.outside_has_quorum:
+        return Refuse(reasons.RunsOutsideRay(running.outside))
+    if running.has_supervisor:
+        return _beside_supervisor(facts)
+    if facts.missing_nodes:
+        return Wait(reasons.MissingNodes(facts.missing_nodes))
+    if isinstance(disks.choice, identity.Refuse):
+        return Refuse(_why_none_is_chosen(facts, disks.choice))
+    decision = _without_data(facts) if disks.stored is None else _with_data(facts, disks.stored)
+    if isinstance(decision, Refuse):
+        return decision
+    return _beside_owner(facts, decision)
 
 
 def applicable(facts: Facts) -> LaunchOptions:
@@ -86,253 +89,259 @@ def restore_key(options: LaunchOptions, result: ClusterSpec) -> str:
     return f"{result.cluster_id:x} {urls.shown(str(location))} {point}"
 
 
-def _beside_running(facts: Facts) -> Start | Wait | None:
-    options, running, record = facts.options, facts.running, facts.running.record
-    runs = f"a cluster named {options.name!r} is already running"
-    advice = f"Use another --name, or `etcray down --name {options.name}` first"
-    if options.auto_restore:  # probably production's file, so the harmless advice comes first
-        advice = f"{_DRILL}. Otherwise use another --name, or stop it first"
-    if record is not None and running.launcher_lives:
-        where = f"launched by process {record.process_id}, with its data in {record.data_directory}"
-        raise ClusterRunningError(f"{runs}, {where}. {advice}")
-    if running.outside_has_quorum:
-        raise ClusterRunningError(f"{running.outside}. Restart {RESTART_RAY}")
-    if not running.has_supervisor:
-        return None
-    if running.is_stopping:
-        return Wait(f"waiting until {options.name!r} has stopped")
-    if (spec := running.spec) is None:
-        raise NotReadyError(f"{runs} in this Ray, but its supervisor does not answer yet: try again")
-    is_owner = options.take_over or (
-        record is not None
-        and (record.is_command, record.data_directory) == (options.is_command, str(facts.directory))
-        and bool(record.ray_address)
-    )
-    is_selected = options.cluster_id in (None, f"{spec.cluster_id:x}") and not options.has_past
-    is_same = is_selected and cluster_directory(spec) == str(facts.directory)
-    if not is_same or (options.is_command and not is_owner):
-        raise ClusterRunningError(f"{runs} in this Ray. {advice}")
-    has, wanted = settings_of(spec), merged(spec, options, facts.directory)
-    asked = settings_of(wanted) | {"nodes": str(options.nodes or spec.nodes)}
-    applies = is_owner and not options.is_command
-    differing = [name for name in asked if asked[name] != has.get(name)]
-    unmet = ", ".join(f"--{name}" for name in differing if not (applies and OPTIONS[name].changeable))
-    if unmet and not options.is_command:
-        raise ClusterRunningError(f"{runs} in this Ray, with other values of {unmet}. {advice}")
-    if not is_owner:
-        note = f"warning: {runs}, and was launched elsewhere: using it. Only stop() stops it"
-        return Start(Action.CONNECT, spec, options, runs, (note,))
-    note = f"warning: taking over {spec.name!r}, which still runs" + f"; it keeps its {unmet}" * bool(unmet)
-    spec, changed = (wanted, announced(spec, wanted)) if applies else (spec, ())
-    return Start(Action.TAKE_OVER, spec, options, f"{runs} without its launcher", (note, *changed))
+# --- a cluster that runs ----------------------------------------------------------------------
 
 
-def _check_identity(facts: Facts) -> None:
-    options, directory, disks, refusal = facts.options, facts.directory, facts.disks, facts.disks.choice
-    if not isinstance(refusal, identity.Refuse):
-        return
-    name, searched = options.name, f"{directory} on {disks.searched}"
-    if refusal.reason is Reason.UNANSWERED:
-        raise DataDirectoryError(
-            f"refusing to create cluster {name!r}, as {directory} cannot be read on "
-            f"{'; '.join(disks.unread)}. Repair or stop that Ray node, and try again"
-        )
-    if not refusal.clusters:
-        raise _missing(facts, "--cluster-id")
-    headline = {
-        Reason.SEVERAL: f"different clusters named {name!r} have data in {directory}",
-        Reason.NOT_SELECTED: f"cluster {options.cluster_id} is not in {searched}. Found instead",
-        Reason.UNUSABLE: f"refusing to create cluster {name!r} beside earlier data in {directory}",
-    }[refusal.reason]
-    up = f"etcray up {_where(name, directory.parent)}" + f" --address {options.address}" * bool(
-        options.address
-    )
-    lines = [f"{headline}:"]
-    for one in refusal.clusters:
-        how = f"`{up} --cluster-id {one.cluster_id}`" if one.record else "start a node with its cluster.json"
-        lines += [f"  {disks.descriptions[one.cluster_id]}", f"    to start it: {how}"]
-    lines += ["Starting one sets the others aside; it deletes nothing. For a new one, use another --data-dir"]
-    raise OptionsError("\n".join(lines))
+def _beside_supervisor(facts: Facts) -> Decision:
+    options, spec = facts.options, facts.running.spec
+    if facts.running.is_stopping:
+        return Wait(reasons.Stopping(options.name))
+    if spec is None:
+        return Refuse(reasons.SupervisorSilent(options.name))
+    may_take_over = options.take_over or _was_launched_alike(facts)
+    if not _is_asked_for(facts, spec) or (options.is_command and not may_take_over):
+        return Refuse(reasons.RunsInRay(options))
+
+    wanted = merged(spec, options, facts.directory)
+    differing = _differing(spec, wanted, options)
+    if not may_take_over:
+        if differing:
+            return Refuse(reasons.RunsInRay(options, differing))
+        start = Start(Action.CONNECT, spec, options, reasons.AlreadyRuns(spec.name))
+        return start.noting(reasons.LaunchedElsewhere(spec.name))
+
+    start = Start(Action.TAKE_OVER, spec, options, reasons.AlreadyRuns(spec.name, is_taken_over=True))
+    if options.is_command:
+        return start.noting(reasons.TakingOver(spec.name, differing))
+    if fixed := tuple(name for name in differing if not OPTIONS[name].changeable):
+        return Refuse(reasons.RunsInRay(options, fixed))
+    changed = map(reasons.SettingLine, announced(spec, wanted))
+    return start._replace(spec=wanted).noting(reasons.TakingOver(spec.name, ()), *changed)
 
 
-def _missing(facts: Facts, flag: str) -> OptionsError:
-    no_backup = f", {facts.backups.name} has no backup" if facts.backups and flag == "--must-exist" else ""
-    return OptionsError(
-        f"cluster {facts.options.name!r} is not in {facts.directory} on {facts.disks.searched}"
-        f"{no_backup * facts.options.auto_restore}, and {flag} forbids creating it. Wait until the nodes "
-        "with its data have joined Ray (--wait-for-nodes), or check --data-dir"
-    )
+def _was_launched_alike(facts: Facts) -> bool:
+    """Whether the running cluster was launched from this machine, in the same way as this start."""
+    record = facts.running.record
+    if record is None or not record.ray_address:
+        return False
+    return record.is_command == facts.options.is_command and record.data_directory == str(facts.directory)
 
 
-def _where(name: str, data_directory: object) -> str:
-    return f"--name {name} --data-dir {shlex.quote(str(data_directory))}"
+def _is_asked_for(facts: Facts, running: ClusterSpec) -> bool:
+    if facts.options.has_past or facts.options.cluster_id not in (None, f"{running.cluster_id:x}"):
+        return False
+    return cluster_directory(running) == str(facts.directory)
 
 
-def _with_data(facts: Facts, stored: ClusterSpec) -> Start:
+def _differing(running: ClusterSpec, wanted: ClusterSpec, options: LaunchOptions) -> tuple[str, ...]:
+    has = settings_of(running)
+    asked = settings_of(wanted) | {"nodes": str(options.nodes or running.nodes)}
+    return tuple(name for name in asked if asked[name] != has.get(name))
+
+
+# --- disks with data --------------------------------------------------------------------------
+
+
+def _why_none_is_chosen(facts: Facts, choice: identity.Refuse) -> reasons.Refusal:
     options, disks = facts.options, facts.disks
-    check_against_stored(options, stored)
-    spec = merged(stored, options, facts.directory)
-    notes = [f"warning: a newer state of this cluster would not be used on {one}" for one in disks.unread]
-    notes += [
-        f"warning: using cluster {stored.cluster_id:x}, and setting aside another cluster of this name: "
-        f"{disks.descriptions[other.cluster_id]}. --cluster-id {other.cluster_id} selects that one instead"
-        for other in (disks.choice.others if isinstance(disks.choice, identity.Open) else ())
-    ]
-    if outside := facts.running.outside:
-        notes += [f"warning: {outside}. Restart Ray on those machines, so that their members can rejoin"]
+    if choice.reason is Reason.UNANSWERED:
+        return reasons.UnreadNodes(options.name, facts.directory, disks.unread)
+    if not choice.clusters:
+        return reasons.MissingData(options.name, facts.directory, disks.searched, "cluster-id")
+    return reasons.NoSingleCluster(options, facts.directory, disks, choice)
+
+
+def _with_data(facts: Facts, stored: ClusterSpec) -> Start | Refuse:
+    check_against_stored(facts.options, stored)
+    spec = merged(stored, facts.options, facts.directory)
+    notes = list(_notes_on_disks(facts, stored))
     for backups in filter(None, (facts.backups, facts.source)):
-        notes += _compare(facts, stored, backups)
+        compared = _compare(facts, spec, backups)
+        if isinstance(compared, Refuse):
+            return compared
+        notes += compared
     action = Action.RECOVER if facts.is_recovery else Action.REOPEN
-    return Start(
-        action, spec, options, f"using the data in {facts.directory}", tuple(notes), announced(stored, spec)
-    )
+    reason = reasons.HasData(facts.directory)
+    return Start(action, spec, facts.options, reason, tuple(notes), announced(stored, spec))
 
 
-def _compare(facts: Facts, stored: ClusterSpec, backups: Overview) -> Iterator[str]:
+def _notes_on_disks(facts: Facts, stored: ClusterSpec) -> Iterator[reasons.Note]:
+    disks = facts.disks
+    yield from map(reasons.UnreadNode, disks.unread)
+    if isinstance(disks.choice, identity.Open):
+        for other in disks.choice.others:
+            description = disks.descriptions[other.cluster_id]
+            yield reasons.SettingAside(f"{stored.cluster_id:x}", other.cluster_id, description)
+    if facts.running.outside:
+        yield reasons.MembersOutsideRay(facts.running.outside)
+
+
+def _compare(facts: Facts, spec: ClusterSpec, backups: Overview) -> list[reasons.Note] | Refuse:
     """Refuse data that is behind its backups, unless the options accept that. If it cannot be checked now,
     the history checks it later, and the cluster refuses writes if it fails."""
-    newest, own, why = backups.newest, facts.disks.recency, backups.superseded
-    unchecked = "warning: cannot check that the backups are not ahead of this data"
-    if backups.problem and backups.exists:
-        yield f"{unchecked}: {backups.problem}"
-    if newest and newest.cluster_id == f"{stored.cluster_id:x}" and (lacks := own.lacks(newest.recency)):
-        if not (facts.disks.has_majority or facts.is_recovery):
-            yield f"{unchecked}: too few members were read"
-            return
-        why = (
-            f"it lacks {lacks}. The backups in {backups.name} are newer, and reach revision "
-            f"{newest.revision:,} ({show_time(newest.time_ms)})"
-        )
-    if not why:
-        return
-    outdated = f"the data in {facts.directory} is out of date: {why}"
-    restore = "To continue from the backups, start with --auto-restore and another --data-dir"
+    lag = _lag(facts, spec, backups)
+    if lag is None:
+        return [reasons.NotCompared(backups.problem)] if backups.problem and backups.exists else []
     if facts.is_recovery:
-        if newest and own.auth_changes < newest.recency.auth_changes and not facts.options.accept_data_loss:
-            raise OptionsError(
-                f"{outdated}. {restore}. A recovery could bring back access that was revoked: to recover "
-                "all the same, add --accept-data-loss"
-            )
-        yield f"warning: {outdated}. {restore}"
-    elif backups is facts.source:
-        yield f"warning: {outdated}. The cluster goes on without what only those backups have"
-    else:
-        raise OptionsError(
-            f"{outdated}. {restore}, unless their cluster still runs. To continue from this data, start with "
-            "another --backup-dir; later revisions are then issued a second time. Neither deletes anything"
-        )
+        return _recovering(facts, lag)
+    is_certain = lag.own is None or facts.disks.has_majority
+    if backups is facts.source:
+        note = reasons.LeavingBackups(lag) if is_certain else reasons.NotCompared()
+        if dropped := _dropped(facts, spec, lag):
+            return [note, reasons.DroppedProtections(backups, dropped, is_certain)]
+        return [note]
+    return Refuse(reasons.Outdated(lag)) if is_certain else [reasons.NotCompared()]
 
 
-def _without_data(facts: Facts) -> Start:
-    options, backups = facts.options, facts.backups
+def _lag(facts: Facts, spec: ClusterSpec, backups: Overview) -> reasons.Lag | None:
+    newest, own = backups.newest, facts.disks.recency
+    if newest is not None and newest.cluster_id == f"{spec.cluster_id:x}" and own.lacks(newest.recency):
+        return reasons.Lag(facts.directory, backups, own)
+    if backups.superseded:
+        return reasons.Lag(facts.directory, backups, None)
+    return None
+
+
+def _recovering(facts: Facts, lag: reasons.Lag) -> list[reasons.Note] | Refuse:
+    newest = lag.backups.newest
+    lacks_users = newest is not None and facts.disks.recency.auth_changes < newest.recency.auth_changes
+    if lacks_users and not facts.options.accept_data_loss:
+        return Refuse(reasons.RevivesAccess(lag))
+    return [reasons.RecoveringOutdated(lag)]
+
+
+def _dropped(facts: Facts, spec: ClusterSpec, lag: reasons.Lag) -> tuple[str, ...]:
+    """The protections that the newest backup has, and that a start on older data would lack."""
+    newest = lag.backups.newest
+    if newest is None:
+        return ()
+    protected = _inheriting(facts.new, newest) if _has_settings(newest) else redacting(spec, newest.erasures)
+    return (*losses(protected, spec).values(), *losses_of_state(newest.recency, lag.own))
+
+
+# --- disks without data -----------------------------------------------------------------------
+
+
+def _without_data(facts: Facts) -> Start | Refuse:
+    options = facts.options
     if facts.source is not None and facts.source.problem:
-        raise DataDirectoryError(f"--from-backup: {facts.source.problem}")
+        return Refuse(reasons.UnreadableSource(facts.source))
     if options.has_past:
-        reason = "the options name what to restore"
-        if facts.source is not None and (newest := facts.source.newest) is not None:
-            reached = f"revision {newest.revision:,} ({show_time(newest.time_ms)})"
-            reason = f"the backups in {facts.source.name} reach {reached}; the copy goes to {facts.directory}"
-        return _restoring(facts, facts.source, reason)
-    if options.auto_restore and backups is not None:
-        if backups.problem:
-            raise DataDirectoryError(
-                f"no node has the data of {options.name!r}, and --auto-restore cannot tell whether it has "
-                f"backups: {backups.problem}{'' if backups.exists else ', or create it for a first start'}"
-            )
-        if backups.newest is not None and (other := backups.newest.cluster) != options.name:
-            raise OptionsError(
-                f"{backups.name} has the backups of {other!r}, not of {options.name!r}, and each cluster "
-                f"needs its own: use another --backup-dir. {_DRILL}"
-            )
-        if backups.has_manifests:
-            return _restoring(facts, backups, f"no node has data, and {backups.name} has backups")
+        return _restoring(facts, facts.source, reasons.NamedSource(facts.directory, facts.source))
+    if not options.auto_restore or (backups := facts.backups) is None:
+        return _creating(facts)
+    if backups.problem:
+        return Refuse(reasons.UnreadableBackups(options.name, backups))
+    if backups.newest is not None and backups.newest.cluster != options.name:
+        return Refuse(reasons.BackupsOfOther(options.name, backups.newest.cluster, backups))
+    if backups.has_manifests:
+        return _restoring(facts, backups, reasons.OnlyBackups(backups))
+    return _creating(facts, empty_location=backups.name)
+
+
+def _creating(facts: Facts, empty_location: str = "") -> Start | Refuse:
+    options, directory, disks = facts.options, facts.directory, facts.disks
     if options.must_exist:
-        raise _missing(facts, "--must-exist")
-    _check_neighbours(facts)
-    beside = ", ".join(sorted({one.name for one in facts.disks.neighbours}))
-    note = f"new empty cluster in {facts.directory}" + f", beside the data of {beside}" * bool(beside)
-    spec = merged(facts.new, options, facts.directory)
-    return Start(Action.CREATE, spec, options, "no node has data", (note,))
+        return Refuse(
+            reasons.MissingData(options.name, directory, disks.searched, "must-exist", empty_location)
+        )
+    if (mistake := _mistaken_neighbour(facts)) is not None:
+        return Refuse(mistake)
+    start = Start(Action.CREATE, merged(facts.new, options, directory), options, reasons.NoData())
+    return start.noting(reasons.NewCluster(directory, disks.neighbours))
 
 
-def _restoring(facts: Facts, source: Overview | None, reason: str) -> Start:
-    """The new cluster inherits the settings that protect the data from the newest backup."""
-    new, newest = facts.new, source.newest if source else None
-    if newest is not None:
-        old = shown_in(BLANK_SPEC, newest.settings).settings if newest.settings else Settings()
-        history = HistorySpec(directory="", audit_bytes=old.history.audit_bytes)
-        inherited = Settings(client_tls=old.client_tls, client_auth=old.client_auth, history=history)
-        new = redacting(new.with_settings(inherited), newest.erasures)
-    spec = merged(new, facts.options, facts.directory)
-    notes = list(weakened(new, spec).values())
-    if newest is not None and not (newest.settings and is_complete(newest.settings)):
-        notes += ["this backup does not record TLS or audit settings: only those in the options apply"]
-    elif new.client_tls is not None and spec.client_tls is not None:
-        notes += ["clients connect with TLS, as in the original cluster"]
-    return Start(Action.RESTORE, spec, facts.options, reason, tuple(notes))
-
-
-def _check_neighbours(facts: Facts) -> None:
+def _mistaken_neighbour(facts: Facts) -> reasons.Refusal | None:
     """In etcd, `--name` does not select the data, so a changed name must not serve an empty store to existing
     clients. Programs choose their names deliberately, and are refused only a directory at the wrong level."""
     options, data = facts.options, facts.directory.parent
     port = parse_listen(options.listen, 1)[1]
     has_own_name = options.name != UNSET.name and not facts.is_name_from_etcd
     for other in facts.disks.neighbours:
-        serve = f"To serve that data, use {_where(other.name, other.directory.parent)}"
         if data.is_relative_to(other.directory):
-            raise OptionsError(
-                f"{data} belongs to cluster {other.name!r}; a data directory is the parent of a cluster's "
-                f"directory. {serve}"
-            )
+            return reasons.InsideCluster(data, other)
         has_own_port = not port or (other.ports is not None and port not in other.ports)
         if options.is_command and not other.is_running and not (has_own_name and has_own_port):
-            raise OptionsError(
-                f"refusing to start an empty cluster {options.name!r} beside the data of cluster "
-                f"{other.name!r} in {other.directory}. {serve}. For a new cluster, choose another "
-                "--data-dir, or both its own --name and its own --listen port"
-            )
+            return reasons.BesideCluster(options.name, other)
+    return None
 
 
-def _beside_owner(facts: Facts, start: Start) -> Start | Wait:
+def _restoring(facts: Facts, source: Overview | None, reason: reasons.Basis) -> Start:
+    newest = None if source is None else source.newest
+    new = facts.new if newest is None else _inheriting(facts.new, newest)
+    spec = merged(new, facts.options, facts.directory)
+    start = Start(Action.RESTORE, spec, facts.options, reason)
+    start = start.noting(*map(reasons.SettingLine, weakened(new, spec).values()))
+    if newest is not None and not _has_settings(newest):
+        return start.noting(reasons.SettingsNotRecorded())
+    if new.client_tls is not None and spec.client_tls is not None:
+        return start.noting(reasons.InheritsTls())
+    return start
+
+
+def _inheriting(new: ClusterSpec, backup: Backup) -> ClusterSpec:
+    """A new cluster with those settings of the backup that protect the data."""
+    old = shown_in(BLANK_SPEC, backup.settings).settings if backup.settings else Settings()
+    history = HistorySpec(directory="", audit_bytes=old.history.audit_bytes)
+    inherited = Settings(client_tls=old.client_tls, client_auth=old.client_auth, history=history)
+    return redacting(new.with_settings(inherited), backup.erasures)
+
+
+def _has_settings(backup: Backup) -> bool:
+    return bool(backup.settings) and is_complete(backup.settings)
+
+
+# --- the owner of the backup location ---------------------------------------------------------
+
+
+def _beside_owner(facts: Facts, start: Start) -> Decision:
     """Hold back a start that would supersede the cluster that writes to its backup location."""
-    backups, spec, notes = facts.backups, start.spec, list(start.notes)
-    if backups is not None and backups.problem and backups.exists and facts.disks.stored is None:
-        notes += [f"warning: scheduled backups may fail: {backups.problem}"]
-    if backups is None or (newest := backups.newest) is None:
-        return start._replace(notes=tuple(notes))
-    beat, source = backups.heartbeat, facts.source and facts.source.newest
-    owner = f"cluster {newest.cluster} ({newest.cluster_id})" + (f" on {beat.host}" if beat else "")
-    if start.action is Action.RESTORE:
-        is_related = facts.options.auto_restore or (source and source.lineage.shared_with(newest.lineage))
-        succeeds = bool(is_related) and newest.cluster == spec.name
-    else:
-        succeeds = newest.precedes(spec.name, spec.ancestors)
-    if newest.cluster_id == f"{spec.cluster_id:x}":
-        if beat is None or beat.time_ms <= facts.disks.heartbeat_ms or facts.running.outside:
-            return start  # otherwise these disks may be a copy of a running cluster's
-    elif succeeds:
-        notes += [f"this cluster takes over the backups in {backups.name} from {owner}"]
-    else:
-        note = (
-            f"warning: scheduled backups will fail: {backups.name} has those of {owner}. Use another "
-            "--backup-dir, or run `etcray backup --take-over` if this cluster replaces that one"
-        )
-        return start._replace(notes=(*notes, note))
-    if not backups.has_stopped and (facts.has_seen_life or facts.now_ms < backups.written_ms + CLOCK_SKEW_MS):
-        if facts.options.take_over:
-            notes += [f"warning: if {owner} still runs, it will refuse writes, because of --take-over"]
-        elif facts.has_seen_life and facts.is_reconfiguration:
-            raise ClusterRunningError(
-                f"nothing was changed: {owner} still runs and writes to {backups.name}, and would refuse "
-                "writes. Give this cluster another backup-dir. If it replaces that one, stop that one first"
-            )
-        elif facts.has_seen_life:
-            ways = f", or add --take-over. For a second cluster, use another --backup-dir. {_DRILL}"
-            raise ClusterRunningError(
-                f"{owner} still runs and writes to {backups.name}, and this start would make it refuse "
-                f"writes. To replace it, stop it first{'' if facts.is_recovery else ways}"
-            )
-        elif facts.watched_seconds < SILENT_SECONDS:
-            return Wait(f"watching {backups.name} for {SILENT_SECONDS:.0f} s, to see if {owner} still runs")
-    return start._replace(notes=tuple(notes))
+    backups = facts.backups
+    if backups is None:
+        return start
+    if backups.problem and backups.exists and facts.disks.stored is None:
+        start = start.noting(reasons.BackupsMayFail(backups))
+    if backups.newest is None:
+        return start
+    if backups.newest.cluster_id == f"{start.spec.cluster_id:x}":
+        return _unless_copied(facts, start, backups)
+    if _succeeds(facts, start, backups.newest):
+        return _unless_owner_runs(facts, start.noting(reasons.SucceedsOwner(backups)), backups)
+    return start.noting(reasons.BackupsWillFail(backups))
+
+
+def _succeeds(facts: Facts, start: Start, newest: Backup) -> bool:
+    """Whether the cluster would take the location over from the one that made this backup."""
+    if start.action is not Action.RESTORE:
+        return newest.precedes(start.spec.name, start.spec.ancestors)
+    if newest.cluster != start.spec.name:
+        return False
+    if facts.options.auto_restore:
+        return True
+    source = None if facts.source is None else facts.source.newest
+    return source is not None and bool(source.lineage.shared_with(newest.lineage))
+
+
+def _unless_copied(facts: Facts, start: Start, backups: Overview) -> Decision:
+    """The backups have this cluster's ID, but so has every copy of its disks."""
+    decision: Decision = start
+    beat, original = backups.heartbeat, facts.disks.original
+    is_from_other_disks = beat is not None and beat.time_ms > facts.disks.heartbeat_ms
+    if is_from_other_disks and not facts.running.outside:
+        decision = _unless_owner_runs(facts, start, backups)
+    if isinstance(decision, Start) and original is not None and not facts.options.take_over:
+        return Refuse(reasons.CopiedData(facts.directory, original, backups))
+    return decision
+
+
+def _unless_owner_runs(facts: Facts, start: Start, backups: Overview) -> Decision:
+    is_recent = facts.has_seen_life or facts.now_ms < backups.written_ms + CLOCK_SKEW_MS
+    if backups.has_stopped or not is_recent:
+        return start
+    if facts.options.take_over:
+        return start.noting(reasons.OverridesOwner(backups))
+    if facts.has_seen_life:
+        return Refuse(reasons.OwnerRuns(backups, facts.is_recovery, facts.is_reconfiguration))
+    if facts.watched_seconds < SILENT_SECONDS:
+        return Wait(reasons.OwnerMayRun(backups, SILENT_SECONDS))
+    return start

@@ -1,4 +1,4 @@
-"""The input and the result of `deciding.decide`, as plain data."""
+"""The input of `deciding.decide` as plain data, and the actions among which it chooses."""
 
 from __future__ import annotations
 
@@ -62,6 +62,8 @@ class Disks(NamedTuple):
     """A majority of the voters was read, so `recency` covers every committed entry."""
     heartbeat_ms: int = 0
     """The time of the last heartbeat that was sent from these disks."""
+    original: Path | None = None
+    """The directory on this machine from which the data was copied, if that still has the cluster."""
 
 
 class Facts(NamedTuple):
@@ -85,6 +87,8 @@ class Facts(NamedTuple):
     missing_nodes: int = 0
     is_name_from_etcd: bool = False
     """The name comes from `ETCD_NAME`, which names a member, often after its host."""
+    is_dry_run: bool = False
+    """Whether the facts must be gathered without a write. The decision does not depend on it."""
     is_recovery: bool = False
     """Whether the decision is for `etcray recover`. `disks.recency` is then that of the surviving member."""
     is_reconfiguration: bool = False
@@ -103,26 +107,3 @@ class Action(Enum):
     @property
     def was_running(self) -> bool:
         return self in (Action.TAKE_OVER, Action.CONNECT)
-
-
-class Start(NamedTuple):
-    action: Action
-    spec: ClusterSpec
-    """It has the settings of this start. New members and the gateways have no places yet."""
-    options: LaunchOptions
-    """The options that apply to this start."""
-    reason: str
-    notes: tuple[str, ...] = ()
-    changes: tuple[str, ...] = ()
-    """The stored settings that change, as far as the disks tell. A launch reports those of the Raft log."""
-
-
-class Wait(NamedTuple):
-    reason: str
-
-
-class Refuse(NamedTuple):
-    error: Exception
-
-
-Decision = Start | Wait | Refuse

@@ -9,19 +9,24 @@ from __future__ import annotations
 import os
 import secrets
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from etcray.config.option_table import NODES_DEFAULT, LaunchOptions
 from etcray.config.options import merged, restore_source
 from etcray.config.restore_options import DRILLS, BackupMoment
 from etcray.errors import OptionsError
 from etcray.launching import deciding
-from etcray.launching.facts import Decision, Disks, Facts, Neighbour, Running, Wait
+from etcray.launching.facts import Disks, Facts, Neighbour, Running
 from etcray.launching.finding import find_supervisor
-from etcray.protocol.spec import ClusterSpec, compose_members, decode_spec, derive_cluster_id
+from etcray.protocol.spec import (
+    ClusterSpec,
+    cluster_directory,
+    compose_members,
+    decode_spec,
+    derive_cluster_id,
+)
 from etcray.runtime import identity, inventory, ray_connection, ray_runtime, run_file, state_file
 from etcray.runtime.inventory import HERE, Nodes
 from etcray.support.job_paths import is_object_url, location_to_read, persistent_location, to_read
@@ -40,6 +45,11 @@ WATCH_SECONDS: Final = 2.5
 
 def joins_ray(options: LaunchOptions) -> bool:
     return bool(options.address) or ray_connection.is_connected()
+
+
+def nodes_of(session: ray_connection.RaySession | None) -> list[dict[str, Any]]:
+    """The nodes of a joined Ray, this one first."""
+    return [] if session is None or session.is_own else ray_runtime.nodes_from_here()
 
 
 def location_of(spec: ClusterSpec) -> str:
@@ -93,6 +103,15 @@ def with_survivors(facts: Facts) -> Facts:
     return facts._replace(running=running)
 
 
+def with_own_file(facts: Facts) -> Facts:
+    """Reads this machine's state file, which has to do until the other nodes can be read."""
+    with suppress(state_file.DamagedFileError, state_file.SeveralClustersError):
+        stored = state_file.load(facts.directory, facts.options.name)
+        if stored is not None and facts.options.cluster_id in (None, f"{stored.cluster_id:x}"):
+            return facts._replace(disks=Disks(stored=stored))
+    return facts
+
+
 def with_disks(facts: Facts, nodes: Nodes) -> Facts:
     """Raises DataDirectoryError for files that cannot be used."""
     options, directory = facts.options, facts.directory
@@ -106,7 +125,9 @@ def with_disks(facts: Facts, nodes: Nodes) -> Facts:
     listed: tuple[identity.Found, ...] = ()
     if isinstance(choice, identity.Open):
         unanswered.pop(HERE, None)
-        disks, listed = disks._replace(stored=_load(choice.cluster, facts, nodes)), choice.others
+        stored = _load(choice.cluster, facts, nodes)
+        disks = disks._replace(stored=stored, original=_original_of(directory, stored))
+        listed = choice.others
     elif isinstance(choice, identity.Refuse):
         listed = choice.clusters
     elif not options.has_past:
@@ -129,6 +150,17 @@ def _load(cluster: identity.Found, facts: Facts, nodes: Nodes) -> ClusterSpec:
         problem = ray_runtime.problem_of(answer)
         raise DataDirectoryError(f"cannot read the newest {state_file.FILE_NAME} on {nodes[node]}: {problem}")
     return answer
+
+
+def _original_of(directory: Path, stored: ClusterSpec) -> Path | None:
+    """A state file names the directory in which its cluster last ran, until the next start rewrites it."""
+    with suppress(DataDirectoryError, OSError):  # without a readable original, the data counts as moved
+        if (written := state_file.read(directory)) is not None:
+            last = Path(cluster_directory(written))
+            there = None if last.samefile(directory) else state_file.read(last)
+            if there is not None and there.cluster_id == stored.cluster_id:
+                return last
+    return None
 
 
 def _neighbours(data: Path, nodes: Nodes) -> tuple[Neighbour, ...]:
@@ -201,11 +233,13 @@ def with_recency(facts: Facts, nodes: Nodes) -> Facts:
     if spec is None or not own or not isinstance(choice, identity.Open):
         return facts
     paths, enough = sorted({facts.directory / one.path for one in choice.cluster.entries}), furthest(own)
-    reached, heartbeat_ms = _read_machine(spec, paths, enough)
+    reached, heartbeat_ms = _read_machine(spec, paths, enough, facts.is_dry_run)
     is_behind = bool(furthest(reached.values()).lacks(enough))
     beat = facts.backups.heartbeat if facts.backups else None
     if len(nodes) > 1 and (is_behind or (beat and not beat.is_last and beat.time_ms > heartbeat_ms)):
-        call = _read_machine, spec, paths, enough if is_behind else Recency()
+        call: list[Any] = [_read_machine, spec, paths, enough if is_behind else Recency()]
+        if facts.is_dry_run:  # a real start must also read nodes whose release lacks this parameter
+            call.append(True)
         tasks = {node: ray_runtime.run_on(node, *call, is_last=True) for node in nodes if node != HERE}
         for answer in ray_runtime.outcomes(tasks, READ_SECONDS).values():
             if not isinstance(answer, Exception):
@@ -217,24 +251,25 @@ def with_recency(facts: Facts, nodes: Nodes) -> Facts:
 
 
 def _read_machine(
-    spec: ClusterSpec, paths: list[Path], enough: Recency
+    spec: ClusterSpec, paths: list[Path], enough: Recency, is_dry_run: bool = False
 ) -> tuple[dict[MemberId, Recency], int]:
     from etcray.member.recovery import founders_of
     from etcray_storage import recover
     from etcray_storage.backup.heartbeat import last_sent_ms
 
     least = {member.id: member.minimum.incarnation for member in spec.members}
-    return recover.recency_in(paths, spec.cluster_id, least, founders_of(spec), enough), last_sent_ms(paths)
+    reached = recover.recency_in(
+        paths, spec.cluster_id, least, founders_of(spec), enough, is_read_only=is_dry_run
+    )
+    return reached, last_sent_ms(paths)
 
 
-def decide_watching(facts: Facts, report: Callable[[str], None]) -> Decision:
-    """Decide, and keep reading the backup location while the decision waits for a sign of life there."""
-    while isinstance(decision := deciding.decide(facts), Wait) and (before := facts.backups) is not None:
-        if not facts.watched_seconds:
-            report(decision.reason)
-        time.sleep(WATCH_SECONDS)
-        facts = with_backups(facts)._replace(watched_seconds=facts.watched_seconds + WATCH_SECONDS)
-        if facts.backups is not None and facts.backups.problem:
-            raise DataDirectoryError(f"failed while {decision.reason}: {facts.backups.problem}")
-        facts = facts._replace(has_seen_life=facts.backups != before)
-    return decision
+def after_watching(facts: Facts, doing: str) -> Facts:
+    """Pause, and read the backup location again for a sign of life. Raises DataDirectoryError."""
+    time.sleep(WATCH_SECONDS)
+    later = with_backups(facts)
+    if later.backups is not None and later.backups.problem:
+        raise DataDirectoryError(f"failed while {doing}: {later.backups.problem}")
+    return later._replace(
+        watched_seconds=facts.watched_seconds + WATCH_SECONDS, has_seen_life=later.backups != facts.backups
+    )

@@ -18,8 +18,9 @@ import msgspec
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import applied
 from etcray.errors import OptionsError, RayError
-from etcray.launching import environments, launch
-from etcray.launching.facts import Action, Decision
+from etcray.launching import claiming, environments, launch
+from etcray.launching.decisions import Decision
+from etcray.launching.facts import Action
 from etcray.launching.finding import find_supervisor
 from etcray.launching.gathering import previous_launch
 from etcray.protocol.spec import Settings
@@ -57,8 +58,8 @@ def launch_on_head(
     with ExitStack() as undo:
         lock = state_file.LaunchLock(local_directory(options.name))
         undo.callback(lock.release)
-        facts, record = launch.claim_name(facts, undo, lambda _about_local_paths: None)
-        launch.put_back(facts)  # the head claims the name too, and may be this machine
+        facts, record = claiming.claim_name(facts, undo, lambda _about_local_paths: None)
+        claiming.put_back(facts)  # the head claims the name too, and may be this machine
         session = _join(options, undo, report)
 
         def stop_on_failure(result: tuple[launch.Outcome, run_file.RunRecord]) -> None:

@@ -17,7 +17,7 @@ import re
 import shutil
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -89,6 +89,60 @@ def _move_history(directory: Path) -> None:
         state_file.sync(directory)
 
 
+def check_source(
+    source: str | BackupMoment, options: LaunchOptions, downloads: Path, report: Callable[[str], None]
+) -> Found | None:
+    """Raise what `restore` would raise for a source that is missing or incomplete, or lacks the point in
+    time. Only such a point needs the backup's data; the verified backup is then returned for `restore`."""
+    if not isinstance(source, BackupMoment):
+        _check_snapshot(os.fspath(source), options)
+        return None
+    from etcray_storage.backup import Point, choosing
+    from etcray_storage.backup.directories import open_directory
+
+    location, point = os.fspath(source.directory), source.check()
+    is_newest = point == Point()
+    with _reading(location):
+        directory = open_directory(location_to_read(location), downloads)
+        if not is_newest:
+            report(f"looking for that point in {urls.shown(location)}")
+        found = choosing.find(
+            directory, point, show_time, accept_data_loss=options.accept_data_loss, compares_sizes=is_newest
+        )
+    return None if is_newest else found
+
+
+def _check_snapshot(location: str, options: LaunchOptions) -> None:
+    from etcray_storage.bbolt import restore as storage  # imports DuckDB and Arrow
+    from etcray_storage.object_store import ObjectStore
+
+    with _reading(location):
+        if not is_object_url(location):
+            storage.check(to_read(location), accept_data_loss=options.accept_data_loss)
+            return
+        try:
+            ObjectStore(location).check_readable("")
+        except FileNotFoundError as error:
+            raise _no_such_object(location) from error
+
+
+def _no_such_object(location: str) -> OptionsError:
+    return OptionsError(
+        f"there is no file {urls.shown(location)}. For a directory of backups use --from-backup"
+    )
+
+
+@contextmanager
+def _reading(location: str) -> Iterator[None]:
+    """Name the source in its errors."""
+    try:
+        yield
+    except ForeignFileError as error:
+        raise OptionsError(f"cannot start from {urls.shown(location)}: {error}") from error
+    except OSError as error:
+        raise OptionsError(f"cannot read {urls.shown(location)}: {error.strerror or error}") from error
+
+
 def restore(
     source: str | BackupMoment | None,
     new: ClusterSpec,
@@ -119,16 +173,13 @@ def restore(
 
     work = directory / state_file.RESTORING / first.name
     try:
-        DataDirectory.open(work, new.cluster_id, first.id, new.name, first.name).close()
-        (work / "tables").mkdir()
-        if isinstance(source, BackupMoment):
-            new, notes = _fill_from_backup(source, new, work, options, report_progress, found)
-        else:
-            new, notes = _fill_from_snapshot(source, new, work, options, report_progress)
-    except ForeignFileError as error:
-        raise OptionsError(f"cannot start from {file}: {error}") from error
-    except OSError as error:
-        raise OptionsError(f"cannot read {file}: {error.strerror or error}") from error
+        with _reading(location):
+            DataDirectory.open(work, new.cluster_id, first.id, new.name, first.name).close()
+            (work / "tables").mkdir()
+            if isinstance(source, BackupMoment):
+                new, notes = _fill_from_backup(source, new, work, options, report_progress, found)
+            else:
+                new, notes = _fill_from_snapshot(source, new, work, options, report_progress)
     except StorageFullError as error:
         raise DataDirectoryError(f"{file} cannot be restored in {directory}: {error}") from error
     for note in notes:
@@ -176,9 +227,7 @@ def _snapshot_file(location: str, downloads: Path) -> Path:
     try:
         ObjectStore(location).download("", downloads / "snapshot")
     except FileNotFoundError as error:
-        raise OptionsError(
-            f"there is no file {urls.shown(location)}. For a directory of backups use --from-backup"
-        ) from error
+        raise _no_such_object(location) from error
     return downloads / "snapshot"
 
 

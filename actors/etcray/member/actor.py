@@ -131,6 +131,13 @@ class MemberActor:
     def propose(self, batch: bytes) -> bytes:
         return api.encode(self._member.call(Kind.PROPOSE, batch))
 
+    @ray.method(concurrency_group="requests")
+    def unmatched_prefixes(self, prefixes: list[str]) -> list[str] | None:
+        """See `reads.prefixes.unmatched`."""
+        from etcray.member.reads.prefixes import unmatched
+
+        return unmatched(prefixes, lambda request: self._member.call(Kind.READ, request))
+
     def transfer_leadership(self, request: bytes) -> bytes:
         return api.encode(self._member.call(Kind.TRANSFER_LEADERSHIP, request))
 

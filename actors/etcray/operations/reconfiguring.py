@@ -9,14 +9,17 @@ from etcray.config import history_options
 from etcray.config.option_table import LaunchOptions
 from etcray.config.settings import changed, encode_changes
 from etcray.errors import CommandFailedError, NotReadyError
-from etcray.launching import gathering
+from etcray.launching import gathering, wording
 from etcray.launching.facts import Disks, Facts
+from etcray.launching.inquiry import Inquiry
 from etcray.launching.launch import accepted
-from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec
+from etcray.operations import redactions
+from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec, stored_history
+from etcray.protocol.status import ClusterStatus
 from etcray.runtime import ray_runtime
 
 
-def reconfigure(supervisor: Any, options: LaunchOptions, seconds: float) -> list[str]:
+def reconfigure(supervisor: Any, status: ClusterStatus, options: LaunchOptions, seconds: float) -> list[str]:
     """Needs a connection to Ray. Returns a line for each changed setting, once the change is committed and
     all actors that serve have it. Raises OptionsError, or another ClusterError."""
     if not _answer(ray_runtime.has_attribute(supervisor, "change_settings"), seconds):
@@ -29,7 +32,8 @@ def reconfigure(supervisor: Any, options: LaunchOptions, seconds: float) -> list
     lines, problem = _answer(call, seconds + ray_runtime.STATUS_SECONDS)
     if problem:
         raise CommandFailedError(problem)
-    return [*lines, *notes]
+    added = [one for one in stored_history(checked).redact if one not in stored_history(before).redact]
+    return [*lines, *notes, *redactions.warnings_of(added, status)]
 
 
 def _check_backup_location(before: ClusterSpec, spec: ClusterSpec) -> list[str]:
@@ -44,7 +48,7 @@ def _check_backup_location(before: ClusterSpec, spec: ClusterSpec) -> list[str]:
         LaunchOptions(name=spec.name), Path(cluster_directory(spec)), spec, disks=Disks(stored=spec)
     )
     facts = gathering.with_backups(facts._replace(is_reconfiguration=True))
-    return list(accepted(gathering.decide_watching(facts, lambda _waiting: None)).notes)
+    return list(wording.notes_of(accepted(Inquiry(facts, lambda _waiting: None).decide())))
 
 
 def _answer(call: Any, seconds: float) -> Any:

@@ -20,8 +20,9 @@ import msgspec
 from etcray.config.history_options import redacting
 from etcray.config.option_table import LaunchOptions
 from etcray.errors import OptionsError
-from etcray.launching import gathering
+from etcray.launching import gathering, wording
 from etcray.launching.facts import Disks
+from etcray.launching.inquiry import Inquiry
 from etcray.launching.launch import accepted
 from etcray.member.recovery import founders_of
 from etcray.protocol import logged_settings
@@ -120,7 +121,7 @@ class Recovery:
         disks = Disks(stored=stored, recency=chosen.recency, heartbeat_ms=last_sent_ms(copies))
         facts = gathering.of_options(options, self._directory)._replace(disks=disks, is_recovery=True)
         facts = gathering.with_backups(gathering.with_survivors(facts))
-        warnings = accepted(gathering.decide_watching(facts, report)).notes
+        warnings = wording.notes_of(accepted(Inquiry(facts, report).decide()))
         found = [one for copy in copies for one in _erasures_in(copy)]
         if facts.backups and (newest := facts.backups.newest) and newest.cluster_id == f"{old_id:x}":
             spec, found = _with_newer(spec, newest), [*found, *newest.erasures]

@@ -11,8 +11,10 @@ from the file's location.
 
 from __future__ import annotations
 
+import errno
 import os
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -216,13 +218,51 @@ def make_directory(directory: Path) -> None:
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise DataDirectoryError(
-            f"cannot create {directory}: {error.strerror}. Choose another --data-dir"
-        ) from error
+        raise _cannot_create(directory, error.errno or errno.EIO) from error
+    _check_writable(directory)
+
+
+def check_available(directory: Path) -> None:
+    """Raise what `make_directory` and `LaunchLock` would, without a write."""
+    nearest = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
+    if not os.path.isdir(nearest):
+        raise _cannot_create(directory, errno.EEXIST if nearest == directory else errno.ENOTDIR)
+    if nearest != directory:
+        if not os.access(nearest, os.W_OK | os.X_OK):
+            raise _cannot_create(directory, errno.EACCES)
+        return
+    _check_writable(directory)
+    try:
+        with suppress(FileNotFoundError), open(directory / LOCK_NAME, "r+b") as lock:
+            if not take_lock(lock.fileno(), shared=True):
+                raise _launched_by(read_holder(lock.fileno()), directory)
+    except OSError as error:
+        raise _cannot_open(directory / LOCK_NAME, error) from error
+
+
+def _check_writable(directory: Path) -> None:
     if not os.access(directory, os.W_OK | os.X_OK):
         raise DataDirectoryError(
             f"cannot write in {directory}. Change its owner or choose another --data-dir"
         )
+
+
+def _cannot_create(directory: Path, number: int) -> DataDirectoryError:
+    return DataDirectoryError(f"cannot create {directory}: {os.strerror(number)}. Choose another --data-dir")
+
+
+def _cannot_open(path: Path, error: OSError) -> DataDirectoryError:
+    return DataDirectoryError(f"cannot open {path}: {error.strerror}. Check its owner and mode")
+
+
+def _launched_by(holder: str, directory: Path) -> ClusterRunningError:
+    name = directory.name
+    who = f"process {holder}"
+    advice = f"`etcray status --name {name}` shows it, `etcray down --name {name}` stops it"
+    if holder == str(os.getpid()):
+        who = f"this program, process {holder}"
+        advice = f"Cluster.connect({name!r}) connects to it, and stop() stops it"
+    return ClusterRunningError(f"the cluster in {directory} is already running, launched by {who}. {advice}")
 
 
 class LaunchLock:
@@ -237,21 +277,11 @@ class LaunchLock:
         try:
             self._file = open_lock_file(path)
         except OSError as error:
-            raise DataDirectoryError(
-                f"cannot open {path}: {error.strerror}. Check its owner and mode"
-            ) from error
+            raise _cannot_open(path, error) from error
         if not take_lock(self._file):
             holder = read_holder(self._file)
             os.close(self._file)
-            name = directory.name
-            who = f"process {holder}"
-            advice = f"`etcray status --name {name}` shows it, `etcray down --name {name}` stops it"
-            if holder == str(os.getpid()):
-                who = f"this program, process {holder}"
-                advice = f"Cluster.connect({name!r}) connects to it, and stop() stops it"
-            raise ClusterRunningError(
-                f"the cluster in {directory} is already running, launched by {who}. {advice}"
-            )
+            raise _launched_by(holder, directory)
         record_holder(self._file)
 
     @property

@@ -65,21 +65,33 @@ class Found(NamedTuple):
 
 
 def find(
-    location: Directory | Path, point: Point, shown: Callable[[int], str], *, accept_data_loss: bool = False
+    location: Directory | Path,
+    point: Point,
+    shown: Callable[[int], str],
+    *,
+    accept_data_loss: bool = False,
+    compares_sizes: bool = False,
 ) -> Found:
-    """Choose the backup to restore, and verify it. `shown` formats a time.
+    """Choose the backup to restore, and verify it. `shown` formats a time. With `compares_sizes`, it
+    only does what `choose` does, and the result cannot be restored.
 
     Raises DataDirectoryError if no intact backup has the point, or if damage or erased values would cost data
     and that was not accepted. The message says what can be restored instead."""
+
+    def attempt(generations: Generations) -> Found:
+        if compares_sizes:
+            return choose(generations, point, shown, accept_data_loss=accept_data_loss, compares_sizes=True)
+        return _find(generations, point, shown, accept_data_loss)
+
     generations = Generations(as_directory(location))
     for _ in range(ATTEMPTS - 1):
         try:
-            return _find(generations, point, shown, accept_data_loss)
+            return attempt(generations)
         except DataDirectoryError:
             before, generations = generations, Generations(generations.root)
             if generations.current.backups == before.current.backups:
                 raise
-    return _find(generations, point, shown, accept_data_loss)
+    return attempt(generations)
 
 
 def _generation_at(generations: Generations, point: Point) -> Generation:

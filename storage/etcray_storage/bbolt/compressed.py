@@ -22,6 +22,7 @@ _HEAD_BYTES: Final = 512
 _NAMES_SHOWN_MAX: Final = 5
 _ENCRYPTED: Final = 0x1
 """A flag of a zip entry."""
+_PACKED: Final = (b"\x1f\x8b", b"PK\x03\x04", b"PK\x05\x06")
 _UNSUPPORTED: Final = {
     "a zstd file": (0, b"\x28\xb5\x2f\xfd"),
     "an xz file": (0, b"\xfd7zXZ\0"),
@@ -29,6 +30,17 @@ _UNSUPPORTED: Final = {
     "a tar archive": (257, b"ustar"),
 }
 """The offset and the bytes that identify each."""
+
+
+def is_packed(path: Path) -> bool:
+    """Whether `unpacked` would make a copy. Raises ForeignFileError or OSError."""
+    with path.open("rb") as file:
+        head = file.read(_HEAD_BYTES)
+        file.seek(0)  # refuses a pipe, which could not be read again
+    if head.startswith(_PACKED):
+        return True
+    _refuse_unsupported(head)
+    return False
 
 
 @contextmanager
@@ -41,7 +53,7 @@ def unpacked(path: Path, tables: Path, on_progress: Callable[[], None]) -> Itera
         file = stack.enter_context(path.open("rb"))
         head = file.read(_HEAD_BYTES)
         file.seek(0)
-        if head.startswith((b"\x1f\x8b", b"PK\x03\x04", b"PK\x05\x06")):
+        if head.startswith(_PACKED):
             path = stack.enter_context(work_directory(tables, "unpack")) / "db"
             try:
                 with _open_zip(file) if head.startswith(b"PK") else gzip.open(file) as source:

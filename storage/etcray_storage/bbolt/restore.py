@@ -25,7 +25,7 @@ import pyarrow as pa
 
 from etcray_storage.bbolt import buckets
 from etcray_storage.bbolt.buckets import Change
-from etcray_storage.bbolt.compressed import unpacked
+from etcray_storage.bbolt.compressed import is_packed, unpacked
 from etcray_storage.bbolt.reader import Database
 from etcray_storage.commands import (
     INTERNAL_SESSION,
@@ -96,10 +96,7 @@ def restore(
 
     Raises ForeignFileError, OSError or StorageFullError; the directory's content is unusable then."""
     with unpacked(path, tables, lambda: on_progress(0)) as plain, Database(plain) as database:
-        _refuse_in_use(database)
-        warnings = tuple(_warnings(database, accept_data_loss))
-        if not {buckets.KEY, buckets.META} <= database.buckets.keys():
-            raise ForeignFileError("it is a bbolt database, but not one of etcd's")
+        warnings = _checked(database, accept_data_loss)
         meta, erasures = dict(database.pairs(buckets.META)), _erasures(database)
         compact_revision = buckets.compact_revision(meta)
         builder = Builder(tables, "restore")
@@ -116,6 +113,22 @@ def restore(
             builder.abandon()
             raise
     return Restored(revision, count, state.users.is_enabled, warnings, erasures)
+
+
+def check(path: Path, *, accept_data_loss: bool = False) -> None:
+    """Raise what `restore` would before it reads the keys. A compressed file is not unpacked for that."""
+    if not is_packed(path):
+        with Database(path) as database:
+            _checked(database, accept_data_loss)
+
+
+def _checked(database: Database, accept_data_loss: bool) -> tuple[str, ...]:
+    """Returns warnings. Raises ForeignFileError."""
+    _refuse_in_use(database)
+    warnings = tuple(_warnings(database, accept_data_loss))
+    if not {buckets.KEY, buckets.META} <= database.buckets.keys():
+        raise ForeignFileError("it is a bbolt database, but not one of etcd's")
+    return warnings
 
 
 def _erasures(database: Database) -> tuple[ErasureRecord, ...]:

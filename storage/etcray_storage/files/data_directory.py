@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -190,6 +191,17 @@ def read_identity(path: Path) -> Identity | None:
     QuarantinedError."""
     _refuse_quarantined(path)
     return _read_identity(path)
+
+
+def copy_stopped(path: Path, target: Path) -> None:
+    """Copy the identity, the log and the tables into an empty directory, without a write to `path`. Raises
+    DataDirectoryInUseError if the member runs, or OSError."""
+    with suppress(FileNotFoundError), open(path / _LOCK, "rb") as lock:
+        if not take_lock(lock.fileno(), shared=True):
+            raise DataDirectoryInUseError(f"{path} is in use by process {read_holder(lock.fileno())}")
+    shutil.copy(path / _IDENTITY, target)
+    for name in ("log", "tables"):
+        shutil.copytree(path / name, target / name)
 
 
 def _prepare(path: Path) -> int:

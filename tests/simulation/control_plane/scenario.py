@@ -159,7 +159,7 @@ class Scenario:
             upkeep=self.upkeep,
             founding_version=self.founding_version or self.upkeep.cluster_version,
         )
-        spec = place_members(spec, self.world.live_nodes(), self.placement, first_is_here=False)
+        spec = place_members(spec, self.world.live_nodes(), self.placement)
         return replace(spec, history=HistorySpec(directory=f"{DIRECTORY}/history", pin=spec.members[0].pin))
 
     def run(self, seconds: float) -> None:

@@ -13,6 +13,7 @@ from etcray.errors import OptionsError
 from etcray.launching import auto_restore, gathering, restoring
 from etcray.launching.facts import Action
 from etcray.launching.launch import checked
+from etcray.launching.wording import notes_of
 from etcray.protocol.spec import ClusterSpec
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
@@ -86,7 +87,7 @@ def test_revisions_rise_even_if_no_cluster_lives_to_make_a_backup(tmp_path: Path
     for number in (1, 2):
         with tables_of(restore(tmp_path)) as stored:
             assert state_of(stored, 0).revision == number * STEP
-    with pytest.raises(OptionsError, match=r"is out of date: .* was superseded by.*another --data-dir"):
+    with pytest.raises(OptionsError, match=r"(?s)is out of date: .* was superseded by.*another --data-dir"):
         after_silence(with_stored(created, tmp_path))
 
 
@@ -118,6 +119,6 @@ def test_a_restore_says_whether_scheduled_backups_will_work(store, tmp_path: Pat
     told: list[str] = []
     for name in ("other", "jobs"):
         options = options_in(tmp_path, name=name, auto_restore=False, from_backup=str(tmp_path / "b"))
-        told += after_silence(gathering.of_options(options, tmp_path)).notes[-1:]
+        told += notes_of(after_silence(gathering.of_options(options, tmp_path)))[-1:]
     assert told[0].startswith("warning: scheduled backups will fail")
     assert told[1].startswith("this cluster takes over the backups")

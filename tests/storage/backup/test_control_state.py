@@ -15,6 +15,7 @@ from etcray.errors import ClusterRunningError, OptionsError
 from etcray.history.maintenance import backups
 from etcray.launching import gathering, launch
 from etcray.launching.facts import Action
+from etcray.launching.inquiry import Inquiry
 from etcray.operations import reconfiguring
 from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import BackupPlan, HistorySpec, stored_history
@@ -117,7 +118,7 @@ def test_a_snapshot_has_them(recorded: Path, tmp_path: Path) -> None:
 def test_an_idle_cluster_is_not_superseded_until_it_has_stopped(tmp_path: Path, monkeypatch) -> None:
     def decide() -> Action:
         facts = gathering.with_backups(gathering.of_options(options_in(tmp_path, name="test"), tmp_path))
-        return launch.accepted(gathering.decide_watching(facts, waits.append)).action
+        return launch.accepted(Inquiry(facts, waits.append).decide()).action
 
     monkeypatch.setattr(backups, "HEARTBEAT_SECONDS", 0.05)
     monkeypatch.setattr(gathering, "WATCH_SECONDS", 0.05)

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from etcray.errors import OptionsError
+from etcray.launching.wording import notes_of
 from etcray.protocol.spec import BackupPlan, HistorySpec, MinimumState
 from etcray.runtime import identity
 from etcray_storage import recover
@@ -55,13 +56,14 @@ def start(recorded, *images: str | None, **changes: object) -> list[str]:
     entries = tuple(identity.Entry("", one.data_directory, "") for one in members)
     choice = identity.Open(identity.Found("", None, entries))
     stored = msgspec.structs.replace(spec, members=members)
-    return list(after_silence(with_stored(stored, top / "members", choice=choice)).notes)
+    return list(notes_of(after_silence(with_stored(stored, top / "members", choice=choice))))
 
 
 @pytest.mark.parametrize("images", [("old", "old", "old"), ("old", None, "old")])
 def test_old_disks_are_refused_with_both_positions_and_both_ways_out(recorded, images) -> None:
     with pytest.raises(
-        OptionsError, match=r"after revision 2\b.* revision 4 .*another --data-dir.*another --backup-dir"
+        OptionsError,
+        match=r"(?s)after revision 2\b.* revision 4 .*another --data-dir.*a copy.*another --backup-dir",
     ):
         start(recorded, *images)
     top = recorded[0]

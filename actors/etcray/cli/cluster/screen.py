@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final, Protocol, TextIO
 
 import msgspec
@@ -53,17 +53,23 @@ class Screen(Protocol):
     def close(self) -> None: ...
 
 
-def open_screen(file: TextIO, data_directory: str, *, as_json: bool) -> Screen:
-    """Choose the screen that suits the output."""
+def open_screen(
+    file: TextIO, data_directory: str, *, as_json: bool, forward: Callable[[str], None] = lambda line: None
+) -> Screen:
+    """Choose the screen that suits the output. For `forward`, see `LineScreen`."""
     if as_json:
         return JsonScreen(file, data_directory)
-    return LiveScreen(file, data_directory) if file.isatty() else LineScreen(file, data_directory)
+    return LiveScreen(file, data_directory) if file.isatty() else LineScreen(file, data_directory, forward)
 
 
 class LineScreen:
     """Plain lines: each step, how to use the cluster once it serves, and then what changes."""
 
-    def __init__(self, file: TextIO, data_directory: str) -> None:
+    def __init__(
+        self, file: TextIO, data_directory: str, forward: Callable[[str], None] = lambda line: None
+    ) -> None:
+        """`forward` also gets the steps and the warnings, but not the status."""
+        self._forward = forward
         self._file = file
         self._data_directory = data_directory
         self._was: ClusterStatus | None = None
@@ -73,18 +79,19 @@ class LineScreen:
         self._missing_reported_at = time.monotonic()
 
     def step(self, text: str) -> None:
-        self._print(text)
+        self._print(text, is_forwarded=True)
 
     def show(self, status: ClusterStatus) -> None:
         status = without_routine(status)
+        warnings = {WRITTEN_WARNING, *(condition_line(one) for one in status.conditions if one.needs_person)}
         if status.serving and not self._told_all:
             self._told_all = True
             self._first_actors = {actor.name for actor in status.actors}
             for line in welcome(status, self._data_directory):
-                self._print(line)
+                self._print(line, is_forwarded=line in warnings)
         elif self._told_all:
             for line in changes(self._was, status, self._first_actors):
-                self._print(line)
+                self._print(line, is_forwarded=line in warnings)
         else:
             self._report_missing(describe_missing(status), time.monotonic())
         self._was = status
@@ -93,13 +100,16 @@ class LineScreen:
         """Print what a slow start is waiting for, at most once per `MISSING_SECONDS`."""
         if missing != self._missing and now >= self._missing_reported_at + MISSING_SECONDS:
             self._missing, self._missing_reported_at = missing, now
-            self._print(f"waiting: {missing}")
+            self.step(f"waiting: {missing}")
 
     def close(self) -> None:
         self._file.flush()
 
-    def _print(self, line: str) -> None:
-        print(f"{time.strftime('%H:%M:%S')} {line}" if line else "", file=self._file, flush=True)
+    def _print(self, line: str, *, is_forwarded: bool) -> None:
+        stamped = f"{time.strftime('%H:%M:%S')} {line}" if line else ""
+        print(stamped, file=self._file, flush=True)
+        if is_forwarded:
+            self._forward(stamped)
 
 
 class JsonScreen:

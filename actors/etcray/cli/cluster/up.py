@@ -15,10 +15,8 @@ from __future__ import annotations
 import dataclasses
 import os
 import queue
-import re
 import signal
 import stat
-import subprocess
 import sys
 import time
 from collections import deque
@@ -29,15 +27,17 @@ from typing import Final, TextIO, cast
 
 import typer
 
+from etcray.cli.cluster import detaching
+from etcray.cli.cluster.detaching import NO_PARENT, Parent, Serving
 from etcray.cli.cluster.screen import Screen, death_line, headline, open_screen
 from etcray.cli.output import print_json
 from etcray.cluster import Cluster, with_address_of_job
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import check_options
 from etcray.config.settings import settings_of
-from etcray.errors import ClusterNotFoundError, NotReadyError, OptionsError
-from etcray.launching import launch, ray_client
-from etcray.launching.facts import Refuse, Start, Wait
+from etcray.errors import ClusterNotFoundError, NotReadyError
+from etcray.launching import launch, ray_client, wording
+from etcray.launching.decisions import Refuse, Start, Wait
 from etcray.launching.platforms import check_platform
 from etcray.launching.systemd import Notifier
 from etcray.protocol.status import ClusterStatus
@@ -55,15 +55,7 @@ SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 RAY_RESTARTS_MAX: Final = 3
 RAY_RESTARTS_SECONDS: Final = 600.0
 """Ray is restarted at most `RAY_RESTARTS_MAX` times within this time."""
-ERROR_LINES_MAX: Final = 20
-"""How many lines of a crashed background command's output are shown."""
 LAST_LINES_SECONDS: Final = 5.0
-EXIT_USAGE: Final = 2
-
-_STEP: Final = re.compile(r"\d\d:\d\d:\d\d ")
-_HEADLINE: Final = re.compile(_STEP.pattern + r"cluster \S+ \([0-9a-f]+\) .*; (\S+ leads|no leader)")
-_WARNING: Final = re.compile(_STEP.pattern + r"\s*(warning|critical)", re.IGNORECASE)
-_ERROR: Final = "Error: "
 
 
 class _StopRequested(Exception):
@@ -119,7 +111,7 @@ def _shown_directory(options: LaunchOptions) -> str:
     return str(cluster_directory(options))
 
 
-def run(options: LaunchOptions, as_json: bool) -> None:
+def run(options: LaunchOptions, as_json: bool, parent: Parent = NO_PARENT) -> None:
     """Run the cluster in the foreground. Returns after a clean stop; raises ClusterError or
     OperatingError."""
     check_platform()
@@ -135,10 +127,10 @@ def run(options: LaunchOptions, as_json: bool) -> None:
         stack.enter_context(redirect_stderr(_lossy_if_on_disk(sys.stderr, disk)))
         for_ray = _lossy_if_on_disk(log, disk) if terminal.isatty() or as_json else terminal
         stack.enter_context(redirect_stdout(for_ray))
-        screen = open_screen(terminal, _shown_directory(options), as_json=as_json)
+        screen = open_screen(terminal, _shown_directory(options), as_json=as_json, forward=parent.show)
         stack.callback(screen.close)
         try:
-            _run(options, screen, signals, Notifier())
+            _run(options, screen, signals, Notifier(), parent)
         except _StopRequested:
             screen.step("stopped before the cluster was up")
 
@@ -151,11 +143,13 @@ def _lossy_if_on_disk(file: TextIO, disk: DiskThread) -> TextIO:
     return file
 
 
-def _run(options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier) -> None:
+def _run(
+    options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier, parent: Parent
+) -> None:
     if not is_compiled():
         screen.step("not compiled: puts take more CPU; `pip install .` compiles if there is a C compiler")
     restarts: deque[float] = deque(maxlen=RAY_RESTARTS_MAX)
-    while (died := _serve(options, screen, signals, systemd)) is not None:
+    while (died := _serve(options, screen, signals, systemd, parent)) is not None:
         if len(restarts) == RAY_RESTARTS_MAX and time.monotonic() < restarts[0] + RAY_RESTARTS_SECONDS:
             minutes = RAY_RESTARTS_SECONDS / 60
             raise NotReadyError(
@@ -169,7 +163,7 @@ def _run(options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Not
 
 
 def _serve(
-    options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier
+    options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier, parent: Parent
 ) -> RayDiedError | None:
     """Launch the cluster, show it until it has to end, and stop it. Returns the error if its Ray died."""
 
@@ -186,7 +180,9 @@ def _serve(
     signals.install(ray_runs=True)
     died, has_failed = None, False
     try:
-        systemd.ready(headline(cluster.wait_ready(watch=watch, tell=tell)))
+        status = cluster.wait_ready(watch=watch, tell=tell)
+        systemd.ready(headline(status))
+        parent.finish(Serving(status.endpoints))
         _show_until_signal(cluster, screen, signals, systemd)
     except RayDiedError as error:
         # A signal to the whole process group ends Ray too, and may reach this process a moment later.
@@ -216,20 +212,22 @@ def dry_run(options: LaunchOptions, as_json: bool) -> None:
     notes: tuple[str, ...] = ()
     settings: dict[str, str] = {}
     if isinstance(decision, Start):
-        action, reason, notes = decision.action.value, decision.reason, decision.notes + decision.changes
+        action, reason = decision.action.value, wording.of_basis(decision.reason)
+        notes = wording.notes_of(decision) + decision.changes
         settings = settings_of(decision.spec)
     elif isinstance(decision, Wait):
-        action, reason = "wait", decision.reason
+        action, reason = "wait", wording.of_delay(decision.reason)
     else:
-        action, reason = "refuse", str(decision.error)
+        action, reason = "refuse", str(wording.error_for(decision.reason))
     if as_json:
         print_json({"decision": action, "reason": reason, "notes": list(notes), "settings": settings})
     else:
         why = [] if isinstance(decision, Refuse) else [f"reason: {reason}"]
-        given = [f"  --{name}={value}" for name, value in settings.items() if value]
-        typer.echo("\n".join([f"decision: {action}", *why, *notes, *["settings:"] * bool(given), *given]))
+        typer.echo("\n".join([f"decision: {action}", *why, *notes]))
+        if given := [f"  --{name}={value}" for name, value in settings.items() if value]:
+            typer.echo("\n".join(["settings:", *given]))
     if isinstance(decision, Refuse):
-        raise decision.error
+        raise wording.error_for(decision.reason)
 
 
 def _show_until_signal(cluster: Cluster, screen: Screen, signals: _Signals, systemd: Notifier) -> None:
@@ -260,85 +258,17 @@ def run_detached(options: LaunchOptions, as_json: bool, words: list[str]) -> Non
     directory = cluster_directory(options)
     state_file.make_directory(directory)
     path = directory / LOG_NAME
-    with open(path, "ab", opener=run_file.for_owner) as log:
-        begin = log.tell()
-        child = subprocess.Popen(
-            [sys.executable, "-m", "etcray.cli", "up", *words],
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            start_new_session=True,
-            env={**os.environ, "PYTHONUNBUFFERED": "1"},
-        )
-    try:
-        endpoints = _wait_for_record(child, options.name, path, begin)
-    except BaseException:  # includes Ctrl-C, which does not reach the child's session
-        child.terminate()
-        child.wait()
-        raise
+    process_id, endpoints = detaching.start([sys.executable, "-m", "etcray.cli", "up", *words], path)
     content = {
         "name": options.name,
-        "process_id": child.pid,
+        "process_id": process_id,
         "endpoints": list(endpoints),
         "log": str(path),
         "data_directory": _shown_directory(options),
     }
-    # The child outlives this process, so its exit code is never collected.
-    child.returncode = 0
     if as_json:
         print_json(content)
         return
-    typer.echo(f"cluster {options.name} serves on {','.join(endpoints)} (pid {child.pid}, log {path})")
+    typer.echo(f"cluster {options.name} serves on {','.join(endpoints)} (pid {process_id}, log {path})")
     of_name = "" if options.name == "default" else f" --name {options.name}"
     typer.echo(f"`etcray status{of_name}` shows it, `etcray down{of_name}` stops it")
-
-
-def _wait_for_record(child: subprocess.Popen[bytes], name: str, log: Path, begin: int) -> tuple[str, ...]:
-    """Wait for the endpoints in the child's run record. There is no timeout here, because the child has
-    one."""
-    with log.open(errors="replace") as file:
-        file.seek(begin)
-        output = _ChildOutput()
-        while child.poll() is None:
-            record = run_file.read(name)
-            output.add(file.read())
-            # A record from before a reboot can have the child's process ID.
-            if record and record.process_id == child.pid and record.launcher_lives and record.endpoints:
-                return record.endpoints
-            time.sleep(0.05)
-        output.add(file.read(), is_last=True)
-    problem = output.problem or f"the background process ended with exit code {child.returncode}"
-    raise OptionsError(problem) if child.returncode == EXIT_USAGE else NotReadyError(problem)
-
-
-class _ChildOutput:
-    """Copies a child's output to standard error, from its first step up to its error message. Earlier lines
-    are about the options, and this process has already printed them. Once the cluster serves, only warnings
-    are copied."""
-
-    def __init__(self) -> None:
-        self._unfinished = ""
-        self._is_copying = False
-        self._has_failed = False
-        self._is_serving = False
-        self._withheld: deque[str] = deque(maxlen=ERROR_LINES_MAX)
-
-    def add(self, text: str, *, is_last: bool = False) -> None:
-        *lines, self._unfinished = (self._unfinished + text).split("\n")
-        for line in [*lines, self._unfinished] if is_last and self._unfinished else lines:
-            if line.startswith(_ERROR):
-                self._has_failed, self._is_copying = True, False
-                self._withheld.clear()
-            elif _STEP.match(line) and not self._has_failed:
-                self._is_copying = True
-                self._withheld.clear()
-            self._is_serving |= bool(_HEADLINE.match(line))
-            if not self._is_copying:
-                self._withheld.append(line.removeprefix(_ERROR))
-            elif not self._is_serving or _WARNING.match(line):
-                print(line, file=sys.stderr, flush=True)
-
-    @property
-    def problem(self) -> str:
-        """Return the command's error message, or its output if it crashed before its first step."""
-        return "\n".join(self._withheld).strip()

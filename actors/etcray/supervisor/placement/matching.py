@@ -109,9 +109,7 @@ def spread(
     return chosen
 
 
-def place_members(
-    new: ClusterSpec, nodes: Sequence[dict[str, Any]], placement: Placement, *, first_is_here: bool
-) -> ClusterSpec:
+def place_members(new: ClusterSpec, nodes: Sequence[dict[str, Any]], placement: Placement) -> ClusterSpec:
     """Give each member of a new cluster a pin. `nodes` are those of a joined Ray, this one first. Raises
     OptionsError."""
     if not nodes:
@@ -120,8 +118,6 @@ def place_members(
         pins = choose_homes(nodes, [], len(new.members), placement)
     except LookupError as error:
         raise OptionsError(f"--members-on: {error}") from error
-    if first_is_here and pins[0] != pin_of(nodes[0]):
-        raise OptionsError("--from-snapshot restores on this machine, which --members-on excludes")
     members = zip(new.members, pins, strict=True)
     return msgspec.structs.replace(
         new, members=tuple(msgspec.structs.replace(member, pin=pin) for member, pin in members)

@@ -1,0 +1,158 @@
+"""The order in which a start gathers its facts, and how it waits for them to change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import Final
+
+from etcray.config.options import applied
+from etcray.errors import NotReadyError, RayError
+from etcray.launching import awaiting_nodes, deciding, environments, gathering, reasons, wording
+from etcray.launching.decisions import Decision, Wait
+from etcray.launching.facts import Facts
+from etcray.launching.finding import find_supervisor, refuse_older_release
+from etcray.protocol.spec import Placement, member_actor_name
+from etcray.runtime import inventory, ray_connection, ray_runtime
+from etcray.runtime.ray_connection import RaySession
+
+STOPS_MAX: Final = 2
+"""How often one start finishes stopping a cluster of its name."""
+
+Reporter = Callable[[str], None]
+
+
+def join_ray(facts: Facts, undo: ExitStack, report: Reporter) -> RaySession | None:
+    """Returns None if the cluster is to get a Ray of its own. Raises ClusterError."""
+    if not gathering.joins_ray(facts.options):
+        return None
+    facts = gathering.with_own_file(facts)
+    if not ray_connection.is_connected():
+        report(f"joining Ray at {facts.options.address}")
+    try:
+        session = ray_connection.join(facts.options.address or "auto", for_new_cluster=True)
+    except RayError as error:
+        if outside := gathering.with_survivors(facts).running.outside:
+            raise RayError(f"{error}. Meanwhile {outside}") from error
+        raise
+    undo.callback(ray_connection.leave, session)
+    if facts.options.is_command:
+        ray_runtime.omit_library_serializers()
+    refuse_older_release(facts.options.name)
+    return session
+
+
+class Inquiry:
+    """The facts of one start. Until it is closed, it keeps the nodes that it has requested from an
+    autoscaler, and the runtime environment in which tasks and actors find etcray."""
+
+    def __init__(self, facts: Facts, report: Reporter, session: RaySession | None = None) -> None:
+        self.facts = facts
+        self.session: Final = session
+        self.has_requested_nodes = False
+        self._report = report
+        self._held = ExitStack()
+        self._has_awaited_nodes = False
+        self._stops = 0
+
+    def close(self) -> None:
+        self._held.close()
+
+    def gather(self) -> None:
+        """Read what runs, then the nodes, and then the disks and the backups. It ends early at a fact that
+        makes the later ones irrelevant."""
+        if self.session is not None:
+            self.facts = gathering.with_supervisor(gathering.with_own_file(self.facts))
+            if self.facts.running.has_supervisor:
+                return
+        if self.session is None or self.session.is_own:
+            environments.refuse_in_own_ray(self.facts.options)
+            if self.facts.options.wait_for_nodes is not None:
+                self._report("warning: --wait-for-nodes has no effect without --address")
+        else:
+            self._read_absences()
+            if self.facts.running.outside_has_quorum or self.facts.missing_nodes:
+                return
+            self._reach_nodes()
+        machines = inventory.machines(gathering.nodes_of(self.session))
+        facts = gathering.with_disks(self.facts, machines)
+        facts = gathering.with_backups(facts)
+        self.facts = gathering.with_recency(facts, machines)
+
+    def decide(self) -> Decision:
+        """Decide, and wait as long as the decision says so. Each kind of wait has its own limit.
+
+        Only a dry run returns a `Wait`, because it neither stops a cluster nor requests nodes."""
+        while isinstance(decision := deciding.decide(self.facts), Wait):
+            match decision.reason:
+                case reasons.OwnerMayRun():
+                    self._watch_backups(decision.reason)
+                case _ if self.facts.is_dry_run:
+                    break
+                case reasons.Stopping():
+                    self._finish_stopping(decision.reason)
+                    self.gather()
+                case reasons.MissingNodes():
+                    self._await_nodes()
+                    self.gather()
+        return decision
+
+    # --- gathering in a joined Ray ------------------------------------------------------------
+
+    @property
+    def _placement(self) -> Placement:
+        spec = self.facts.disks.stored or self.facts.new
+        return applied(spec.settings, self.facts.options).placement
+
+    @property
+    def _members(self) -> int:
+        return (self.facts.disks.stored or self.facts.new).nodes
+
+    def _read_absences(self) -> None:
+        """Find members that run outside this Ray, and count the nodes that it lacks."""
+        if not ray_runtime.actor_names(member_actor_name(self.facts.options.name, "")):
+            self.facts = gathering.with_survivors(self.facts)
+        missing = 0
+        if not self._has_awaited_nodes:
+            least = self.facts.options.wait_for_nodes
+            if least is not None and not self.facts.is_dry_run:
+                least = max(
+                    least, self._members
+                )  # a start waits briefly for these too, but needs only `least`
+            missing = awaiting_nodes.count_missing(
+                least, self._members, self._placement.members_on, self._report
+            )
+        self.facts = self.facts._replace(missing_nodes=missing)
+
+    def _reach_nodes(self) -> None:
+        """Make etcray importable on the nodes, so that tasks can read their disks."""
+        environment = environments.prepare(self.facts.options, self._placement, self._report)
+        self._held.enter_context(ray_runtime.using(environment))
+        if find_supervisor(self.facts.options.name):  # another launcher was faster
+            self.facts = gathering.with_supervisor(self.facts)
+
+    # --- waiting ------------------------------------------------------------------------------
+
+    def _watch_backups(self, reason: reasons.OwnerMayRun) -> None:
+        doing = wording.of_delay(reason)
+        if not self.facts.watched_seconds:
+            self._report(doing)
+        self.facts = gathering.after_watching(self.facts, doing)
+
+    def _finish_stopping(self, reason: reasons.Stopping) -> None:
+        """The process that began the stop may have been killed, so waiting alone might never end."""
+        if self._stops == STOPS_MAX:
+            raise NotReadyError(f"still {wording.of_delay(reason)}")
+        self._stops += 1
+        self._report(wording.of_delay(reason))
+        if (supervisor := find_supervisor(reason.name)) is not None:
+            ray_runtime.stop_cluster(supervisor, lambda: False)
+
+    def _await_nodes(self) -> None:
+        assert not self._has_awaited_nodes, "a start waits for nodes only once"
+        options = self.facts.options
+        nodes = awaiting_nodes.awaited_nodes(
+            options.name, options.wait_for_nodes, self._members, self._placement.members_on, self._report
+        )
+        self.has_requested_nodes = self._held.enter_context(nodes)
+        self._has_awaited_nodes = True

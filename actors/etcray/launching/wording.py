@@ -1,0 +1,310 @@
+"""The sentences for `reasons`. No advice deletes data, and each can be followed literally."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, assert_never
+
+from etcray.config.option_table import LaunchOptions
+from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
+from etcray.launching import reasons
+from etcray.launching.decisions import Start
+from etcray.launching.facts import Neighbour
+from etcray.runtime.identity import Reason
+from etcray.support.quantities import show_time
+from etcray_storage.errors import DataDirectoryError
+
+if TYPE_CHECKING:
+    from etcray_storage.backup.overview import Overview
+
+RESTART_RAY: Final = (
+    "Ray on those machines (`ray stop`, then `ray start --address`), and run `etcray up` again. The members "
+    "keep their data"
+)
+_DRILL: Final = (
+    "To try a restore beside it, add `--drill :PORT` to `etcray up`. For a copy that keeps its data, "
+    'see "Restore drills" in the manual'
+)
+_RESTORE: Final = "To continue from the backups, start with --auto-restore and another --data-dir"
+
+
+# --- refusals ---------------------------------------------------------------------------------
+
+
+def error_for(reason: reasons.Refusal) -> Exception:
+    if isinstance(reason, reasons.FailedCheck):
+        return reason.error
+    if isinstance(reason, reasons.InUse):
+        return _in_use(reason)
+    if isinstance(reason, reasons.WrongDisks):
+        return _wrong_disks(reason)
+    return _wrong_backups(reason)
+
+
+def _in_use(reason: reasons.InUse) -> Exception:
+    match reason:
+        case reasons.LauncherRuns(options, record):
+            where = f"launched by process {record.process_id}, with its data in {record.data_directory}"
+            return ClusterRunningError(f"{_runs(options.name)}, {where}. {_advice_if_running(options)}")
+        case reasons.RunsOutsideRay(survivors):
+            return ClusterRunningError(f"{survivors}. Restart {RESTART_RAY}")
+        case reasons.SupervisorSilent(name):
+            return NotReadyError(
+                f"{_runs(name)} in this Ray, but its supervisor does not answer yet: try again"
+            )
+        case reasons.RunsInRay(options, unmet):
+            values = f", with other values of {_flags(unmet)}" if unmet else ""
+            return ClusterRunningError(
+                f"{_runs(options.name)} in this Ray{values}. {_advice_if_running(options)}"
+            )
+        case reasons.OwnerRuns():
+            return ClusterRunningError(_owner_runs(reason))
+    assert_never(reason)
+
+
+def _advice_if_running(options: LaunchOptions) -> str:
+    if options.auto_restore:  # probably production's file, so the harmless advice comes first
+        return f"{_DRILL}. Otherwise use another --name, or stop it first"
+    return f"Use another --name, or `etcray down --name {options.name}` first"
+
+
+def _owner_runs(reason: reasons.OwnerRuns) -> str:
+    runs = f"{_owner(reason.backups)} still runs and writes to {reason.backups.name}"
+    if reason.is_reconfiguration:
+        return (
+            f"nothing was changed: {runs}, and would refuse writes. Give this cluster another backup-dir. "
+            "If it replaces that one, stop that one first"
+        )
+    text = f"{runs}, and this start would make it refuse writes. To replace it, stop it first"
+    if reason.is_recovery:
+        return text
+    return f"{text}, or add --take-over. For a second cluster, use another --backup-dir. {_DRILL}"
+
+
+def _wrong_disks(reason: reasons.WrongDisks) -> Exception:
+    match reason:
+        case reasons.UnreadNodes(name, directory, unread):
+            return DataDirectoryError(
+                f"refusing to create cluster {name!r}, as {directory} cannot be read on "
+                f"{'; '.join(unread)}. Repair or stop that Ray node, and try again"
+            )
+        case reasons.NoSingleCluster():
+            return OptionsError(_list_of_clusters(reason))
+        case reasons.MissingData(name, directory, searched, option, empty_location):
+            no_backup = f", {empty_location} has no backup" if empty_location else ""
+            return OptionsError(
+                f"cluster {name!r} is not in {directory} on {searched}{no_backup}, and --{option} forbids "
+                "creating it. Wait until the nodes with its data have joined Ray (--wait-for-nodes), or "
+                "check --data-dir"
+            )
+        case reasons.InsideCluster(data, other):
+            return OptionsError(
+                f"{data} belongs to cluster {other.name!r}; a data directory is the parent of a cluster's "
+                f"directory. {_how_to_serve(other)}"
+            )
+        case reasons.BesideCluster(name, other):
+            return OptionsError(
+                f"refusing to start an empty cluster {name!r} beside the data of cluster {other.name!r} in "
+                f"{other.directory}. {_how_to_serve(other)}. For a new cluster, choose another --data-dir, "
+                "or both its own --name and its own --listen port"
+            )
+    assert_never(reason)
+
+
+def _list_of_clusters(reason: reasons.NoSingleCluster) -> str:
+    options, directory, disks = reason.options, reason.directory, reason.disks
+    searched = f"{directory} on {disks.searched}"
+    headline = {
+        Reason.SEVERAL: f"different clusters named {options.name!r} have data in {directory}",
+        Reason.NOT_SELECTED: f"cluster {options.cluster_id} is not in {searched}. Found instead",
+        Reason.UNUSABLE: f"refusing to create cluster {options.name!r} beside earlier data in {directory}",
+    }[reason.choice.reason]
+    up = f"etcray up {_selecting(options.name, directory)}"
+    if options.address:
+        up += f" --address {options.address}"
+    lines = [f"{headline}:"]
+    for one in reason.choice.clusters:
+        how = f"`{up} --cluster-id {one.cluster_id}`" if one.record else "start a node with its cluster.json"
+        lines += [f"  {disks.descriptions[one.cluster_id]}", f"    to start it: {how}"]
+    lines += ["Starting one sets the others aside; it deletes nothing. For a new one, use another --data-dir"]
+    return "\n".join(lines)
+
+
+def _wrong_backups(reason: reasons.WrongBackups) -> Exception:
+    match reason:
+        case reasons.Outdated(lag):
+            return OptionsError(
+                f"{_outdated(lag)}. The backups were last written by {_owner(lag.backups)}. There are two "
+                "possibilities, and neither choice deletes anything:\n"
+                f"  The backups are right, and these disks are old. {_RESTORE}, unless their cluster still "
+                "runs.\n"
+                "  This data is right, and a trial on a copy wrote to the backups. To continue from this "
+                "data, start with another --backup-dir; later revisions are then issued a second time"
+            )
+        case reasons.RevivesAccess(lag):
+            return OptionsError(
+                f"{_outdated_survivor(lag)}. A recovery could bring back access that was revoked: to recover "
+                "all the same, add --accept-data-loss"
+            )
+        case reasons.CopiedData(directory, original, backups):
+            return OptionsError(
+                f"{directory} is a copy of {original}, and would write to that cluster's backups in "
+                f"{backups.name}. If the copy is for a trial, start it with another --backup-dir. If it "
+                "replaces the original, add --take-over once, and do not start the original again"
+            )
+        case reasons.UnreadableSource(source):
+            return DataDirectoryError(f"--from-backup: {source.problem}")
+        case reasons.UnreadableBackups(name, backups):
+            otherwise = "" if backups.exists else ", or create it for a first start"
+            return DataDirectoryError(
+                f"no node has the data of {name!r}, and --auto-restore cannot tell whether it has backups: "
+                f"{backups.problem}{otherwise}"
+            )
+        case reasons.BackupsOfOther(name, other, backups):
+            return OptionsError(
+                f"{backups.name} has the backups of {other!r}, not of {name!r}, and each cluster needs its "
+                f"own: use another --backup-dir. {_DRILL}"
+            )
+    assert_never(reason)
+
+
+# --- waits and starts -------------------------------------------------------------------------
+
+
+def of_delay(reason: reasons.Delay) -> str:
+    match reason:
+        case reasons.Stopping(name):
+            return f"waiting until {name!r} has stopped"
+        case reasons.MissingNodes(count):
+            return f"waiting for {count} more of the Ray nodes for members"
+        case reasons.OwnerMayRun(backups, seconds):
+            return f"watching {backups.name} for {seconds:.0f} s, to see if {_owner(backups)} still runs"
+    assert_never(reason)
+
+
+def of_basis(reason: reasons.Basis) -> str:
+    match reason:
+        case reasons.AlreadyRuns(name, is_taken_over):
+            return f"{_runs(name)} without its launcher" if is_taken_over else _runs(name)
+        case reasons.HasData(directory):
+            return f"using the data in {directory}"
+        case reasons.NamedSource(directory, source):
+            if source is None or source.newest is None:
+                return "the options name what to restore"
+            return f"the backups in {source.name} reach {_end_of(source)}; the copy goes to {directory}"
+        case reasons.OnlyBackups(backups):
+            return f"no node has data, and {backups.name} has backups"
+        case reasons.NoData():
+            return "no node has data"
+    assert_never(reason)
+
+
+def notes_of(start: Start) -> tuple[str, ...]:
+    return tuple(
+        _cluster_note(note) if isinstance(note, reasons.ClusterNote) else _backup_note(note)
+        for note in start.notes
+    )
+
+
+def _cluster_note(note: reasons.ClusterNote) -> str:
+    match note:
+        case reasons.LaunchedElsewhere(name):
+            return f"warning: {_runs(name)}, and was launched elsewhere: using it. Only stop() stops it"
+        case reasons.TakingOver(name, unmet):
+            kept = f"; it keeps its {_flags(unmet)}" if unmet else ""
+            return f"warning: taking over {name!r}, which still runs{kept}"
+        case reasons.UnreadNode(node):
+            return f"warning: a newer state of this cluster would not be used on {node}"
+        case reasons.SettingAside(used_id, other_id, description):
+            return (
+                f"warning: using cluster {used_id}, and setting aside another cluster of this name: "
+                f"{description}. --cluster-id {other_id} selects that one instead"
+            )
+        case reasons.MembersOutsideRay(survivors):
+            return f"warning: {survivors}. Restart Ray on those machines, so that their members can rejoin"
+        case reasons.NewCluster(directory, neighbours):
+            names = ", ".join(sorted({one.name for one in neighbours}))
+            beside = f", beside the data of {names}" if names else ""
+            return f"new empty cluster in {directory}{beside}"
+        case reasons.SettingLine(text):
+            return text
+    assert_never(note)
+
+
+def _backup_note(note: reasons.BackupNote) -> str:
+    match note:
+        case reasons.NotCompared(problem):
+            why = problem or "too few members were read"
+            return f"warning: cannot check that the backups are not ahead of this data: {why}"
+        case reasons.RecoveringOutdated(lag):
+            return f"warning: {_outdated_survivor(lag)}"
+        case reasons.LeavingBackups(lag):
+            return f"warning: {_outdated(lag)}. The cluster goes on without what only those backups have"
+        case reasons.DroppedProtections(backups, losses, is_certain):
+            lacks = "lacks" if is_certain else "may lack"
+            return (
+                f"warning: this cluster {lacks} protections that the backups in {backups.name} have: "
+                f"{'; '.join(losses)}. Set up again those that you need"
+            )
+        case reasons.SettingsNotRecorded():
+            return "this backup does not record TLS or audit settings: only those in the options apply"
+        case reasons.InheritsTls():
+            return "clients connect with TLS, as in the original cluster"
+        case reasons.BackupsMayFail(backups):
+            return f"warning: scheduled backups may fail: {backups.problem}"
+        case reasons.BackupsWillFail(backups):
+            return (
+                f"warning: scheduled backups will fail: {backups.name} has those of {_owner(backups)}. Use "
+                "another --backup-dir, or run `etcray backup --take-over` if this cluster replaces that one"
+            )
+        case reasons.SucceedsOwner(backups):
+            return f"this cluster takes over the backups in {backups.name} from {_owner(backups)}"
+        case reasons.OverridesOwner(backups):
+            return f"warning: if {_owner(backups)} still runs, it will refuse writes, because of --take-over"
+    assert_never(note)
+
+
+# --- parts of sentences -----------------------------------------------------------------------
+
+
+def _runs(name: str) -> str:
+    return f"a cluster named {name!r} is already running"
+
+
+def _flags(names: tuple[str, ...]) -> str:
+    return ", ".join(f"--{name}" for name in names)
+
+
+def _selecting(name: str, directory: Path) -> str:
+    return f"--name {name} --data-dir {shlex.quote(str(directory.parent))}"
+
+
+def _how_to_serve(other: Neighbour) -> str:
+    return f"To serve that data, use {_selecting(other.name, other.directory)}"
+
+
+def _owner(backups: Overview) -> str:
+    if backups.newest is None:
+        return "another cluster"
+    host = f" on {backups.heartbeat.host}" if backups.heartbeat else ""
+    return f"cluster {backups.newest.cluster} ({backups.newest.cluster_id}){host}"
+
+
+def _end_of(backups: Overview) -> str:
+    assert backups.newest is not None, f"{backups.name} has no backup"
+    return f"revision {backups.newest.revision:,} ({show_time(backups.newest.time_ms)})"
+
+
+def _outdated(lag: reasons.Lag) -> str:
+    backups, outdated = lag.backups, f"the data in {lag.directory} is out of date"
+    if lag.own is None or backups.newest is None:
+        return f"{outdated}: {backups.superseded}"
+    return (
+        f"{outdated}: it lacks {lag.own.lacks(backups.newest.recency)}. The backups in {backups.name} are "
+        f"newer, and reach {_end_of(backups)}"
+    )
+
+
+def _outdated_survivor(lag: reasons.Lag) -> str:
+    return f"{_outdated(lag)}. {_RESTORE}, unless a trial on a copy wrote them"

@@ -1,0 +1,38 @@
+"""Warns of redactions that match no key, because a mistyped prefix leaves the secrets in the history."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from etcray.protocol.spec import member_actor_name
+from etcray.protocol.status import ClusterStatus
+from etcray.runtime import ray_runtime
+from etcray.support.spellings import show_prefix
+
+ANSWER_SECONDS: Final = 10.0
+
+
+def warnings_of(prefixes: Sequence[str], status: ClusterStatus) -> list[str]:
+    """Asks the leader, and so needs a connection to Ray."""
+    if not prefixes:
+        return []
+    unmatched = _ask_leader(prefixes, status)
+    if unmatched is None:
+        return ["the redactions are in force, but the leader could not tell whether they match any key"]
+    return [
+        f"warning: no key begins with '{show_prefix(prefix)}', so that redaction hides no current value. "
+        "Check its spelling, unless such keys are yet to come"
+        for prefix in unmatched
+    ]
+
+
+def _ask_leader(prefixes: Sequence[str], status: ClusterStatus) -> list[str] | None:
+    name = next((member.name for member in status.members if member.id == status.leader), None)
+    if name is None or (leader := ray_runtime.find_actor(member_actor_name(status.name, name))) is None:
+        return None
+    has_method = ray_runtime.has_attribute(leader, "unmatched_prefixes")  # earlier releases lack it
+    if not any(ray_runtime.wait_for([has_method], ANSWER_SECONDS)):
+        return None
+    answers = ray_runtime.wait_for([leader.unmatched_prefixes.remote(list(prefixes))], ANSWER_SECONDS)
+    return answers[0] if answers else None
