@@ -46,6 +46,14 @@ _PARAMETER_TYPE: Final = re.compile(
 )
 
 
+class VectorFunction(NamedTuple):
+    """A function that takes and returns Arrow arrays, with the SQL types of its parameters and result."""
+
+    function: Callable[..., pa.Array]
+    types: Sequence[str]
+    result: str
+
+
 class Resources(NamedTuple):
     """An instance's limits other than memory."""
 
@@ -155,7 +163,7 @@ class QueryEngine:
         memory_limit_mib: int,
         timeout_ms: int,
         time_zone: str = "UTC",
-        functions: Mapping[str, PythonFunction] | None = None,
+        functions: Mapping[str, PythonFunction | VectorFunction] | None = None,
         without_rows: bool = False,
         resources: Resources = _MINIMAL,
     ) -> None:
@@ -190,9 +198,9 @@ class QueryEngine:
             self._connection.register(f"arrow_{name}", table)
             kind, limit = ("TABLE", "LIMIT 0") if without_rows else ("VIEW", "")
             run(f"CREATE {kind} {SCHEMA}.{name} AS SELECT * FROM arrow_{name} {limit}")
-        for name, (function, types) in (functions or {}).items():
+        for name, function in (functions or {}).items():
             if any(name in statement for statement in statements):
-                self._create_function(name, function, types)
+                self._create_function(name, function)
         for statement in statements:
             try:
                 run(statement)
@@ -203,13 +211,16 @@ class QueryEngine:
         run(f"SET GLOBAL max_execution_time = {timeout_ms}")
         run("SET lock_configuration = true")
 
-    def _create_function(self, name: str, function: Callable[..., str | None], types: Sequence[str]) -> None:
+    def _create_function(self, name: str, function: PythonFunction | VectorFunction) -> None:
         """It is declared to have side effects, so that DuckDB calls it once for a row, and does not copy the
         call into each condition that uses its result. Special NULL handling lets it return None."""
         is_pure = name.startswith(POSTGRES_FUNCTION)  # these must be allowed wherever an operator is
         options: dict[str, Any] = {"null_handling": "special", "side_effects": not is_pure}
+        result = "VARCHAR"
+        if isinstance(function, VectorFunction):
+            options["type"], result = "arrow", function.result
         with _numpy_or_placeholder():
-            self._connection.create_function(name, function, list(types), "VARCHAR", **options)
+            self._connection.create_function(name, function[0], list(function[1]), result, **options)
 
     def run(self, sql: str, parameters: QueryParameters, rows_per_batch: int) -> pa.RecordBatchReader:
         """Start a statement. Its result comes as it is computed, with the types of `result_types`; an error
@@ -263,7 +274,7 @@ class QueryEngine:
 
 @contextmanager
 def _numpy_or_placeholder() -> Iterator[None]:
-    """DuckDB imports NumPy when a function is created, although only vectorized functions use it. etcray
+    """DuckDB imports NumPy when a function is created, although no function here uses it. etcray
     does not depend on NumPy, and `query_worker` hides it. pyarrow has imported it if it is available."""
     if "numpy" in sys.modules:
         yield

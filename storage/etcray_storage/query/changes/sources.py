@@ -74,12 +74,16 @@ class Sources:
         ]
         """The first and the last revision of each source."""
         self.footer: Final = lru_cache(FOOTERS_MAX)(partial(_footer, run.parts, tail))
+        self._cached_bounds = lru_cache(FOOTERS_MAX)(partial(_bounds, self.footer))
         self._tail = tail
         self._known = known
         if not tail[: len(known.rows)].equals(known.rows):
             known.digests = DIGEST_SCHEMA.empty_table()
         known.rows = tail[: len(known.digests)]
         self._readable = sorted(run.query.readable or ())
+
+    def source_of(self, revision: int) -> int:
+        return bisect_left(self.run.part_ranges, revision, key=itemgetter(1))
 
     def times(self, source: int) -> tuple[int, int]:
         """Bounds of the source's times."""
@@ -100,16 +104,11 @@ class Sources:
 
     def _bounds(self, source: int, column: str) -> list[tuple[Any, Any] | None]:
         self.check()
-        metadata, starts, _ = self.footer(source)
-        if metadata is None:
-            return [None] * (len(starts) - 1)
-        place = ROWS_SCHEMA.get_field_index(column)
-        found = (metadata.row_group(group).column(place).statistics for group in range(len(starts) - 1))
-        return [(one.min_raw, one.max_raw) if one is not None and one.has_min_max else None for one in found]
+        return self._cached_bounds(source, column)
 
     def column(self, source: int, name: str, groups: Sequence[int] | None = None) -> pa.ChunkedArray:
-        """Read a column without checking permissions. Use it only to decide what to read, and never in a
-        result."""
+        """Read a column without checking permissions. A result may only show those of its rows that the
+        user `may_read`."""
         return self._read(source, self._all(source) if groups is None else groups, [name])[name]
 
     def rows(
@@ -134,12 +133,14 @@ class Sources:
             compute.not_equal(rows["key"], IMPORT_MARKER), compute.less_equal(rows["main"], self.run.position)
         )
         if self.run.query.readable is not None:
-            keys = pa.array(filter(self._may_read, rows["key"].unique().to_pylist()), pa.binary())
+            keys = pa.array(filter(self.may_read, rows["key"].unique().to_pylist()), pa.binary())
             mask = compute.and_(mask, compute.is_in(rows["key"], keys))
         return rows.filter(mask)
 
-    def _may_read(self, key: bytes) -> bool:
-        """The intervals do not overlap."""
+    def may_read(self, key: bytes) -> bool:
+        """Whether the query's user may read this key. The permitted intervals do not overlap."""
+        if self.run.query.readable is None:
+            return True
         place = bisect_right(self._readable, key, key=itemgetter(0))
         return place > 0 and (not (end := self._readable[place - 1][1]) or key < end)
 
@@ -205,3 +206,13 @@ def _footer(parts: Sequence[str], tail: pa.Table, source: int) -> Footer:
     return Footer(
         metadata, [0, *accumulate(counts)], DIGEST_FORMAT.items() <= (metadata.metadata or {}).items()
     )
+
+
+def _bounds(footer: Callable[[int], Footer], source: int, column: str) -> list[tuple[Any, Any] | None]:
+    """The smallest and the largest value of a column in each row group, where they are known."""
+    metadata, starts, _ = footer(source)
+    if metadata is None:
+        return [None] * (len(starts) - 1)
+    place = ROWS_SCHEMA.get_field_index(column)
+    found = (metadata.row_group(group).column(place).statistics for group in range(len(starts) - 1))
+    return [(one.min_raw, one.max_raw) if one is not None and one.has_min_max else None for one in found]

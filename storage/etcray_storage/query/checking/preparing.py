@@ -23,9 +23,15 @@ from etcray_storage.query.postgres.dialect import to_duckdb
 from etcray_storage.query.postgres.inference import Inferred, infer
 from etcray_storage.query.postgres.semantics.statements import PYTHON_FUNCTIONS, Describe, translate
 from etcray_storage.query.syntax.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
-from etcray_storage.query.syntax.references import Reference, TimeUse, references, time_use
+from etcray_storage.query.syntax.references import Reference, TimeUse, columns_read, references, time_use
 from etcray_storage.query.syntax.sql_tokens import PARAMETER, tokenize
-from etcray_storage.query.views.schema import OF_REVISIONS, OF_STATES, ROOT_ONLY, TIME_COLUMNS
+from etcray_storage.query.views.schema import (
+    OF_REVISIONS,
+    OF_STATES,
+    ROOT_ONLY,
+    TIME_COLUMNS,
+    may_read_values,
+)
 
 _ROWS_PER_BATCH: Final = 2_048
 _NARROWED: Final = frozenset(
@@ -50,6 +56,7 @@ class Prepared(NamedTuple):
     only_reader: Reference | None
     """The only reference that reads the history's rows, if it is one that `narrowing` knows."""
     time_use: TimeUse
+    may_read_values: bool
 
     def make_enums(self, engine: QueryEngine, parameters: QueryParameters) -> None:
         """Raises RefusedError, and what a query raises."""
@@ -108,7 +115,8 @@ def prepare(parser: Parser, query: Query, describe: Describe) -> Prepared:
         definitions.append("SET integer_division = true")
         definitions += [f"-- {name}" for name in allowed.names & PYTHON_FUNCTIONS.keys()]
     only, times = None if enums else only, time_use(nodes, TIME_COLUMNS, readers, rest)
-    return Prepared(prefix + rest, allowed, tables, definitions, enums, readers, only, times)
+    has_values = may_read_values(of_rows, columns_read(nodes))
+    return Prepared(prefix + rest, allowed, tables, definitions, enums, readers, only, times, has_values)
 
 
 def with_types(planner: Callable[[], QueryEngine], parser: Parser, sql: str, query: Query) -> Inferred:

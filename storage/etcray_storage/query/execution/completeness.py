@@ -195,8 +195,11 @@ class Completeness:
     def _source(
         self, reference: Reference, accepts: Callable[[set[str]], bool], *, needs_condition: bool = False
     ) -> str | None:
-        """FROM and WHERE of the statement, with those conditions whose columns are accepted. So it selects
-        at least the statement's rows. None if there is no such statement."""
+        """Return the statement's table and WHERE clause as SQL, for use in a probe.
+
+        A condition is kept only if `accepts` returns true for its columns, so the probe may select more rows
+        than the statement. The result is None if the table cannot be probed, or if `needs_condition` is set
+        and nothing limits the rows."""
         if reference.select is None or reference.table not in WITH_TIMES:
             return None
         kept = [one for one in conditions_of(reference.select) if accepts(columns_in(one))]

@@ -10,7 +10,7 @@ import io
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any, Final, cast
 
@@ -36,9 +36,11 @@ from etcray_storage.query.engine import (
     QueryFailedError,
     QueryParameters,
     Resources,
+    VectorFunction,
     failed,
 )
 from etcray_storage.query.execution.completeness import Completeness, TableUse
+from etcray_storage.query.execution.large_values import ValueLookup, has_large_values, in_small_batches
 from etcray_storage.query.execution.narrowing import Narrowed, Narrowing
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
 from etcray_storage.query.execution.readable import readable_parts, readable_rows
@@ -69,6 +71,7 @@ from etcray_storage.query.result_types import (
     WARNING,
 )
 from etcray_storage.query.syntax.references import Node, Reference
+from etcray_storage.query.views import value_lookup
 from etcray_storage.query.views.change_log import SEARCH_FUNCTION
 from etcray_storage.query.views.schema import (
     LAST_TIME_MS,
@@ -119,7 +122,7 @@ class Sandbox:
         self._interrupted = False
         self._deadline = 0.0
         self._tail_epoch, self._tail_digests = -1, TailDigests()
-        self._search_failure: QueryFailedError | None = None
+        self._function_failure: QueryFailedError | None = None
         """DuckDB turns the exception of a Python function into text, so it is kept here."""
         self._described: dict[str, list[tuple[str, str]]] = {}
         """The columns of the tables that statements of the PostgreSQL port have named."""
@@ -128,7 +131,7 @@ class Sandbox:
         """Answer a query. `relations` are the tail and the side tables, as `schema` names them."""
         begun = time.monotonic()
         query = run.query
-        self._deadline, self._search_failure = begun + query.timeout_ms / 1000, None
+        self._deadline, self._function_failure = begun + query.timeout_ms / 1000, None
         if run.tail_epoch != self._tail_epoch:  # the old tail may have values that are erased now
             self._tail_epoch, self._tail_digests = run.tail_epoch, TailDigests()
         if query.readable is not None and 0 < query.readable_through < run.position:
@@ -159,7 +162,7 @@ class Sandbox:
         except _TooMuchError as e:
             code, message = TOO_MANY_ROWS, str(e)
         except QueryFailedError as e:
-            code, message = self._explained(self._search_failure or e, run)
+            code, message = self._explained(self._function_failure or e, run)
             wants_logs = PAYLOAD_MARK in message
         elapsed_ms = (time.monotonic() - begun) * 1000
         return QueryAnswer(code, message, run.position, rows, elapsed_ms, arrow, ranges if wants_logs else [])
@@ -199,20 +202,46 @@ class Sandbox:
         if self._interrupted or time.monotonic() > self._deadline:
             raise QueryFailedError(Failure.INTERRUPTED, "the query was interrupted")
 
+    @contextmanager
+    def _reading_parts(self) -> Iterator[None]:
+        """Turn an error of Python code that reads the parts into the query's failure."""
+        try:
+            yield
+        except (QueryFailedError, MemoryError) as error:
+            self._function_failure = QueryFailedError(failed(error).failure, str(error))
+            raise QueryFailedError(self._function_failure.failure, str(error)) from error
+        except (pa.ArrowException, OSError) as error:  # `may_be_damage` knows these words
+            self._function_failure = QueryFailedError(Failure.INVALID, f"Failed to read file: {error}")
+            raise QueryFailedError(Failure.INVALID, str(self._function_failure)) from error
+
     def _search(self, run: Run, tail: pa.Table, gap_times: Sequence[GapTime], request: str) -> str | None:
         """The SQL function behind `change_log`. It returns a line of JSON for each row."""
-        try:
+        with self._reading_parts():
             if run.query.withheld:
                 raise QueryFailedError(Failure.INVALID, WITHHELD_MARK)
             sources = Sources(run, tail, self._tail_digests, self._check)
             rows = Search(sources, gap_times, msgspec.json.decode(request, type=Request)).rows()
             return b"\n".join(map(msgspec.json.encode, rows)).decode() or None
-        except (QueryFailedError, MemoryError) as error:
-            self._search_failure = QueryFailedError(failed(error).failure, str(error))
-            raise
-        except (pa.ArrowException, OSError) as error:  # `may_be_damage` knows these words
-            self._search_failure = QueryFailedError(Failure.INVALID, f"Failed to read file: {error}")
-            raise
+
+    def _value_functions(self, run: Run, tail: pa.Table) -> dict[str, VectorFunction]:
+        """The SQL functions of `value_lookup`, or none if DuckDB can join the values itself."""
+        with self._reading_parts():
+            if run.query.withheld or run.query.only_columns or not has_large_values(run, tail):
+                return {}
+        lookup = ValueLookup(Sources(run, tail, TailDigests(), self._check))
+
+        def slices(keys: pa.ChunkedArray, first: pa.ChunkedArray, second: pa.ChunkedArray) -> pa.Array:
+            with self._reading_parts():
+                return lookup.slices(keys, first, second)
+
+        def values(keys: pa.ChunkedArray, revisions: pa.ChunkedArray) -> pa.Array:
+            with self._reading_parts():
+                return lookup.values(keys, revisions)
+
+        return {
+            value_lookup.SLICE_FUNCTION: VectorFunction(slices, ("BLOB", "BIGINT", "BIGINT"), "BIGINT"),
+            value_lookup.VALUE_FUNCTION: VectorFunction(values, ("BLOB", "BIGINT"), "BLOB"),
+        }
 
     def _execute(
         self, run: Run, relations: Mapping[str, pa.Table], prepared: Prepared, begun: float
@@ -253,9 +282,11 @@ class Sandbox:
             relations = {"log_rows": LOG_ROWS_SCHEMA.empty_table(), **relations}
         probe, limited_first = partial(self._probe, run, relations, prepared, gap_times), 0
         if (narrowed := self._narrowed(run, relations, prepared)) is not None:
-            run, limited_first = msgspec.structs.replace(run, parts=narrowed.parts), narrowed.reference.first
+            run, limited_first = _with_parts(run, narrowed.parts), narrowed.reference.first
             relations = relations if narrowed.pairs is None else {**relations, "pairs": narrowed.pairs}
-        engine = self._with_tables(run, relations, prepared.tables, more, gap_times, unknown_times)
+        engine = self._with_tables(
+            run, relations, prepared.tables, prepared.may_read_values, more, gap_times, unknown_times
+        )
         reader = None
         try:
             asked = [self._asked(engine, run, one, limited_first) for one in prepared.references]
@@ -325,7 +356,7 @@ class Sandbox:
         more = [one for one in prepared.definitions if one.startswith("SET ")]
         if "wanted" in relations:
             more.append("CREATE VIEW wanted AS FROM store.wanted")
-        engine = self._with_tables(run, relations, tables, more, gap_times)
+        engine = self._with_tables(run, relations, tables, prepared.may_read_values, more, gap_times)
         try:
             parameters: QueryParameters = run.query.parameters
             if run.query.postgres is not None:
@@ -348,9 +379,7 @@ class Sandbox:
             given = {**relations, **tables, "tail": relations["tail"].slice(0, None if with_tail else 0)}
             names = {"history", *(prepared.tables - {"history_with_previous", "changes"})}
             names -= set() if "pairs" in tables else {"kubernetes_history"}
-            return self._side_query(
-                msgspec.structs.replace(run, parts=list(parts)), given, prepared, names, sql
-            )
+            return self._side_query(_with_parts(run, parts), given, prepared, names, sql)
 
         try:
             narrowing = Narrowing(run, self._parser, ask, prepared.only_reader)
@@ -370,11 +399,18 @@ class Sandbox:
         run: Run,
         relations: Mapping[str, pa.Table],
         tables: Set[str],
+        may_read_values: bool,
         more: Sequence[str] = (),
         gap_times: Sequence[GapTime] = (),
         unknown_times: Sequence[UnknownTime] = (),
     ) -> QueryEngine:
         """An instance with these tables as the user may see them, and `more` statements."""
+        lookups = self._value_functions(run, relations["tail"]) if may_read_values else {}
+        functions = _functions(partial(self._search, run, relations["tail"], gap_times)) | lookups
+        if lookups:
+            run = msgspec.structs.replace(run, threads=1)
+            relations = {**relations, "tail": in_small_batches(relations["tail"])}
+            more = [*more, value_lookup.KEEP_VECTORS_SMALL]
         define = partial(
             statements,
             tables,
@@ -384,13 +420,13 @@ class Sandbox:
             withheld=run.query.withheld,
             unknown_times=unknown_times,
             timeline=run.timeline,
+            with_values=value_lookup.looked_up if lookups else value_lookup.joined,
         )
-        search = partial(self._search, run, relations["tail"], gap_times)
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)
-            return self._begin(run, relations, [*made, *more], [*run.parts, *run.request_files], search)
+            return self._begin(run, relations, [*made, *more], [*run.parts, *run.request_files], functions)
         readable = self._readable(run, relations, tables)
-        return self._begin(run, readable, [*define((), gap_times=gap_times), *more], (), search)
+        return self._begin(run, readable, [*define((), gap_times=gap_times), *more], (), functions)
 
     def _asked(self, engine: QueryEngine, run: Run, reference: Reference, limited_first: int) -> TableUse:
         """A bound that cannot be evaluated is ignored."""
@@ -420,7 +456,7 @@ class Sandbox:
         relations: Mapping[str, pa.Table | Dataset],
         made: Sequence[str],
         paths: Sequence[str],
-        search: Callable[[str], str | None] | None = None,
+        functions: Mapping[str, PythonFunction | VectorFunction] = _FUNCTIONS,
     ) -> QueryEngine:
         """An instance that `interrupt` reaches, with those of the relations that it needs."""
         query = run.query
@@ -432,7 +468,7 @@ class Sandbox:
             run.memory_mib,
             query.timeout_ms,
             query.time_zone,
-            _functions(search),
+            functions,
             resources=Resources(run.threads, run.spill_directory, run.spill_bytes),
         )
         self._engine = engine
@@ -495,7 +531,8 @@ class Sandbox:
             first_line = message.partition("\n")[0]  # then comes advice about settings, which are locked here
             return OUT_OF_MEMORY, (
                 f"the query exceeded its memory limit of {run.memory_mib} MiB, with "
-                f"{run.spill_bytes // MIB} MiB to spill to: select fewer keys, revisions or values, or raise "
+                f"{run.spill_bytes // MIB} MiB to spill to: select fewer keys, revisions or values, use "
+                "md5(value) in place of large values, or raise "
                 f"--sql-memory-bytes or --sql-spill-bytes ({first_line})"
             )
         if error.failure is Failure.DENIED:
@@ -505,6 +542,12 @@ class Sandbox:
         if RETENTION_MARK in message:
             return RETENTION, message.partition(RETENTION_MARK)[2]
         return INVALID, message if query.postgres is None else postgres_statements.explained(message)
+
+
+def _with_parts(run: Run, parts: Sequence[str]) -> Run:
+    """The run over only these of its parts."""
+    ranges = dict(zip(run.parts, run.part_ranges, strict=True))
+    return msgspec.structs.replace(run, parts=list(parts), part_ranges=[ranges[path] for path in parts])
 
 
 def _functions(search: Callable[[str], str | None] | None) -> dict[str, PythonFunction]:

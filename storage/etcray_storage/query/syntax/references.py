@@ -139,6 +139,18 @@ def columns_in(tree: Node) -> set[str]:
     return {node["column_names"][-1].lower() for node in nodes_in(tree) if node.get("class") == "COLUMN_REF"}
 
 
+def columns_read(tree: Node) -> set[str]:
+    """The names of the columns in a statement, and `*` if it may read columns without naming them."""
+    columns = columns_in(tree)
+    for node in nodes_in(tree):
+        table = _table_name(node)
+        is_whole_row = bool(table) and (node["alias"].lower() or table) in columns
+        is_unnamed = node.get("class") in ("STAR", "POSITIONAL_REFERENCE") or node.get("column_name_alias")
+        if is_whole_row or is_unnamed:
+            return columns | {"*"}
+    return columns
+
+
 def is_varying(node: Node, select: Node) -> bool:
     """Whether this node of a condition may mean something else in another query of the SELECT's table."""
     table = select["from_table"]

@@ -15,25 +15,27 @@ from typing import Final
 
 from etcray_storage.kubernetes.kinds import KEY, kinds_by_resource
 from etcray_storage.kubernetes.managers import DELETION_FIELDS
+from etcray_storage.query.views.value_lookup import WithValues
 
 NAME: Final = "regexp_extract(key_text, '[^/]*$')"
 
 
-def objects(rows: str = "store.rows") -> str:
+def objects(with_values: WithValues, rows: str = "store.rows") -> str:
     """A query for the keys among `rows` that hold Kubernetes objects, with kind and namespace. If the newest
     value cannot be decoded, as when it is redacted or encrypted, they are taken from the key."""
     of_key = f"""CASE WHEN NOT regexp_matches(key_text, '/(registry|kubernetes\\.io)/[^/]*\\.')
         THEN '{json.dumps(kinds_by_resource())}'::JSON
             ->>('$."' || regexp_extract(key_text, '{KEY}', 2) || '"') END"""
+    newest = f"""store.rows SEMI JOIN
+        (SELECT key, key_text, max(main) AS main FROM {rows} WHERE NOT tombstone GROUP BY ALL)
+        USING (key, key_text, main)"""
     return f"""SELECT key, key_text, coalesce(any_value(head[2]), try({of_key})) AS kind,
         CASE WHEN any_value(head[2]) IS NULL THEN nullif(regexp_extract(key_text, '{KEY}', 3), '')
             ELSE any_value(head[3]) END AS namespace
     FROM (SELECT key, key_text, starts_with(hex(value[:4]), '6B387300') AS is_protobuf,
               json_extract_string(store.identity_json(value, decoded),
                   ['$.apiVersion', '$.kind', '$.metadata.namespace', '$.metadata.name']) AS head
-          FROM store.rows SEMI JOIN
-              (SELECT key, key_text, max(main) AS main FROM {rows} WHERE NOT tombstone GROUP BY ALL)
-              USING (key, key_text, main))
+          FROM {with_values(newest, value="main")})
     GROUP BY key, key_text
     HAVING bool_or(head[1] IS NOT NULL AND head[2] IS NOT NULL AND (is_protobuf OR head[4] = {NAME})
         OR head IS NULL AND regexp_matches(key_text, '{KEY}'))"""

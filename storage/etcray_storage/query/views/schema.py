@@ -7,7 +7,7 @@ by both.
 
 `kv` and its relatives first find each key's newest revision, and then fetch those rows by a join; DuckDB
 passes the smallest and largest key of the first step to the scan of the second. `arg_max` of every column
-would take as long, and hold all values in memory.
+would take as long, and hold all values in memory. `value_lookup` keeps large values out of all joins.
 
 Creating all views takes longer than most queries, so only those are created that a query names.
 
@@ -23,7 +23,9 @@ compactions and members are the same for all users.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence, Set
+from functools import partial
 from typing import Final, NamedTuple
 
 from etcray_storage.history.parts import KEY_TEXT, quoted_list
@@ -34,6 +36,7 @@ from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
 from etcray_storage.query.syntax.sql_tokens import literal
 from etcray_storage.query.views import change_log, json_paths
 from etcray_storage.query.views.kubernetes_view import kubernetes_history, objects
+from etcray_storage.query.views.value_lookup import WithValues, joined
 from etcray_storage.timeline import Suspect, Timeline
 
 RETENTION_MARK: Final = "etcray history: "
@@ -103,6 +106,8 @@ OF_TIMES: Final = frozenset({"kv_as_of", "changes", "revision_at"})
 TIME_COLUMNS: Final = frozenset({"committed_at", "created_at", "deleted_at", "duration"})
 """The columns that come from the times of revisions."""
 
+_OF_VALUES: Final = re.compile(r"(previous_|old_|new_)?value(_text|_json)?")
+
 OF_MEMBERS: Final = frozenset({"leases", "members"})
 """Tables without a history: they are fetched from a member when a query begins."""
 
@@ -164,6 +169,13 @@ def may_use_times(sql: str) -> bool:
     return any(name in lowered for name in (*OF_TIMES, *TIME_COLUMNS, "change_log"))
 
 
+def may_read_values(tables: Set[str], columns: Set[str]) -> bool:
+    """Whether a statement with these names of tables and columns may read values. `*` is any column."""
+    if not tables & (OF_REVISIONS | OF_STATES) - {"change_log", "revision_at", "lifetimes", "leases"}:
+        return False
+    return "kubernetes_history" in tables or "*" in columns or any(map(_OF_VALUES.fullmatch, columns))
+
+
 def _text(column: str) -> str:
     return f"try(decode({column}))"
 
@@ -190,6 +202,7 @@ def statements(
     has_pairs: bool = False,
     withheld: str = "",
     timeline: Timeline = _NO_TIMELINE,
+    with_values: WithValues = joined,
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -201,16 +214,18 @@ def statements(
     `history_with_previous` and `kubernetes_history` have only the changes that the relation `store.pairs`
     lists: see `narrowing`."""
     identity = "decoded" if exported else "identify_kubernetes(value)"
-    with_previous = _LISTED_WITH_PREVIOUS if has_pairs else _with_previous()
+    pairs = _LISTED_PAIRS if has_pairs else _pairs()
+    with_both = partial(with_values, value="main", before_value="before_main")
     made = {
         "history": f"CREATE VIEW history AS SELECT {_HISTORY_COLUMNS} FROM store.rows",
-        "history_with_previous": f"CREATE VIEW history_with_previous AS {with_previous}",
-        **_states(position),
+        "history_with_previous": f"""CREATE VIEW history_with_previous
+            AS SELECT {_PREVIOUS_COLUMNS} FROM {with_both(pairs)}""",
+        **_states(position, with_values),
         "revision_at": f"""CREATE MACRO revision_at("timestamp")
             AS {_revision_at('"timestamp"::TIMESTAMPTZ')}""",
-        "changes": _CHANGES,
+        "changes": _changes(with_values),
         "change_log": change_log.MACRO,
-        "history_of": _HISTORY_OF,
+        "history_of": _history_of(with_values),
         "prefixes": _PREFIXES,
         "lifetimes": _LIFETIMES,
         "store.differences": json_paths.DIFFERENCES,
@@ -222,11 +237,13 @@ def statements(
         "requests": _requests(request_files),
     }
     if "kubernetes_history" in names:
-        listed = objects("(FROM store.rows SEMI JOIN store.pairs USING (key))")
+        if has_pairs:
+            listed = objects(with_values, "(FROM store.rows SEMI JOIN store.pairs USING (key))")
+            of_objects = f"{pairs} JOIN ({listed}) USING (key, key_text)"
+        else:
+            of_objects = _pairs(objects(with_values))
         made["kubernetes_history"] = kubernetes_history(
-            f"FROM ({with_previous}) JOIN ({listed}) USING (key, key_text)"
-            if has_pairs
-            else _with_previous(objects())
+            f"SELECT {_PREVIOUS_COLUMNS}, kind, namespace FROM {with_both(of_objects)}"
         )
     wanted = set(names).union(*(_NEEDS.get(name, ()) for name in names))
     chosen = [statement for name, statement in made.items() if name in wanted]
@@ -334,11 +351,12 @@ def _refusal(gap: Gap, revision: str = "r") -> str:
     )
 
 
-def _newest(at: str) -> str:
+def _newest(at: str, with_values: WithValues) -> str:
     """Each key's row at a revision, if it was there."""
-    return f"""(SELECT key, key_text, max(main) AS main FROM store.rows WHERE main <= {at}
+    rows = f"""(SELECT key, key_text, max(main) AS main FROM store.rows WHERE main <= {at}
         GROUP BY key, key_text HAVING NOT arg_max(tombstone, main))
         JOIN (SELECT * EXCLUDE (key_text) FROM store.rows) USING (key, main)"""
+    return with_values(rows, value="main")
 
 
 def _revision_at(moment: str) -> str:
@@ -355,13 +373,13 @@ def _revision_of(parameter: str) -> str:
     return f"CASE WHEN {is_time} THEN {_revision_at(moment)} ELSE store.known_revision({number}) END"
 
 
-def _states(position: int) -> dict[str, str]:
+def _states(position: int, with_values: WithValues) -> dict[str, str]:
     return {
-        "kv": f"CREATE VIEW kv AS SELECT {_STATE_COLUMNS} FROM {_newest(str(position))}",
+        "kv": f"CREATE VIEW kv AS SELECT {_STATE_COLUMNS} FROM {_newest(str(position), with_values)}",
         "kv_at": f"""CREATE MACRO kv_at(revision) AS TABLE SELECT {_STATE_COLUMNS}
-            FROM {_newest("store.known_revision(revision::BIGINT)")}""",
+            FROM {_newest("store.known_revision(revision::BIGINT)", with_values)}""",
         "kv_as_of": f"""CREATE MACRO kv_as_of("timestamp") AS TABLE SELECT {_STATE_COLUMNS}
-            FROM {_newest(_revision_at('"timestamp"::TIMESTAMPTZ'))}""",
+            FROM {_newest(_revision_at('"timestamp"::TIMESTAMPTZ'), with_values)}""",
     }
 
 
@@ -370,24 +388,22 @@ _PREVIOUS_COLUMNS: Final = f"""{_CHANGE_COLUMNS}, before_value AS previous_value
     store.value_json(before_value, before_main, before_decoded) AS previous_value_json,
     {_LEASE_EXPIRED} AS lease_expired, {_TIME_SOURCE}"""
 
-_LISTED_WITH_PREVIOUS: Final = f"""SELECT {_PREVIOUS_COLUMNS}
-    FROM (FROM store.rows SEMI JOIN store.pairs USING (key, main)) JOIN store.pairs USING (key, main)
+_LISTED_PAIRS: Final = """(FROM store.rows SEMI JOIN store.pairs USING (key, main))
+    JOIN store.pairs USING (key, main)
     LEFT JOIN (SELECT key, main AS before_main, value AS before_value, decoded AS before_decoded
                FROM store.rows SEMI JOIN (SELECT key, before_main AS main FROM store.pairs) USING (key, main))
         USING (key, before_main)"""
 
 
-def _with_previous(keys: str = "") -> str:
-    """SQL for the changes with their previous values. `keys` is an optional query: it limits the result to
-    the keys that it selects, and adds its columns.
+def _pairs(keys: str = "") -> str:
+    """A FROM clause for the changes with their previous values. `keys` is an optional query: it limits the
+    result to the keys that it selects, and adds its columns.
 
     `keys` is joined before the values, because a join holds one of its sides in memory. The window holds its
     rows in memory too, so it leaves the values out. If a put's version does not follow that of the row before
     it, its previous value is in a gap."""
     join = f"JOIN ({keys}) AS keys USING (key, key_text)" if keys else ""
-    more = ", keys.* EXCLUDE (key, key_text)" if keys else ""
-    return f"""SELECT {_PREVIOUS_COLUMNS}{more}
-    FROM (SELECT key, key_text, main, CASE WHEN known THEN previous END AS before_main
+    return f"""(SELECT key, key_text, main, CASE WHEN known THEN previous END AS before_main
           FROM (SELECT key, key_text, main, lag(main) OVER before AS previous,
                     NOT lag(tombstone) OVER before
                     AND (tombstone OR lag(version) OVER before = version - 1) AS known
@@ -400,7 +416,7 @@ def _with_previous(keys: str = "") -> str:
 
 # Deletions are excluded in the aggregates. A filter on the rows would make DuckDB take them for the smaller
 # side of the join, and hold all values in memory.
-_CHANGES: Final = f"""CREATE MACRO changes(from_revision, to_revision) AS TABLE
+_CHANGED_KEYS: Final = f"""(
     WITH bounds AS (SELECT {_revision_of("from_revision")} AS old_bound,
         {_revision_of("to_revision")} AS new_bound),
     touched AS (
@@ -420,18 +436,30 @@ _CHANGES: Final = f"""CREATE MACRO changes(from_revision, to_revision) AS TABLE
         SELECT key, key_text, value, decoded, main
         FROM store.rows SEMI JOIN new_mains USING (key, main))
     SELECT key, coalesce(o.key_text, n.key_text) AS key_text,
-        CASE WHEN o.main IS NULL THEN 'added' WHEN n.main IS NULL THEN 'removed' ELSE 'changed' END AS change,
-        o.value AS old_value, n.value AS new_value,
-        {_text("o.value")} AS old_value_text, {_text("n.value")} AS new_value_text,
-        o.main AS old_mod_revision, n.main AS new_mod_revision,
-        store.value_json(o.value, o.main, o.decoded) AS old_value_json,
-        store.value_json(n.value, n.main, n.decoded) AS new_value_json
+        o.main AS old_main, o.value AS old_value, o.decoded AS old_decoded,
+        n.main AS new_main, n.value AS new_value, n.decoded AS new_decoded
     FROM old_rows o FULL JOIN new_rows n USING (key)
-    WHERE o.main IS DISTINCT FROM n.main"""
+    WHERE o.main IS DISTINCT FROM n.main)"""
 
-_HISTORY_OF: Final = f"""CREATE MACRO history_of(name) AS TABLE SELECT {_HISTORY_COLUMNS} FROM store.rows
-    WHERE key = CASE WHEN typeof(name) = 'BLOB' THEN name::BLOB ELSE encode(name::VARCHAR) END
-    ORDER BY main"""
+
+def _changes(with_values: WithValues) -> str:
+    return f"""CREATE MACRO changes(from_revision, to_revision) AS TABLE SELECT key, key_text,
+        CASE WHEN old_main IS NULL THEN 'added' WHEN new_main IS NULL THEN 'removed' ELSE 'changed'
+            END AS change,
+        old_value, new_value, {_text("old_value")} AS old_value_text, {_text("new_value")} AS new_value_text,
+        old_main AS old_mod_revision, new_main AS new_mod_revision,
+        store.value_json(old_value, old_main, old_decoded) AS old_value_json,
+        store.value_json(new_value, new_main, new_decoded) AS new_value_json
+    FROM {with_values(_CHANGED_KEYS, old_value="old_main", new_value="new_main")}"""
+
+
+def _history_of(with_values: WithValues) -> str:
+    rows = """(FROM store.rows
+        WHERE key = CASE WHEN typeof(name) = 'BLOB' THEN name::BLOB ELSE encode(name::VARCHAR) END
+        ORDER BY main)"""
+    return f"""CREATE MACRO history_of(name) AS TABLE SELECT {_HISTORY_COLUMNS}
+        FROM {with_values(rows, value="main")}"""
+
 
 _PREFIXES: Final = """CREATE MACRO prefixes(depth) AS TABLE
     WITH named AS (
