@@ -103,10 +103,10 @@ def side_by_side(old: str, new: str) -> list[str | tuple[Cell, Cell]]:
             rows += [(_cell(one, other), _cell(other, one)) for one, other in islice(zip_longest(*run), room)]
             more += max(0, max(map(len, run)) - room)
         elif room:
-            rows.append(f"{run:,} equal line{'s' * (run != 1)}")
+            rows.append(f"{run:,} equal line{'' if run == 1 else 's'}")
         else:
             more += run
-    return [*rows, f"{more:,} more line{'s' * (more != 1)}"] if more else rows
+    return [*rows, f"{more:,} more line{'' if more == 1 else 's'}"] if more else rows
 
 
 def _cell(line: str | None, other: str | None) -> Cell:
@@ -257,7 +257,8 @@ def _lines(old: Any, new: Any, whole: bool) -> list[str]:
     lines, runs = [], list(_runs(before, after))
     for place, run in enumerate(runs):
         if isinstance(run, int):
-            lines += ["…"] * (0 < place < len(runs) - 1)
+            if 0 < place < len(runs) - 1:
+                lines.append("…")
             continue
         olds, news = run
         for mark, own, other in [(" ", olds, [])] if olds == news else [("-", olds, news), ("+", news, olds)]:

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 from typer.testing import CliRunner
 
-from etcray.cli.history.change_log import _search
+from etcray.cli.history import change_log
 from etcray.cli.history.erase import make_request
 from etcray.cli.history.moments import parse_range
 from etcray.cli.history.sql import QueryOptions
@@ -106,6 +106,23 @@ def entries(store, arguments="", **options):
 )
 def test_filters_select_changes_and_count_what_they_hide(store, arguments, shown, hidden):
     assert entries(store, arguments) == (shown, hidden)
+
+
+@pytest.mark.slow
+def test_endpoints_are_hidden_only_if_a_controller_wrote_them(tmp_path):
+    managers = ("kube-controller-manager", "kubectl-edit", "kube-controller-manager")
+    changes = [stored("Endpoints", "web", one, n, subsets=[n]) for n, one in enumerate(managers)]
+    changes += [
+        stored("EndpointSlice", "web", "k3s", 0),
+        {b"compact_rev_key": b"1"},
+        dict.fromkeys(changes[0]),
+    ]
+    store = copy_of(tmp_path, changes)
+    assert entries(store) == ([3, 7], {"endpoints": 3, "status": 1})
+    assert entries(store, "\"show\" := 'endpoints,status'") == ([2, 3, 4, 5, 6, 7], {})
+    assert entries(store, "kinds := 'ep'") == ([2, 3, 4, 7], {})
+    assert entries(store, "one_key := 'compact_rev_key'") == ([6], {})
+    store.close()
 
 
 @pytest.mark.slow
@@ -267,11 +284,11 @@ def test_an_output_has_one_time_zone(run):
 def test_the_command_joins_the_steps_of_a_search_and_shows_its_progress(store, monkeypatch, capsys):
     def sql(_, arguments, **options):
         rows = table_of(ask(store, "FROM change_log(5, resume := ?)", arguments["resume"]))
-        return SimpleNamespace(arrow=lambda: rows, revision=15, warning="behind")
+        return SimpleNamespace(arrow=lambda: rows, revision=15, warning="behind", lineage=None)
 
-    whole = _search(SimpleNamespace(sql=sql), {}, QueryOptions(False, 1, 1))
+    whole = change_log.search(SimpleNamespace(sql=sql), {}, QueryOptions(False, 1, 1))
     monkeypatch.setattr(search, "STEP_SECONDS", 0)
     monkeypatch.setattr(search, "BATCH_ROWS_MAX", 1)
-    joined = _search(SimpleNamespace(sql=sql), {}, QueryOptions(False, 1, 1))
+    joined = change_log.search(SimpleNamespace(sql=sql), {}, QueryOptions(False, 1, 1))
     assert (joined.entries(), joined.counts, joined.warnings) == (whole.entries(), whole.counts, ["behind"])
     assert "searched back to revision 12: 4 changes so far" in capsys.readouterr().err

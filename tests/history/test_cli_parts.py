@@ -18,9 +18,10 @@ from hypothesis import strategies as st
 from pyarrow import parquet
 
 from etcray.cli.history import tables
-from etcray.cli.history.key_log import changed_lines, key_condition
+from etcray.cli.history.key_log import changed_lines
 from etcray.cli.history.restore import parse
 from etcray.cli.history.sql import parse_parameters, parse_value
+from etcray.cli.history.subjects import key_condition
 from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.files import csv_cell

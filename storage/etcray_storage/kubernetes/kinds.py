@@ -13,6 +13,9 @@ KEY_ROOT: Final = r"/(?:registry|kubernetes\.io)/"
 KEY: Final = KEY_ROOT + r"(?:([^/]*\.[^/]*)/)?(services/specs|services/endpoints|[^/]+)/(?:([^/]+)/)?[^/]+$"
 """The API server's keys: its prefix, the group of a custom resource, the resource, a namespace, the name."""
 
+COMPACTION_KEY: Final = b"compact_rev_key"
+"""The API servers write this key every five minutes, to agree on which of them compacts."""
+
 DEFINITION: Final = "CustomResourceDefinition"
 
 _STORED_AS_JSON: Final = {DEFINITION: "apiextensions.k8s.io", "APIService": "apiregistration.k8s.io"}

@@ -21,6 +21,8 @@ from typing import Any, Final
 
 import msgspec
 
+CONTROLLER_MANAGERS: Final = frozenset({"kube-controller-manager", "k3s"})
+"""The names under which Kubernetes' own controllers write."""
 DELETION_FIELDS: Final = ("deletionTimestamp", "deletionGracePeriodSeconds")
 
 

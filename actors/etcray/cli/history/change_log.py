@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import re
 import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -11,8 +9,10 @@ from typing import Any, Final, NamedTuple
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history import moments
-from etcray.cli.history.key_log import ROWS_MAX, field_lines, key_condition, texts_json
+from etcray.cli.history.key_log import ROWS_MAX, Display, field_lines, texts_json
+from etcray.cli.history.masking import masked_field
 from etcray.cli.history.sql import QueryOptions, ask
+from etcray.cli.history.subjects import Subject
 from etcray.cli.output import print_json
 from etcray.client import Client
 from etcray.client.sql import SqlResult
@@ -22,14 +22,13 @@ from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
 from etcray_storage.field_changes import Field
 from etcray_storage.limits import MIB
-from etcray_storage.lineage import ALL_REVISIONS
+from etcray_storage.lineage import ALL_REVISIONS, Lineage
 from etcray_storage.query.views.change_log import CATEGORIES
 
 TIMELINE_BYTES_MAX: Final = 256 * MIB
 """Earlier changes are only counted once the rows have this size."""
 
 _INDENT: Final = " " * 12
-_OBJECT_NAME: Final = re.compile(r"[A-Za-z][\w.-]*/[^/,\s]+")
 
 
 class Filters(NamedTuple):
@@ -41,11 +40,12 @@ class Filters(NamedTuple):
     show: str
 
 
-class _Timeline:
+class Timeline:
     """The joined results of the steps of a search, which come newest first."""
 
     def __init__(self) -> None:
         self.revision = 0
+        self.lineage = Lineage()
         self.changes: list[dict[str, Any]] = []
         self.counts: Counter[str] = Counter()
         self.hidden: dict[str, dict[str, Any]] = {}
@@ -58,7 +58,9 @@ class _Timeline:
         """Returns the row at which to resume, if there is one."""
         more, rows = None, result.arrow().to_pylist()
         if not self.revision:
-            self.revision, self.warnings = result.revision, [result.warning] * bool(result.warning)
+            self.revision, self.lineage = result.revision, result.lineage
+            if result.warning:
+                self.warnings.append(result.warning)
         self.changes[:0] = [row for row in rows if row["entry"] == "change"]
         for row in rows:
             match row["entry"]:
@@ -81,53 +83,25 @@ class _Timeline:
         )
 
 
-def is_object_name(text: str, at: ClientOptions, stale: bool) -> bool:
-    """Whether it is `KIND/NAME` of a kind that the history has. A key with that name has precedence. If it
-    is neither, this prints the nearest kinds."""
-    if not _OBJECT_NAME.fullmatch(text):
-        return False
-    query = "SELECT note FROM change_log(0, 0, kinds := ?) WHERE entry IN ('unknown', 'warning')"
-    with at.client() as client:
-        options = QueryOptions(stale, ROWS_MAX, client.timeout)
-        if _has_key(client, text, False, options):
-            return False
-        notes = ask(client, query, [text.partition("/")[0]], options).fetchall()
-    for (note,) in notes:
-        say(f"Warning: {text!r} is no key, and {note}", sys.stderr)
-    return not notes
-
-
-def _has_key(client: Client, key: str, prefix: bool, options: QueryOptions) -> bool:
-    condition, parameters = key_condition(os.fsencode(key), prefix=prefix)
-    return bool(
-        ask(client, f"SELECT 1 FROM history WHERE {condition} LIMIT 1", parameters, options).fetchall()
-    )
-
-
 def log(
-    key: str | None,
+    subject: Subject,
     at: ClientOptions,
     span: tuple[moments.Moment | None, moments.Moment | None],
     filters: Filters,
+    display: Display,
     *,
-    prefix: bool,
     limit: int,
-    full: bool,
     stale: bool,
 ) -> None:
     """Raises OptionsError or EtcrayError."""
     if unknown := {name.strip() for name in filters.show.split(",")} - {*CATEGORIES, "all", ""}:
         raise OptionsError(f"--show takes {', '.join(CATEGORIES)} or all, not {min(unknown)!r}")
-    given = {"since": span[0], "until": span[1], **filters._asdict(), "newest": limit, "whole": full}
-    given["prefix" if prefix else "one_key"] = None if key is None else os.fsencode(key)
-    arguments = {name: value for name, value in given.items() if value is not None}
+    given = {"since": span[0], "until": span[1], **filters._asdict(), "newest": limit, "whole": display.full}
+    given["prefix" if subject.is_prefix else "one_key"] = subject.key
+    given["kinds"] = subject.objects or filters.kinds
     with at.client() as client:
-        options = QueryOptions(stale, ROWS_MAX, client.timeout)
-        found = _search(client, arguments, options)
-        if key and not (found.changes or found.counts or _has_key(client, key, prefix, options)):
-            found.warnings.append(
-                f"the history has no key {'that begins with' if prefix else 'or object'} {key!r}"
-            )
+        found = search(client, given, QueryOptions(stale, ROWS_MAX, client.timeout))
+    found.warnings += subject.warnings
     is_future = any(isinstance(one, int) and one > found.revision for one in span)
     if found.unknown and (is_future or not found.changes):
         raise OptionsError("\n".join(found.unknown + found.warnings))
@@ -135,12 +109,12 @@ def log(
     if at.json:
         gaps = [row["note"] for row in entries if row["entry"] != "change"]
         head = {"revision": found.revision, "time_zone": local_time_zone(), "warnings": warnings + gaps}
-        print_json({**head, "entries": list(map(_json, entries)), "hidden": dict(found.counts)})
+        print_json({**head, "entries": list(map(entry_json, entries)), "hidden": dict(found.counts)})
     else:
-        for line in (line for row in entries for line in _lines(row)):
+        for line in (line for row in entries for line in entry_lines(row, display)):
             say(line)
         sys.stdout.flush()
-        for line in _summary(found, *span):
+        for line in summary(found, *span):
             say(line, sys.stderr)
         if filters.managers and found.counts.keys() & CATEGORIES:
             say("the counts that name --show include the changes of all managers", sys.stderr)
@@ -148,9 +122,10 @@ def log(
         say(f"Warning: {warning}", sys.stderr)
 
 
-def _search(client: Client, arguments: dict[str, Any], options: QueryOptions) -> _Timeline:
+def search(client: Client, arguments: dict[str, Any], options: QueryOptions) -> Timeline:
     """Each step goes further back in the range, within a timeout of its own."""
-    found, size, arguments = _Timeline(), 0, {**arguments, "resume": ""}
+    found, size = Timeline(), 0
+    arguments = {"resume": ""} | {name: value for name, value in arguments.items() if value is not None}
     query = "FROM change_log(" + ", ".join(f'"{name}" := ${name}' for name in arguments) + ")"
     while more := found.add(result := ask(client, query, arguments, options)):
         say(
@@ -167,7 +142,7 @@ def _changes(count: int) -> str:
     return f"{count:,} change{'' if count == 1 else 's'}"
 
 
-def _summary(found: _Timeline, since: moments.Moment | None, until: moments.Moment | None) -> Iterator[str]:
+def summary(found: Timeline, since: moments.Moment | None, until: moments.Moment | None) -> Iterator[str]:
     begin = "the beginning" if since is None else moments.text_of(since)
     end = moments.text_of(until)
     yield f"{_changes(len(found.changes))} from {begin} to {end}; times are in {local_time_zone()}"
@@ -179,7 +154,7 @@ def _summary(found: _Timeline, since: moments.Moment | None, until: moments.Mome
         yield f"hidden: {_changes(found.counts[category])} {row['note'].partition(' ')[2]}{option}"
 
 
-def _lines(row: Mapping[str, Any]) -> Iterator[str]:
+def entry_lines(row: Mapping[str, Any], display: Display) -> Iterator[str]:
     if row["entry"] != "change":
         yield f"-------- {row['entry']}: {row['note']}"
         return
@@ -190,13 +165,16 @@ def _lines(row: Mapping[str, Any]) -> Iterator[str]:
     late = " (late)" if row["time_source"] == "late" else ""
     by = f"  by {row['manager']}" if row["manager"] else "  (manager unknown)" if row["full_kind"] else ""
     yield f"{row['mod_revision']:>8}  {moment}{late}  {row['action']}  {what}{by}"
-    for field in row["fields"]:
-        yield from (_INDENT + line for line in field_lines(Field(**field)))
+    fields = [Field(**field) for field in row["fields"]]
+    if row["full_kind"] == "Secret" and not display.show_secrets:
+        fields = [masked_field(field) for field in fields]
+    for field in fields:
+        yield from (_INDENT + line for line in field_lines(field))
     if row["note"]:
         yield f"{_INDENT}({row['note']})"
 
 
-def _json(row: dict[str, Any]) -> dict[str, Any]:
+def entry_json(row: dict[str, Any]) -> dict[str, Any]:
     if row["entry"] != "change":
         return {name: row[name] for name in ("entry", "mod_revision", "note")}
     own = {name: value for name, value in row.items() if name not in ("key_text", "category", "changes")}

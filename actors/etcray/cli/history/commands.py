@@ -115,10 +115,16 @@ Managers = Annotated[
         "--manager", metavar="NAME", help="Only changes by this Kubernetes field manager, or by this user."
     ),
 ]
+ShowSecrets = Annotated[
+    bool,
+    typer.Option("--show-secrets", help="Show the values of Kubernetes Secrets. --json always has them."),
+]
 ShowOption = Annotated[
     list[str] | None,
     typer.Option(
-        "--show", metavar="WHAT", help="Also show hidden changes: events, leases, status, initial or all."
+        "--show",
+        metavar="WHAT",
+        help="Also show hidden changes: events, leases, endpoints, status, initial or all.",
     ),
 ]
 
@@ -129,7 +135,7 @@ def log(
         str | None,
         typer.Argument(
             metavar="KEY",
-            help="A key, or an object such as deployment/web. Default: all keys.",
+            help="A key, a prefix, a kind, or an object such as deployment/web. Default: all keys.",
             show_default=False,
         ),
     ] = None,
@@ -149,8 +155,7 @@ def log(
         typer.Option(
             "--follow",
             "-f",
-            help="Show the changes of all keys that start with KEY, oldest first and with their previous "
-            "values, then wait for more.",
+            help="Show the changes oldest first and with their previous values, then wait for more.",
         ),
     ] = False,
     since: Since = None,
@@ -159,6 +164,7 @@ def log(
     kind: Kinds = None,
     manager: Managers = None,
     show: ShowOption = None,
+    show_secrets: ShowSecrets = False,
     *,
     at: SlowClientOptions,
 ) -> None:
@@ -168,7 +174,7 @@ def log(
     shows a timeline: oldest first, with the changed fields. Filters take several values, separated by commas;
     a value after ! is excluded.
     """
-    from etcray.cli.history import change_log, key_log, moments
+    from etcray.cli.history import change_log, key_log, moments, subjects
     from etcray.cli.history import follow as history_follow
 
     if limit < 0:
@@ -176,18 +182,15 @@ def log(
     span = moments.parse_range(since, until, datetime.now())
     filters = change_log.Filters(*(",".join(one or ()) for one in (namespace, kind, manager, show)))
     if follow:
-        if until is not None or any(filters):
-            raise OptionsError(
-                "--follow cannot be used with --until, --namespace, --kind, --manager or --show"
-            )
-        history_follow.follow(key or "", at, since=span[0], limit=limit, full=values, stale=stale)
-        return
-    if key is not None and not prefix and not kind and change_log.is_object_name(key, at, stale):
-        filters, key = filters._replace(kinds=key), None
-    if key is None or span != (None, None) or any(filters):
-        change_log.log(key, at, span, filters, prefix=prefix, limit=limit, full=values, stale=stale)
+        history_follow.check_options(span, filters, limit=limit, stale=stale)
+    subject = subjects.find(key, at, prefix=prefix, has_kinds=bool(kind), follow=follow, stale=stale)
+    display = key_log.Display(full=values, show_secrets=show_secrets)
+    if follow:
+        history_follow.follow(subject, at, display, since=span[0], limit=limit)
+    elif subject.key is None or span != (None, None) or any(filters):
+        change_log.log(subject, at, span, filters, display, limit=limit, stale=stale)
     else:
-        key_log.log(key, at, prefix=prefix, limit=limit, full=values, stale=stale)
+        key_log.log(subject, at, display, limit=limit, stale=stale)
 
 
 @app.command()
@@ -206,6 +209,7 @@ def diff(
     stat: Annotated[
         bool, typer.Option("--stat", help="Show only the changed keys and their number.")
     ] = False,
+    show_secrets: ShowSecrets = False,
     stale: Stale = False,
     *,
     at: SlowClientOptions,
@@ -215,7 +219,7 @@ def diff(
 
     since, until = moments.parse_range(from_revision, to_revision, datetime.now())
     assert since is not None, "FROM is required"
-    key_log.diff(since, until, at, prefix=prefix, stat=stat, stale=stale)
+    key_log.diff(since, until, at, prefix=prefix, stat=stat, stale=stale, show_secrets=show_secrets)
 
 
 @history_app.command()

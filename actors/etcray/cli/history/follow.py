@@ -1,53 +1,136 @@
-"""`etcray log --follow PREFIX`: the changes under a prefix, oldest first, and then as they happen."""
+"""`etcray log --follow`: the changes of keys or Kubernetes objects, oldest first, and then as they happen."""
 
 from __future__ import annotations
 
-import os
 import sys
+from collections.abc import Iterator
+from dataclasses import replace
 from datetime import datetime
-from typing import Any
+from time import sleep
+from typing import Any, Final
 
 from etcray.cli.client_options import ClientOptions
-from etcray.cli.history.key_log import changed_fields, key_condition, log_json, log_line, shown_value
+from etcray.cli.history import change_log
+from etcray.cli.history.key_log import ROWS_MAX, Display, changed_fields, log_json, log_line, shown_value
 from etcray.cli.history.moments import Moment
-from etcray.cli.history.sql import warn_of_gaps
+from etcray.cli.history.sql import QueryOptions, warn_of_gaps
+from etcray.cli.history.subjects import Subject, key_condition
 from etcray.cli.interrupts import until_interrupted
 from etcray.cli.output import print_json
 from etcray.client import Change, Client, HistoryGapError
+from etcray.client.errors import ExhaustedError, SqlError, UnavailableError
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.support.terminal import say
+from etcray_storage.query.views.change_log import RESUME_AT_NEWEST
+
+POLL_SECONDS: Final = 1.0
+"""The pause between two searches for new changes of Kubernetes objects."""
 
 
-def follow(
-    prefix: str, at: ClientOptions, *, since: Moment | None, limit: int, full: bool, stale: bool
+def check_options(
+    span: tuple[Moment | None, Moment | None], filters: change_log.Filters, *, limit: int, stale: bool
 ) -> None:
-    """Print changes until interrupted. Raises OptionsError, CommandFailedError or EtcrayError."""
+    """Raises OptionsError for options that cannot be used with --follow."""
+    since, until = span
+    if until is not None or any(filters):
+        raise OptionsError("--follow cannot be used with --until, --namespace, --kind, --manager or --show")
     if stale:
         raise OptionsError("--stale cannot be used with --follow")
     if limit and since is not None:
         raise OptionsError("with --follow, --limit cannot be used with --since")
-    key = os.fsencode(prefix)
+
+
+def follow(
+    subject: Subject, at: ClientOptions, display: Display, *, since: Moment | None, limit: int
+) -> None:
+    """Print changes until interrupted. Raises OptionsError, CommandFailedError or EtcrayError."""
+    for warning in subject.warnings:
+        say(f"Warning: {warning}", sys.stderr)
     with until_interrupted(), at.client() as client:
-        if isinstance(since, datetime):
-            warn_of_gaps(found := client.sql("SELECT revision_at(?)", [since]))
-            since = int(found.fetchall()[0][0])
+        if subject.objects:
+            for found in _timelines(client, subject.objects, display, since, limit):
+                _print_timeline(found, at, display)
+        else:
+            for change in _changes(client, subject, since, limit):
+                _print(change, at, display)
+
+
+def _timelines(
+    client: Client, objects: str, display: Display, since: Moment | None, limit: int
+) -> Iterator[change_log.Timeline]:
+    """Yield the timeline of these objects so far, and then each addition to it."""
+    options = QueryOptions(False, ROWS_MAX, client.timeout)
+    selection = {"kinds": objects, "whole": display.full}
+    found = change_log.search(client, {**selection, "since": since, "newest": limit}, options)
+    if found.unknown:
+        raise OptionsError("\n".join(found.unknown + found.warnings))
+    yield found
+    for line in change_log.summary(found, since, None):
+        say(line, sys.stderr)
+    while True:
+        sleep(POLL_SECONDS)
+        later = {"since": found.revision, "newest": ROWS_MAX, "resume": RESUME_AT_NEWEST}
         try:
-            for change in client.changes(key, since=_start(client, key, limit) if since is None else since):
-                _print(change, at, full)
-        except HistoryGapError as error:
-            raise CommandFailedError(
-                f"the history lacks changes of revisions {error.first_revision} to {error.last_revision}: "
-                f"they were pruned, or lost in a gap. To skip them, use --since {error.last_revision}"
-            ) from error
+            added = change_log.search(client, {**selection, **later}, options)
+        except (UnavailableError, ExhaustedError, SqlError) as error:
+            if not _is_passing(error):
+                raise
+            continue
+        if found.lineage.shared_with(added.lineage) < found.revision:
+            raise CommandFailedError("the cluster was restored or replaced: run the command again")
+        if skipped := added.counts["earlier"]:
+            added.warnings.append(f"{skipped:,} changes after revision {found.revision} are too many to show")
+        if added.revision > found.revision:
+            found = added
+            yield found
 
 
-def _start(client: Client, prefix: bytes, limit: int) -> int:
+def _is_passing(error: UnavailableError | ExhaustedError | SqlError) -> bool:
+    if isinstance(error, SqlError):
+        return error.reason in ("busy", "cancelled")
+    return not isinstance(error, UnavailableError) or error.is_passing
+
+
+def _print_timeline(found: change_log.Timeline, at: ClientOptions, display: Display) -> None:
+    for row in found.entries():
+        if at.json:
+            print_json(change_log.entry_json(row))
+        else:
+            for line in change_log.entry_lines(row, display):
+                say(line)
+    sys.stdout.flush()
+    for warning in found.warnings:
+        say(f"Warning: {warning}", sys.stderr)
+
+
+def _changes(client: Client, subject: Subject, since: Moment | None, limit: int) -> Iterator[Change]:
+    """Yield the changes of a key, of a prefix or of all keys, from a change feed."""
+    key, is_prefix = subject.key or b"", subject.is_prefix or subject.key is None
+    if isinstance(since, datetime):
+        warn_of_gaps(found := client.sql("SELECT revision_at(?)", [since]))
+        since = int(found.fetchall()[0][0])
+    elif since is None:
+        since = _start(client, key, is_prefix, limit)
+    try:
+        for change in client.changes(key, since=since):
+            if is_prefix:
+                yield change
+            elif change.key == key:
+                yield replace(change, ends_revision=True)
+    except HistoryGapError as error:
+        raise CommandFailedError(
+            f"the history lacks changes of revisions {error.first_revision} to {error.last_revision}: "
+            f"they were pruned, or lost in a gap. To skip them, use --since {error.last_revision}"
+        ) from error
+
+
+def _start(client: Client, key: bytes, is_prefix: bool, limit: int) -> int:
     """The revision to follow from: just before the newest `limit` changes (0: all), but after the last
     gap."""
     ((after_gaps,),) = client.sql("SELECT coalesce(max(last_revision) + 1, 0) FROM gaps")
     since = 0
     if limit:
-        condition, parameters = key_condition(prefix, prefix=True)
+        condition, parameters = key_condition(key, prefix=is_prefix)
         newest = f"SELECT mod_revision FROM history WHERE {condition} ORDER BY 1 DESC LIMIT {limit}"
         ((since,),) = client.sql(f"SELECT coalesce(min(mod_revision) - 1, 0) FROM ({newest})", parameters)
     if since < after_gaps:
@@ -55,7 +138,7 @@ def _start(client: Client, prefix: bytes, limit: int) -> int:
     return int(max(since, after_gaps))
 
 
-def _print(change: Change, at: ClientOptions, full: bool) -> None:
+def _print(change: Change, at: ClientOptions, display: Display) -> None:
     row: dict[str, Any] = {
         "mod_revision": change.revision,
         "sub_revision": change.sub_revision,
@@ -73,10 +156,11 @@ def _print(change: Change, at: ClientOptions, full: bool) -> None:
         row["previous_mod_revision"] = change.previous_revision or None
         print_json({**log_json(row), "ends_revision": change.ends_revision})
     else:
-        line = log_line(row, with_key=True, full=full)
+        previous, row["value"] = display.pair(change.previous_value, change.value)
+        line = log_line(row, with_key=True, full=display.full)
         if change.previous_revision:
-            line += changed_fields(change.previous_value, change.value, full=full) or (
-                f"  (was: {shown_value(change.previous_value, change.previous_revision, full=full)})"
+            line += changed_fields(previous, row["value"], full=display.full) or (
+                f"  (was: {shown_value(previous, change.previous_revision, full=display.full)})"
             )
         say(line)
     sys.stdout.flush()

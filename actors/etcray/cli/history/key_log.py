@@ -7,13 +7,14 @@ import itertools
 import json
 import os
 import sys
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from etcray.cli.client_options import ClientOptions
+from etcray.cli.history.masking import masked_pair
 from etcray.cli.history.moments import Moment
 from etcray.cli.history.sql import QueryOptions, ask
+from etcray.cli.history.subjects import Subject, key_condition
 from etcray.cli.output import print_json
-from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
@@ -40,24 +41,44 @@ _DIFF: Final = """SELECT key, change, old_value, new_value, old_mod_revision, ne
     FROM changes({first}, {last}) WHERE {condition} ORDER BY key"""
 
 
-def log(key: str, at: ClientOptions, *, prefix: bool, limit: int, full: bool, stale: bool) -> None:
+class Display(NamedTuple):
+    """How `log` shows values on screen."""
+
+    full: bool
+    show_secrets: bool
+
+    def pair(self, old: bytes | None, new: bytes | None) -> tuple[bytes | None, bytes | None]:
+        """Two versions of a key, as far as they may be shown."""
+        return (old, new) if self.show_secrets else masked_pair(old, new)
+
+
+def log(subject: Subject, at: ClientOptions, display: Display, *, limit: int, stale: bool) -> None:
     """Every change of a key, or of all keys with a prefix, the newest first."""
-    condition, parameters = key_condition(os.fsencode(key), prefix=prefix)
+    assert subject.key is not None, "objects are shown in a timeline"
+    condition, parameters = key_condition(subject.key, prefix=subject.is_prefix)
     query = _LOG.format(condition=condition) + (f" LIMIT {limit}" if limit else "")
-    warnings: list[str] = []
+    warnings = list(subject.warnings)
+    for warning in warnings:
+        say(f"Warning: {warning}", sys.stderr)
     rows, revision = _rows(query, parameters, at, stale, warnings)
     if at.json:
         print_json({"revision": revision, "changes": [log_json(row) for row in rows], "warnings": warnings})
         return
-    notes = {} if prefix or full else _kubernetes_notes(rows, at, stale)
+    notes = {} if subject.is_prefix or display.full else _kubernetes_notes(rows, at, display, stale)
     for row in rows:
-        say(log_line(row, with_key=prefix, full=full) + notes.get(row["mod_revision"], ""))
-    if not rows:
-        say(f"no changes to {text_of(os.fsencode(key))} up to revision {revision}", sys.stderr)
+        _, row["value"] = display.pair(None, row["value"])
+        say(log_line(row, with_key=subject.is_prefix, full=display.full) + notes.get(row["mod_revision"], ""))
 
 
 def diff(
-    since: Moment, until: Moment | None, at: ClientOptions, *, prefix: str, stat: bool, stale: bool
+    since: Moment,
+    until: Moment | None,
+    at: ClientOptions,
+    *,
+    prefix: str,
+    stat: bool,
+    stale: bool,
+    show_secrets: bool,
 ) -> None:
     """The keys that differ between two revisions or times."""
     condition, parameters = key_condition(os.fsencode(prefix), prefix=True)
@@ -81,6 +102,8 @@ def diff(
         )
         return
     for row in rows:
+        if not show_secrets:
+            row["old_value"], row["new_value"] = masked_pair(row["old_value"], row["new_value"])
         for line in [_diff_head(row)] if stat else _diff_lines(row):
             say(line)
     counts = {
@@ -89,17 +112,6 @@ def diff(
     }
     told = ", ".join(f"{count} {change}" for change, count in counts.items())
     print(f"revision {first} to {last}: {told}", file=sys.stderr)
-
-
-def key_condition(key: bytes, *, prefix: bool) -> tuple[str, list[Any]]:
-    """A SQL condition that selects the key or prefix, and its parameters. An empty prefix matches all
-    keys."""
-    if not prefix:
-        return "key = ?", [key]
-    if not key:
-        return "true", []
-    end = prefix_end(key)
-    return ("key >= ?", [key]) if end == FROM_KEY_END else ("key >= ? AND key < ?", [key, end])
 
 
 def _rows(
@@ -130,7 +142,9 @@ def _revision(moment: Moment | None, at: ClientOptions, stale: bool, warnings: l
     return int(_rows("SELECT revision_at(?) AS revision", [moment], at, stale, warnings)[0][0]["revision"])
 
 
-def _kubernetes_notes(rows: list[dict[str, Any]], at: ClientOptions, stale: bool) -> dict[int, str]:
+def _kubernetes_notes(
+    rows: list[dict[str, Any]], at: ClientOptions, display: Display, stale: bool
+) -> dict[int, str]:
     """The field manager and changed fields of each revision of a Kubernetes object."""
     if not any(_kubernetes_object(row["value"], 0) for row in rows):
         return {}
@@ -141,7 +155,7 @@ def _kubernetes_notes(rows: list[dict[str, Any]], at: ClientOptions, stale: bool
     for revision, manager, old, new in found:
         notes[revision] = f"  by {manager}" if manager else ""
         if old and new:
-            notes[revision] += changed_fields(old.encode(), new.encode(), full=False)
+            notes[revision] += changed_fields(*display.pair(old.encode(), new.encode()), full=False)
     return notes
 
 

@@ -23,7 +23,8 @@ from etcray_storage.history.merge import spans
 from etcray_storage.history.rows import LOST_DELETION_SUB, Gap
 from etcray_storage.kubernetes import MAGIC, object_json
 from etcray_storage.kubernetes.digest import decode_identity, is_namespace
-from etcray_storage.kubernetes.managers import repeating_manager
+from etcray_storage.kubernetes.kinds import COMPACTION_KEY
+from etcray_storage.kubernetes.managers import CONTROLLER_MANAGERS, repeating_manager
 from etcray_storage.limits import MIB
 from etcray_storage.lineage import ALL_REVISIONS, NO_TIME_MS
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
@@ -115,7 +116,7 @@ class Search:
             text = f"cannot show {min(unknown)}: use {', '.join(CATEGORIES)} or all"
             raise QueryFailedError(Failure.INVALID, text)
         self._show |= set(CATEGORIES) if "all" in self._show else set()
-        self._show |= set() if request.key is None else {"events", "leases"}
+        self._show |= set() if request.key is None else {"events", "leases", "endpoints"}
         if not (resume := _RESUME.fullmatch(request.resume or f"0:{sources.run.position + 1}:")):
             raise QueryFailedError(Failure.INVALID, "resume takes '', or the note of the entry 'more'")
         self._count = int(resume[1])
@@ -250,7 +251,8 @@ class Search:
     def _counts(self) -> Iterator[Row]:
         for category, text in HIDDEN_NOTES.items():
             if count := self._hidden[category]:
-                note = f"change{'s' * (count != 1)} {text.format(', '.join(sorted(self._filters.namesakes)))}"
+                noun = "change" if count == 1 else "changes"
+                note = f"{noun} {text.format(', '.join(sorted(self._filters.namesakes)))}"
                 revision = self._newest_earlier if category == "earlier" else None
                 yield {
                     "entry": "hidden",
@@ -277,7 +279,7 @@ class Search:
             verdicts = compute.if_else(
                 compute.and_(is_status, compute.equal(verdicts, SHOWN)), "status", verdicts
             )
-        verdicts = self._with_managers(changes, verdicts.combine_chunks())
+        verdicts = self._with_managers(changes, self._with_endpoints(changes, verdicts.combine_chunks()))
         changes = changes.append_column("verdict", verdicts).append_column("number", numbers(0, len(changes)))
         stopped = self._show_changes(changes.filter(compute.is_in(verdicts, pa.array([SHOWN, _UNDECIDED]))))
         for one in verdicts[:stopped].value_counts().to_pylist():
@@ -286,12 +288,30 @@ class Search:
 
     def _verdicts(self, rows: pa.Table) -> pa.ChunkedArray:
         found = self._filters.verdicts(rows, self._show)
+        if "status" not in self._show and not (self._request.key or self._request.prefix):
+            is_bookkeeping = compute.and_(
+                compute.equal(rows["key"], COMPACTION_KEY), compute.equal(found, SHOWN)
+            )
+            found = compute.if_else(is_bookkeeping, "status", found)
         is_initial = compute.and_(
             compute.less(rows["main"], self._begins), compute.not_equal(found, REJECTED)
         )
         if "initial" not in self._show:
             found = compute.if_else(is_initial, "initial", found)
         return compute.if_else(self._in_time(rows).fill_null(False), found, REJECTED)
+
+    def _with_endpoints(self, changes: pa.Table, verdicts: pa.Array) -> pa.Array:
+        """Hide the writes with which controllers copy the state of Pods to endpoints. A change that anybody
+        else may have made stays."""
+        if "endpoints" in self._show or self._filters.kinds.wanted:
+            return verdicts
+        is_endpoints = mapped(changes["identity"], _is_endpoints, pa.bool_())
+        is_open = compute.and_(is_endpoints, compute.equal(verdicts, SHOWN)).combine_chunks()
+        found = []
+        for recorded, repeaters in managers_of(changes.filter(is_open)):
+            writers = set(repeaters.values()) or {recorded}
+            found.append("endpoints" if writers <= CONTROLLER_MANAGERS else SHOWN)
+        return compute.replace_with_mask(verdicts, is_open, pa.array(found, pa.string()))
 
     def _with_managers(self, changes: pa.Table, verdicts: pa.Array) -> pa.Array:
         """Apply the filter on managers, as far as the digests decide it."""
@@ -390,6 +410,10 @@ class Search:
         ):
             notes.append(f"compared across a gap; missing versions: {missed}")
         return {"fields": fields, "note": "; ".join(notes) or None}
+
+
+def _is_endpoints(identity: bytes | None) -> bool:
+    return identity is not None and decode_identity(identity).kind.full_name in ("Endpoints", "EndpointSlice")
 
 
 def _authors(changes: pa.Table) -> pa.ChunkedArray:

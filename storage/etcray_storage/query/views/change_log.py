@@ -20,9 +20,13 @@ SEARCH_FUNCTION: Final = "search_changes"
 SHOWN_BY_DEFAULT: Final = 5_000
 """The most changes that are shown if `newest` is not given."""
 
+RESUME_AT_NEWEST: Final = f"0:{ALL_REVISIONS}:"
+"""As `resume`, this begins a search without checking that the history has the names in its filters."""
+
 CATEGORIES: Final = {
     "events": "of Events",
     "leases": "of Leases",
+    "endpoints": "that a controller made to Endpoints or EndpointSlices",
     "status": "of status or bookkeeping alone",
     "initial": "from before the history began",
 }

@@ -1,0 +1,78 @@
+"""What the argument of `etcray log` names. All forms of the command ask here, so they agree.
+
+The first of these that the history has seen is meant: a key, a prefix of keys, or a Kubernetes kind, which
+may be followed by `/NAME`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Any, Final, NamedTuple
+
+from etcray.cli.client_options import ClientOptions
+from etcray.client import Client
+from etcray.client.values import FROM_KEY_END, prefix_end
+
+_OBJECTS: Final = re.compile(r"[A-Za-z][\w.-]*(/[^/,\s]+)?")
+_UNKNOWN_KIND: Final = "SELECT note FROM change_log(0, 0, kinds := ?) WHERE entry IN ('unknown', 'warning')"
+
+
+class Subject(NamedTuple):
+    """With neither `key` nor `objects`, it stands for all keys."""
+
+    key: bytes | None = None
+    is_prefix: bool = False
+    objects: str = ""
+    """`KIND` or `KIND/NAME`."""
+    warnings: tuple[str, ...] = ()
+
+
+def find(
+    text: str | None, at: ClientOptions, *, prefix: bool, has_kinds: bool, follow: bool, stale: bool
+) -> Subject:
+    """An argument that matches nothing is taken for a prefix, with a warning. With `has_kinds`, an option
+    selects the kinds, so the argument cannot. Raises EtcrayError."""
+    if text is None:
+        return Subject()
+    key = os.fsencode(text)
+    warnings = []
+    with at.client() as client:
+        if not prefix and _has_rows(client, *key_condition(key, prefix=False), stale):
+            if follow and _has_longer_keys(client, key):
+                warnings.append(f"following only the key {text!r}; --prefix adds the keys that begin with it")
+            return Subject(key, warnings=tuple(warnings))
+        if _has_rows(client, *key_condition(key, prefix=True), stale):
+            return Subject(key, is_prefix=True)
+        if prefix or has_kinds or text.startswith("/"):
+            warnings.append(f"the history has no key that begins with {text!r}")
+            return Subject(key, is_prefix=True, warnings=tuple(warnings))
+        warnings.append(f"the history has no key, prefix or object {text!r}; objects are named as KIND/NAME")
+        if _OBJECTS.fullmatch(text):
+            kind = text.partition("/")[0]
+            notes = client.sql(_UNKNOWN_KIND, [kind], stale=stale, timeout=client.timeout).fetchall()
+            if not notes:
+                return Subject(objects=text)
+            warnings += [note for (note,) in notes]
+    return Subject(key, is_prefix=True, warnings=tuple(warnings))
+
+
+def key_condition(key: bytes, *, prefix: bool) -> tuple[str, list[Any]]:
+    """A SQL condition that selects the key or prefix, and its parameters. An empty prefix matches all
+    keys."""
+    if not prefix:
+        return "key = ?", [key]
+    if not key:
+        return "true", []
+    end = prefix_end(key)
+    return ("key >= ?", [key]) if end == FROM_KEY_END else ("key >= ? AND key < ?", [key, end])
+
+
+def _has_longer_keys(client: Client, key: bytes) -> bool:
+    condition, parameters = key_condition(key, prefix=True)
+    return _has_rows(client, f"{condition} AND key > ?", [*parameters, key], stale=False)
+
+
+def _has_rows(client: Client, condition: str, parameters: list[Any], stale: bool) -> bool:
+    query = f"SELECT 1 FROM history WHERE {condition} LIMIT 1"
+    return bool(client.sql(query, parameters, stale=stale, timeout=client.timeout).arrow().num_rows)
