@@ -139,3 +139,18 @@ def test_a_narrow_window_begins_with_the_changes(page: Page) -> None:
     page.click("[role=treeitem]", "jobs/")
     page.click("button", "back to the changes")
     page.wait_for_text("2 changes,", "main")
+
+
+def test_an_object_opens_on_the_clicked_change_and_leads_back_to_the_same_list(page: Page) -> None:
+    page.go(start := f"{page.address}#/time?since=8&kind=Deployment%2CConfigMap")
+    page.wait_for_text("4 changes,")
+    shown = rows_of(page)
+    page.click(".changes a", "web")
+    page.wait_for_text('{"name":"DEBUG","value":"1"}', ".chosen-change")
+    assert "Status (1 hidden)" in page.text(".detail")
+    assert "readyReplicas" not in page.text(".versions")
+    page.click("input[name=status]")
+    page.wait_for_text("readyReplicas", ".versions")
+    page.click(".detail button", "back to the changes")
+    page.wait_for_text("4 changes,")
+    assert (page.run("location.href"), rows_of(page)) == (start, shown)

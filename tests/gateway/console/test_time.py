@@ -13,6 +13,7 @@ from etcray.protocol.erasing import EraseRequest
 from etcray_storage.lineage import NO_TIME_MS, Lineage
 from tests.gateway.console.browser import Page
 from tests.gateway.metrics.served_cluster import ServedCluster
+from tests.history.test_log_arguments import reveals, secret
 from tests.storage.kubernetes.scenario import recorded
 
 pytestmark = pytest.mark.slow
@@ -145,6 +146,24 @@ def test_a_scale_is_one_row_but_a_further_delete_is_not_hidden(page: Page, clust
     ]
     page.click("button.fold")
     assert rows_of(page)[2:4] == ["deleted Pod a unknown", "deleted Pod b unknown"]
+
+
+def test_a_secret_is_masked_until_it_is_asked_for(page: Page, cluster: ServedCluster) -> None:
+    key = "/registry/secrets/shop/db"
+    with Client(cluster.address) as client:
+        since = client.put(key, secret({"password": "hunter1"}, is_protobuf=False)).revision
+        client.put(key, secret({"password": "hunter2"}, is_protobuf=True))
+    for view, place, text in (
+        (f"keys?key={key}", "pre.value", "password"),
+        ("keys?search=password", "main", "Found: 1"),
+        (f"time?since={since}", ".changes", "data.password: *** (before) → *** (after)"),
+        (f"time?key={key}", ".difference", "*** (after)"),
+    ):
+        page.go(f"{page.address}#/{view}")
+        page.wait_for_text(text, place)
+        assert not reveals(page.text("body")), view
+    page.click("input[name=secrets]")
+    page.wait_for_text("aHVudGVyMg==", ".difference")
 
 
 def test_an_erased_value_is_neither_compared_nor_restored(page: Page, cluster: ServedCluster) -> None:

@@ -8,6 +8,7 @@ import { addressOf, element, fill, go } from "../shared/dom.js";
 import { levelsNow } from "../shared/store.js";
 import { Tree } from "../shared/tree.js";
 import { follow } from "../shared/watches.js";
+import { listOf } from "./time/addresses.js";
 import { Changes } from "./time/changes.js";
 import { fixed, Moment, Writes } from "./time/moment.js";
 import { BARS, doubtOf, levelsAt, pointOf, readExtent } from "./time/past.js";
@@ -47,7 +48,8 @@ export function open(place, signal) {
     (prefix, start, limit) => (at() === extent.last ? now : past)(prefix, start, limit),
     (child) => {
       const name = toParameter(child.name);
-      go({ ...(child.is_prefix ? { prefix: name, key: null } : { key: name, prefix: null }), tree: child.is_prefix ? address.get("tree") : null, old: null, new: null });
+      const chosen = child.is_prefix ? { prefix: name, key: null, list: null } : { key: name, prefix: null, list: String(listOf(address)) };
+      go({ ...chosen, tree: child.is_prefix ? address.get("tree") : null, old: null, new: null, secrets: null });
     },
     "Keys at that moment",
   );
@@ -87,7 +89,7 @@ export function open(place, signal) {
     }
     shown = wanted;
     if (key === null && !changes.element.isConnected) {
-      fill(detail, changes.element);
+      changes.attach(detail);
     }
     await Promise.all([
       key === null

@@ -3,18 +3,19 @@
  */
 import { toBytes, toText } from "./bytes.js";
 import { post } from "./calls.js";
+import { AFTER, BEFORE, isSecret, masked } from "./masking.js";
 import { readJson, toJson, toYaml } from "./structure.js";
 
 /** @import { Base64 } from "./bytes.js" */
 /** @import { Structure } from "./structure.js" */
-/** @typedef {{ name: string, read: () => string }} View */
+/** @typedef {{ name: string, read: () => string, secret?: Structure }} View A view that masks a Secret has that Secret. */
 
 const HEX_BYTES_MAX = 65_536;
 const LINE = 16;
 const KUBERNETES = "k8s\0";
 
 /**
- * A value's formats, most readable first.
+ * A value's formats, most readable first. For a Kubernetes Secret, a masked one comes before them.
  * @param {Base64} value
  * @param {number} [revision] The value's revision.
  * @param {AbortSignal} [signal]
@@ -26,8 +27,11 @@ export async function viewsOf(value, revision, signal) {
   const structure = text === null ? object : readJson(text);
   /** @type {View[]} */
   const views = [];
+  if (structure && isSecret(structure)) {
+    views.push({ name: "Masked", read: () => asKubectlShows(masked(structure)), secret: structure });
+  }
   if (structure && text === null) {
-    views.push({ name: "Kubernetes", read: () => `${toYaml(withoutManagedFields(structure))}\n` });
+    views.push({ name: "Kubernetes", read: () => asKubectlShows(structure) });
   }
   if (structure) {
     views.push({ name: "JSON", read: () => toJson(structure) });
@@ -39,6 +43,25 @@ export async function viewsOf(value, revision, signal) {
     views.push({ name: "Text", read: () => text });
   }
   return [...views, { name: "Hex", read: () => hexOf(toBytes(value)) }];
+}
+
+/**
+ * Two versions as texts to compare, each in its most readable format. A version without views is empty.
+ * @param {View[][]} sides The views of the old version, and those of the new one.
+ * @param {boolean} showsSecrets
+ */
+export function textsOf(sides, showsSecrets) {
+  return sides.map(([first, second], side) => {
+    if (!first?.secret) {
+      return first?.read() ?? "";
+    }
+    return showsSecrets ? second.read() : asKubectlShows(masked(first.secret, sides[1 - side][0]?.secret, [BEFORE, AFTER][side]));
+  });
+}
+
+/** @param {Structure} object */
+function asKubectlShows(object) {
+  return `${toYaml(withoutManagedFields(object))}\n`;
 }
 
 /** Null if it is no Kubernetes object after all. @param {Base64} value @param {number} [revision] @param {AbortSignal} [signal] */

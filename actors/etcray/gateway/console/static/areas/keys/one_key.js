@@ -123,6 +123,6 @@ function showValue(views) {
     fill(rest, whole.length > CHARACTERS_MAX && element("button", { type: "button", class: "link", onclick: showAll }, label));
     tabs.forEach((tab, place) => tab.setAttribute("aria-pressed", String(place === chosen)));
   };
-  show(preferred);
+  show(views[0].secret ? views[0].name : preferred);
   return [element("div", { class: "choices", role: "group", "aria-label": "Show as" }, tabs), text, rest];
 }

@@ -9,10 +9,12 @@ import { count } from "../../shared/format.js";
 
 const FOUND_MAX = 200;
 const AROUND = 40;
+/** Matches a Kubernetes Secret, as protobuf or JSON. No part of its value is shown. */
+const SECRET = String.raw`(?s)^k8s.{5}v1..Secret|"kind":\s*"Secret"`;
 
 const QUERY = `
   SELECT key, strpos(lower(key_text), lower($text)) > 0 AS is_name,
-    CASE WHEN strpos(lower(value_text), lower($text)) > 0 THEN
+    CASE WHEN strpos(lower(value_text), lower($text)) > 0 AND NOT regexp_matches(value_text, '${SECRET}') THEN
       substr(value_text, greatest(1, strpos(lower(value_text), lower($text)) - ${AROUND}), length($text) + ${2 * AROUND})
     END AS part
   FROM kv WHERE contains(lower(key_text), lower($text)) OR contains(lower(value_text), lower($text))

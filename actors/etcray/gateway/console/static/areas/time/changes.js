@@ -3,8 +3,10 @@
  */
 import { nameOf, toParameter } from "../../shared/bytes.js";
 import { breakable, button, copy, showError } from "../../shared/components.js";
-import { addressOf, element, fill, go } from "../../shared/dom.js";
+import { element, fill, go } from "../../shared/dom.js";
 import { count, several, time } from "../../shared/format.js";
+import { AFTER, BEFORE, isPublic, MASK } from "../../shared/masking.js";
+import { addressOfChange } from "./addresses.js";
 import { fold } from "./folding.js";
 import { changeLog, searchChanges } from "./past.js";
 
@@ -17,7 +19,7 @@ const CHANGES_MAX = 500;
 const NAMES_AGE_MS_MAX = 60_000;
 /** With their placeholders. */
 const FILTERS = { namespace: "all", kind: "all, or !Pod", manager: "all" };
-const CATEGORIES = { events: "Events", leases: "Leases", status: "Status", initial: "Initial keys" };
+const CATEGORIES = { events: "Events", leases: "Leases", endpoints: "Endpoints", status: "Status", initial: "Initial keys" };
 
 export class Changes {
   #title = element("h2");
@@ -40,6 +42,7 @@ export class Changes {
   /** @type {string | null} */
   #address = null;
   #rows = "";
+  #scrollTop = 0;
   /** The revisions whose folded changes are open. @type {Set<number>} */
   #opened = new Set();
   /** @type {{ ms: number, entries: Promise<Entry[]> } | null} */
@@ -49,6 +52,11 @@ export class Changes {
   /** @param {() => string} link The address of what is shown, which later changes do not alter. @param {AbortSignal} signal */
   constructor(link, signal) {
     this.#signal = signal;
+    this.#list.addEventListener("scroll", () => {
+      if (this.#list.isConnected) {
+        this.#scrollTop = this.#list.scrollTop;
+      }
+    });
     const share = button("Copy link", () => copy(link()));
     this.element = element(
       "div",
@@ -60,6 +68,12 @@ export class Changes {
       this.#summary,
       this.#list,
     );
+  }
+
+  /** Puts the list on the page, scrolled as it was when it left. @param {HTMLElement} place */
+  attach(place) {
+    fill(place, this.element);
+    this.#list.scrollTop = this.#scrollTop;
   }
 
   /** Offers the history's names for the last item of a filter. If they cannot be read, there are none. @param {HTMLInputElement} input */
@@ -148,10 +162,11 @@ export class Changes {
 
   /** A change, and a button that opens those that are folded under it. @param {Group} group */
   #showGroup({ row, folded }) {
+    const address = new URLSearchParams(this.#address ?? "");
     if (!folded.length) {
-      return [showEntry(row)];
+      return [showEntry(row, address)];
     }
-    const bodies = folded.map((one) => showEntry(one));
+    const bodies = folded.map((one) => showEntry(one, address));
     const labels = folded.map(({ full_kind, action }) => `${full_kind} ${{ created: "creation", changed: "change" }[action] ?? "deletion"}`);
     const counts = [...new Set(labels)].map((label) => several(labels.filter((one) => one === label).length, label));
     const toggle = element("button", { type: "button", class: "link fold" }, `followed by ${counts.join(", ")}`);
@@ -167,14 +182,14 @@ export class Changes {
       render();
     });
     render();
-    return [showEntry(row, toggle), ...bodies];
+    return [showEntry(row, address, toggle), ...bodies];
   }
 
   /** Unchanged rows are left alone, so that a selection lasts. @param {Entry[]} entries @param {boolean} toEnd @param {boolean} isNew */
   #showEntries(entries, toEnd, isNew) {
     const list = this.#list;
     const wasAtEnd = list.scrollTop > 0 && list.scrollTop + list.clientHeight >= list.scrollHeight - 2;
-    const rows = JSON.stringify(entries);
+    const rows = JSON.stringify([this.#address, entries]);
     if (rows !== this.#rows) {
       this.#rows = rows;
       const heads = ["Time", "Change", "Object or key", "By"].map((name) => element("th", { scope: "col" }, name));
@@ -186,18 +201,18 @@ export class Changes {
   }
 }
 
-/** @param {Entry} row @param {HTMLElement} [toggle] */
-function showEntry(row, toggle) {
+/** @param {Entry} row @param {URLSearchParams} address @param {HTMLElement} [toggle] */
+function showEntry(row, address, toggle) {
   if (row.entry !== "change") {
     const note = element("p", { class: "notice warn" }, element("b", {}, `${row.entry}: `), row.note);
     return element("tbody", { class: "mark" }, element("tr", {}, element("td", { colspan: 4 }, note)));
   }
   const filter = (/** @type {string} */ name, /** @type {string} */ value) =>
     element("button", { type: "button", class: "filter", title: `Only this ${name}`, onclick: () => go({ [name]: value }) }, value);
-  const href = addressOf("time", { key: toParameter(row.key), new: row.mod_revision, at: row.mod_revision });
+  const href = addressOfChange(address, toParameter(row.key), row.mod_revision);
   const link = element("a", { href, class: "mono", title: nameOf(row.key) }, breakable(row.full_kind ? row.name : nameOf(row.key)));
   const what = row.full_kind ? [filter("kind", row.full_kind), " ", row.namespace && [filter("namespace", row.namespace), "/"]].flat() : [];
-  const details = [...row.fields.map(showField), row.note && element("div", { class: "quiet" }, row.note), toggle].filter(Boolean);
+  const details = [...showFields(row, false), row.note && element("div", { class: "quiet" }, row.note), toggle].filter(Boolean);
   return element(
     "tbody",
     {},
@@ -219,8 +234,20 @@ export function showLate(source) {
   return source === "late" && [" ", element("span", { class: "late", title }, "late")];
 }
 
+/** @param {Entry} row @param {boolean} showsSecrets */
+export function showFields(row, showsSecrets) {
+  const isMasked = row.full_kind === "Secret" && !showsSecrets;
+  return row.fields.map((field) => showField(isMasked && !isPublic(field.path) ? maskedField(field) : field));
+}
+
+/** @param {Field} field @returns {Field} */
+function maskedField({ path, change }) {
+  const [old, now] = { added: [null, MASK], removed: [MASK, null] }[change] ?? [BEFORE, AFTER];
+  return { path, change, old, new: now, lines: null };
+}
+
 /** `spec.replicas: 2 → 0`, or the path and the lines that differ. @param {Field} field */
-export function showField({ path, change, old, new: now, lines }) {
+function showField({ path, change, old, new: now, lines }) {
   const name = (path || change === "reordered") && [breakable(path), change === "reordered" && " (order)", ": "];
   if (lines) {
     const marked = lines.map((line) => element(line[0] === "+" ? "ins" : line[0] === "-" ? "del" : "span", { class: "line" }, line));

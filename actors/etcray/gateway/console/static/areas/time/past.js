@@ -201,22 +201,33 @@ export async function searchChanges(filters, tell, signal) {
 
 /** @typedef {{ revision: number, version: number, hasValue: boolean, change: Entry }} Version */
 
-/** The newest changes of a key up to a revision. @param {Base64} key @param {number} until @param {number} limit @param {AbortSignal} signal */
-export async function revisionsOf(key, until, limit, signal) {
-  const query = `SELECT mod_revision, version, op = 'put' AND value IS NOT NULL
-    FROM history_of($key) WHERE mod_revision <= $until ORDER BY mod_revision DESC LIMIT $limit`;
-  const { rows } = await sql(query, { key: { base64: key }, until, limit }, { signal });
-  return rows.map(([revision, version, hasValue]) => ({ revision, version, hasValue }));
+/** The revision of a key's last change up to this one. @param {Base64} key @param {number} until @param {AbortSignal} signal @returns {Promise<number | undefined>} */
+export async function lastRevisionOf(key, until, signal) {
+  const query = "SELECT mod_revision FROM history_of($key) WHERE mod_revision <= $until ORDER BY mod_revision DESC LIMIT 1";
+  return (await sql(query, { key: { base64: key }, until }, { signal })).rows[0]?.[0];
 }
 
-/** The same, with what changed. @param {Base64} key @param {number} until @param {number} limit @param {AbortSignal} signal @returns {Promise<Version[]>} */
-export async function versionsOf(key, until, limit, signal) {
-  const found = await revisionsOf(key, until, limit, signal);
-  const since = (found.at(-1)?.revision ?? until + 1) - 1;
-  const { entries } = await changeLog({ since, until, one_key: { base64: key }, show: "all" }, signal);
+/**
+ * The newest changes of a key up to a revision, with what changed. `hidden` counts the others by their category.
+ * @param {Base64} key @param {number} until @param {number} limit @param {boolean} withStatus @param {AbortSignal} signal
+ * @returns {Promise<{ versions: Version[], hidden: Record<string, number> }>}
+ */
+export async function versionsOf(key, until, limit, withStatus, signal) {
+  const filters = { until, one_key: { base64: key }, show: withStatus ? "all" : "initial", newest: limit };
+  const { entries, hidden } = await searchChanges(filters, () => {}, signal);
   const changes = new Map(entries.filter(({ entry }) => entry === "change").map((one) => [one.mod_revision, one]));
-  return found.flatMap((one) => {
-    const change = changes.get(one.revision);
-    return change ? [{ ...one, change }] : [];
-  });
+  const query = `SELECT mod_revision, version, op = 'put' AND value IS NOT NULL FROM history_of($key)
+    WHERE mod_revision BETWEEN $first AND $until AND list_contains($revisions::BIGINT[], mod_revision) ORDER BY mod_revision DESC`;
+  const revisions = [...changes.keys()];
+  const { rows } = await sql(query, { key: { base64: key }, first: revisions[0] ?? until, until, revisions }, { signal });
+  return {
+    versions: rows.map(([revision, version, hasValue]) => ({ revision, version, hasValue, change: /** @type {Entry} */ (changes.get(revision)) })),
+    hidden: Object.fromEntries(hidden.map((one) => [one.category, one.changes])),
+  };
+}
+
+/** The change of a key at a revision, with its status. @param {Base64} key @param {number} revision @param {AbortSignal} signal */
+export async function changeAt(key, revision, signal) {
+  const { entries } = await changeLog({ since: revision - 1, until: revision, one_key: { base64: key }, show: "all" }, signal);
+  return entries.find(({ entry }) => entry === "change");
 }

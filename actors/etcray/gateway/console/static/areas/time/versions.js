@@ -8,13 +8,15 @@ import { addressOf, element, fill, go } from "../../shared/dom.js";
 import { count, several, time } from "../../shared/format.js";
 import { mayWrite } from "../../shared/permissions.js";
 import { readPair } from "../../shared/store.js";
-import { viewsOf } from "../../shared/views.js";
+import { textsOf, viewsOf } from "../../shared/views.js";
 import { saveValue } from "../keys/editing.js";
-import { showField, showLate } from "./changes.js";
-import { revisionsOf, valueAt, versionsOf } from "./past.js";
+import { listOf } from "./addresses.js";
+import { showFields, showLate } from "./changes.js";
+import { changeAt, lastRevisionOf, valueAt, versionsOf } from "./past.js";
 
 /** @import { Base64 } from "../../shared/bytes.js" */
-/** @import { Version } from "./past.js" */
+/** @import { Entry, Version } from "./past.js" */
+/** @typedef {{ earlier: number, later: number, showsSecrets: boolean }} Choice The compared revisions, and whether Secrets are unmasked. */
 
 const VERSIONS_MAX = 100;
 const FIELDS_MAX = 3;
@@ -22,17 +24,18 @@ const FIELDS_MAX = 3;
 /**
  * @param {HTMLElement} place
  * @param {Base64} key
- * @param {URLSearchParams} address `old` and `new`: which versions are side by side.
+ * @param {URLSearchParams} address `old` and `new`: which versions are side by side. `secrets`: do not mask a Secret.
  * @param {number} until The moment that is shown.
  * @param {AbortSignal} signal
  */
 export async function showVersions(place, key, address, until, signal) {
   const content = element("div", { class: "content" });
   const now = element("a", { href: addressOf("keys", { key: toParameter(key) }) }, "See it as it is now");
-  const frame = () => fill(place, element("div", {}, element("button", { type: "button", class: "link", onclick: () => go({ key: null, old: null, new: null }) }, "← back to the changes")), element("h2", { class: "mono" }, breakable(nameOf(key))), element("p", {}, now), content);
+  const back = () => location.assign(addressOf("time", Object.fromEntries(listOf(address))));
+  const frame = () => fill(place, element("div", {}, element("button", { type: "button", class: "link", onclick: back }, "← back to the changes")), element("h2", { class: "mono" }, breakable(nameOf(key))), element("p", {}, now), content);
   try {
-    const [newest] = await revisionsOf(key, until, 1, signal);
-    content.dataset.shows = `${newest?.revision} ${address}`;
+    const newest = await lastRevisionOf(key, until, signal);
+    content.dataset.shows = `${newest} ${address}`;
     if (place.querySelector(".content")?.getAttribute("data-shows") === content.dataset.shows) {
       return; // another key was written
     }
@@ -41,23 +44,29 @@ export async function showVersions(place, key, address, until, signal) {
       frame();
       return;
     }
-    const [versions, isWritable] = await Promise.all([versionsOf(key, until, VERSIONS_MAX, signal), mayWrite(key, signal)]);
-    const later = Number(address.get("new")) || newest.revision;
-    const earlier = Number(address.get("old")) || (versions.find(({ revision }) => revision < later)?.revision ?? later - 1);
+    const withStatus = /status|all/.test(address.get("show") ?? "");
+    const read = (/** @type {number} */ last) => versionsOf(key, last, VERSIONS_MAX, withStatus, signal);
+    const [found, isWritable] = await Promise.all([read(until), mayWrite(key, signal)]);
+    const later = Number(address.get("new")) || (found.versions[0]?.revision ?? newest);
+    const earlier = Number(address.get("old")) || ((await lastRevisionOf(key, later - 1, signal)) ?? later - 1);
+    const change = found.versions.find(({ revision }) => revision === later)?.change ?? (await changeAt(key, later, signal));
+    const choice = { earlier, later, showsSecrets: address.has("secrets") };
     const comparison = element("div", { class: "comparison" }, "…");
     const list = element("table", { class: "versions" }, head(), element("tbody", {}));
     let oldest = until;
-    const older = button("Older ones", async () => add(await versionsOf(key, oldest - 1, VERSIONS_MAX, signal)));
-    const add = (/** @type {Version[]} */ more) => {
-      list.tBodies[0].append(...more.map((version) => row(key, version, earlier, later, isWritable, signal)));
-      oldest = more.at(-1)?.revision ?? 1;
-      older.hidden = more.length < VERSIONS_MAX;
+    const older = button("Older ones", async () => add(await read(oldest - 1)));
+    const add = (/** @type {typeof found} */ { versions, hidden }) => {
+      list.tBodies[0].append(...versions.map((version) => row(key, version, choice, isWritable, signal)));
+      oldest = versions.at(-1)?.revision ?? 1;
+      older.hidden = !hidden.earlier;
     };
-    add(versions);
-    fill(content, element("div", { class: "version-list" }, list, older), comparison);
+    add(found);
+    const kind = (change ?? found.versions[0]?.change)?.full_kind;
+    const options = kind && showOptions(kind, withStatus, found.hidden.status, choice.showsSecrets);
+    fill(content, change && showChange(change, choice.showsSecrets), options, element("div", { class: "version-list" }, list, older), comparison);
     frame();
     list.querySelector("input[name=new]:checked")?.scrollIntoView({ block: "nearest" });
-    await compare(comparison, key, earlier, later, signal).catch((error) => signal.aborted || fill(comparison, showError(error)));
+    await compare(comparison, key, choice, signal).catch((error) => signal.aborted || fill(comparison, showError(error)));
   } catch (error) {
     if (!signal.aborted) {
       delete content.dataset.shows;
@@ -65,6 +74,31 @@ export async function showVersions(place, key, address, until, signal) {
       frame();
     }
   }
+}
+
+/** The chosen change with all its fields, which the list cuts short. @param {Entry} change @param {boolean} showsSecrets */
+function showChange(change, showsSecrets) {
+  const { action, manager, note } = change;
+  return element(
+    "section",
+    { class: "chosen-change", tabindex: "0", "aria-label": "The chosen change" },
+    element("p", {}, element("span", { class: `change ${action}` }, action), manager && ` by ${manager}`, ` in revision ${count(change.mod_revision)}, `, time(change.committed_at), showLate(change.time_source)),
+    showFields(change, showsSecrets),
+    note && element("div", { class: "quiet" }, note),
+  );
+}
+
+/** @param {string} kind @param {boolean} withStatus @param {number | undefined} hidden @param {boolean} showsSecrets */
+function showOptions(kind, withStatus, hidden, showsSecrets) {
+  const status = element("input", { type: "checkbox", name: "status", checked: withStatus, onchange: () => go({ show: withStatus ? null : "status" }) });
+  const secrets = element("input", { type: "checkbox", name: "secrets", checked: showsSecrets, onchange: () => go({ secrets: showsSecrets ? null : 1 }) });
+  return element(
+    "div",
+    { class: "buttons categories" },
+    element("span", { class: "quiet" }, "Also show"),
+    element("label", {}, status, " Status ", hidden !== undefined && element("span", { class: "quiet" }, `(${count(hidden)} hidden)`)),
+    kind === "Secret" && element("label", {}, secrets, " The Secret's values"),
+  );
 }
 
 function head() {
@@ -76,12 +110,11 @@ function head() {
 /**
  * @param {Base64} key
  * @param {Version} version
- * @param {number} earlier
- * @param {number} later
+ * @param {Choice} choice
  * @param {boolean} isWritable
  * @param {AbortSignal} signal
  */
-function row(key, { revision, version, hasValue, change }, earlier, later, isWritable, signal) {
+function row(key, { revision, version, hasValue, change }, { earlier, later, showsSecrets }, isWritable, signal) {
   const choice = (/** @type {string} */ side, /** @type {boolean} */ checked) =>
     element("input", {
       type: "radio",
@@ -93,7 +126,9 @@ function row(key, { revision, version, hasValue, change }, earlier, later, isWri
   const { action, fields, note, manager } = change;
   const what = action === "changed" ? `version ${count(version)}` : action === "expired" ? "lease expired" : action;
   const more = fields.length > FIELDS_MAX && several(fields.length - FIELDS_MAX, "more field");
-  const restore = button("Restore", () => restoreVersion(key, revision, signal), { title: "Write this version again" });
+  const isMasked = change.full_kind === "Secret" && !showsSecrets;
+  const title = isMasked ? "Restoring shows the values, so first choose to show them" : "Write this version again";
+  const restore = button("Restore", () => restoreVersion(key, revision, signal), { title, disabled: isMasked });
   return element(
     "tr",
     {},
@@ -101,7 +136,7 @@ function row(key, { revision, version, hasValue, change }, earlier, later, isWri
     element("td", { class: "number" }, count(revision)),
     element("td", {}, time(change.committed_at), showLate(change.time_source)),
     element("td", {}, what, manager && ` by ${manager}`),
-    element("td", { class: "begin" }, fields.slice(0, FIELDS_MAX).map(showField), element("div", { class: "quiet" }, more || note)),
+    element("td", { class: "begin" }, showFields(change, showsSecrets).slice(0, FIELDS_MAX), element("div", { class: "quiet" }, more || note)),
     element("td", {}, hasValue && isWritable && restore),
   );
 }
@@ -109,27 +144,22 @@ function row(key, { revision, version, hasValue, change }, earlier, later, isWri
 /**
  * @param {HTMLElement} place
  * @param {Base64} key
- * @param {number} earlier
- * @param {number} later
+ * @param {Choice} choice
  * @param {AbortSignal} signal
  */
-async function compare(place, key, earlier, later, signal) {
+async function compare(place, key, { earlier, later, showsSecrets }, signal) {
   const [before, after] = await Promise.all([earlier, later].map((revision) => valueAt(key, revision, signal)));
   if (before?.value === null || after?.value === null) {
     const erased = before?.value === null ? earlier : later;
     fill(place, element("p", { class: "notice" }, `No comparison: the value at revision ${count(erased)} was erased, redacted or dropped.`));
     return;
   }
-  const [oldText, newText] = await Promise.all([before, after].map((found) => textOf(found, signal)));
+  const sides = await Promise.all([before, after].map(async (found) => (found ? viewsOf(found.value ?? "", found.revision, signal) : [])));
+  const [oldText, newText] = textsOf(sides, showsSecrets);
   const titles = [earlier, later].map((revision, side) =>
     [before, after][side] === null ? `revision ${count(revision)}: no such key` : `revision ${count(revision)}`,
   );
   fill(place, await showDifference(oldText, newText, [titles[0], titles[1]], signal));
-}
-
-/** A value in its most readable format, with structures spread over lines. @param {{ value: Base64 | null, revision: number } | null} found @param {AbortSignal} signal */
-async function textOf(found, signal) {
-  return found === null ? "" : (await viewsOf(found.value ?? "", found.revision, signal))[0].read();
 }
 
 /** @param {Base64} key @param {number} revision @param {AbortSignal} signal */
