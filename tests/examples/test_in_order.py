@@ -111,9 +111,9 @@ def test_ray_programs(machine):
 def test_http_api(machine):
     assert '"value":"aGVsbG8="' in machine.run(example("http-api.md", "/v3/kv/put"))
     assert "hello" in machine.run(example("http-api.md", "/sql"))
-    assert '"L2pvYnMvMTgv"' in machine.run(example("http-api.md", "/tree"))  # /jobs/18/
+    assert '"L2pvYnMvMTgv"' in machine.run(example("reference/http.md", "/tree"))  # /jobs/18/
     watch = machine.start("etcdctl watch /jobs/ --prefix --rev 2", until="worker-3")
-    assert '["/jobs/",1]' in machine.run(example("http-api.md", "/watchers"))
+    assert '["/jobs/",1]' in machine.run(example("reference/http.md", "/watchers"))
     watch.kill()
     assert len(json.loads(machine.run(example("http-api.md", "/cluster\n")))["members"]) == 3
     assert "member2 is removed" in machine.run(example("http-api.md", "/cluster/changes"))

@@ -46,10 +46,17 @@ DESCRIPTIONS = {
     "`/metrics/targets` lists all these pages, for [Prometheus service "
     "discovery](../monitoring.md#prometheus).",
     "/sql": "[Run a SQL query](../http-api.md#sql-queries).",
-    "/tree": "[List one level of the key tree](../http-api.md#key-tree).",
-    "/diff": "[Compare two texts](../http-api.md#comparing-texts).",
-    "/kubernetes/decode": "[Decode a Kubernetes object](../http-api.md#kubernetes-objects).",
-    "/watchers": "[Count this gateway's watchers by prefix](../http-api.md#watcher-counts).",
+    "/tree": "List the children of `prefix`, each with the number and size of the keys that the user may "
+    "read. Optional fields: `delimiter` (default `/`), `limit` (at most 1,000) and `start`, which takes the "
+    "`next` of the previous page. Bytes are in base64. A `size` is an estimate unless `is_exact`. Watch the "
+    "returned `ranges` to keep a listing up to date.",
+    "/diff": "Compare the texts `old` and `new`, of up to 3 MiB together. Returns the `rows` of "
+    "[`side_by_side`](../../../storage/etcray_storage/field_changes.py).",
+    "/kubernetes/decode": "Return the Kubernetes protobuf in `value` (base64) "
+    "[as JSON](../kubernetes-history.md#what-is-decoded), or `null` for any other value. The optional "
+    "`revision` becomes its `resourceVersion`.",
+    "/watchers": "Count this gateway's watchers by prefix. The parameter `depth` is the number of parts in a "
+    "prefix, from 1 to 16. Requires read permission on all keys.",
     "/cluster": "[Cluster status and recent events](../http-api.md#cluster-status).",
     "/cluster/status": "[Cluster status that needs no supervisor](../http-api.md#cluster-status).",
     "/cluster/source": "[Whether this cluster follows an etcd, and its lag](../http-api.md#cluster-status).",
@@ -83,6 +90,10 @@ def http_page():
         ),
         "## Health, metrics and etcray's own routes",
         table(("Methods", "Path", "Description"), own),
+        "List the children of `/jobs/`:",
+        """```sh\ncurl -s 127.0.0.1:2379/tree -d '{"prefix": "L2pvYnMv"}'\n```""",
+        "Count the watchers under prefixes such as `/jobs/`:",
+        "```sh\ncurl -s '127.0.0.1:2379/watchers?depth=1'\n```",
         "## etcd's JSON API",
         "All are POST, with the request message as the body. `/v3beta/` is an alias of `/v3/`.",
         table(("Path", "gRPC method"), [(code(path), code(route.rpc)) for path, route in ROUTES.items()]),

@@ -141,6 +141,18 @@ COLUMNS = {
 """By column, or by table and column where the meanings differ. Add a line for each new column."""
 
 
+WRONG_CLOCKS = """\
+Suppose that the leader's clock was an hour ahead from 12:00 to 12:10. Times are then unreliable from the last
+write before 12:00 to the first write after 12:10, and from 13:00 to 13:10.
+
+- `kv_as_of`, `changes` and `revision_at` warn if you give them an unreliable time.
+- `etcray up --at`, `etcray history erase --before` and a query on an export fail for such a time.
+- `etcray log` warns if it shows revisions with wrong times. A query warns if it uses the wrong times to
+  filter, order or group rows.
+
+An error that is under 5 s, or shorter than the pauses between writes, can go unnoticed."""
+
+
 def _columns(store, name):
     source = f"{name}({ARGUMENTS[name]})" if name in ARGUMENTS else name
     rows = [
@@ -173,6 +185,8 @@ def sql_page():
         *parts,
         "## Scalar functions",
         table(("Function", "Result"), [(code(name), about) for name, about in SCALAR_FUNCTIONS.items()]),
+        "## Unreliable times",
+        WRONG_CLOCKS,
         "## Allowed DuckDB functions",
         "Queries may use DuckDB's operators and the functions below. Others are rejected.",
         f"Table functions: {code(*sorted(functions.TABLE_FUNCTIONS - NAMES))}.",
