@@ -108,6 +108,8 @@ def measure_once(
         conditions = {**_conditions_of(experiment, point, settings), **samples[0].conditions}
         samples = (replace(samples[0], conditions=conditions),)
     except Exception as error:
+        if _follows_interrupt(error):
+            raise KeyboardInterrupt from error
         samples = ()
         problem = str(error) if type(error) is LaboratoryError else f"{type(error).__name__}: {error}"
     if problem or is_spent:
@@ -120,6 +122,13 @@ def measure_once(
         load_average=load,
         samples=samples,
     )
+
+
+def _follows_interrupt(error: BaseException | None) -> bool:
+    """An interrupted DuckDB query, or a clean-up that fails after Ctrl-C, raises an ordinary error."""
+    while error is not None and not isinstance(error, KeyboardInterrupt):
+        error = error.__context__
+    return error is not None
 
 
 def _conditions_of(experiment: Experiment, point: PointValues, settings: Settings) -> dict[str, Value]:
