@@ -221,7 +221,7 @@ def text(metavar: str, reset: str = "", **more: Any) -> Type:
     """A path if `metavar` is FILE or DIR, a list if it ends with `,...`, and otherwise one name."""
     is_list, is_path = metavar.endswith(",..."), metavar in ("FILE", "DIR")
     parse = spellings.parse_names if is_list else spellings.parse_path if is_path else str.strip
-    return Type(metavar, parse, reset=reset, separator="," * is_list, is_free_text=True, **more)
+    return Type(metavar, parse, reset=reset, separator="," if is_list else "", is_free_text=True, **more)
 
 
 def integer(metavar: str = "N", reset: str = "") -> Type:

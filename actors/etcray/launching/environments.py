@@ -250,7 +250,7 @@ def prober() -> Callable[..., dict[str, str]]:
             except ImportError:
                 return None
 
-        lacks = "yes" * (not all(map(origin, packages)))
+        lacks = "" if all(map(origin, packages)) else "yes"
         if missing := [module for module in modules if not origin(module)]:
             return {"lacks": lacks, "problem": f"No module named {', '.join(map(repr, missing))}"}
         if lacks:
@@ -338,4 +338,4 @@ class _Survey:
 def _names(nodes: Sequence[Node]) -> str:
     named = [f"{pin.name} ({pin.hostname})" for pin in map(pin_of, nodes[:NODES_NAMED_MAX])]
     more = f" and {len(nodes) - len(named)} more" if len(nodes) > len(named) else ""
-    return f"Ray node{'s' * (len(nodes) > 1)} {', '.join(named)}{more}"
+    return f"Ray node{'s' if len(nodes) > 1 else ''} {', '.join(named)}{more}"

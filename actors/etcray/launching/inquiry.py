@@ -116,9 +116,8 @@ class Inquiry:
         if not self._has_awaited_nodes:
             least = self.facts.options.wait_for_nodes
             if least is not None and not self.facts.is_dry_run:
-                least = max(
-                    least, self._members
-                )  # a start waits briefly for these too, but needs only `least`
+                # A start also waits briefly for one node per member, although it can do without them.
+                least = max(least, self._members)
             missing = awaiting_nodes.count_missing(
                 least, self._members, self._placement.members_on, self._report
             )

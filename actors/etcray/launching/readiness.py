@@ -130,8 +130,10 @@ def _marks(status: ClusterStatus) -> dict[str, Mark]:
 
 
 def no_quorum_error(status: ClusterStatus) -> str:
-    """An error message if too many members refuse to open for a quorum; otherwise empty. Members are not
-    replaced without a leader, so for damaged disks the message suggests `etcray recover`."""
+    """Returns an error message if so many members cannot open their data that the rest are no quorum.
+    Otherwise returns an empty string.
+
+    Only a leader can replace a member. So if disks are damaged, the message suggests `etcray recover`."""
     refused = [member for member in status.members if member.phase == Phase.REFUSED]
     if (len(status.members) - len(refused)) * 2 > len(status.members):
         return ""

@@ -75,7 +75,7 @@ def check(directory: str | None, at: Running) -> None:
     lines = [
         f"backup {backup.number} of cluster {backup.cluster}: revisions {backup.first_revision} to "
         f"{backup.revision}, until {show_time(backup.time_ms)}, {show_size(backup.bytes)}: "
-        f"{why or 'intact'} ({manifest}{', superseded by a later generation' * is_superseded})"
+        f"{why or 'intact'} ({manifest}{', superseded by a later generation' if is_superseded else ''})"
         for backup, why, manifest, is_superseded in found
     ]
     at.answer({"backups": told, "damage": damage}, lines)
