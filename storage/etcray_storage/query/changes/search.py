@@ -309,7 +309,7 @@ class Search:
         is_open = compute.and_(is_endpoints, compute.equal(verdicts, SHOWN)).combine_chunks()
         found = []
         for recorded, repeaters in managers_of(changes.filter(is_open)):
-            writers = set(repeaters.values()) or {recorded}
+            writers = set(repeaters.values()) or {recorded or ""}
             found.append("endpoints" if writers <= CONTROLLER_MANAGERS else SHOWN)
         return compute.replace_with_mask(verdicts, is_open, pa.array(found, pa.string()))
 
