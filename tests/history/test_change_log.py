@@ -210,7 +210,7 @@ def test_json_has_the_entries_and_the_counts(run):
     assert '"port = 80' in run("log", "--since=14", "--values").stdout
 
 
-@pytest.mark.parametrize("options", ["--show=pods", "--since=soon", "--since=9 --until=3", "-f --kind=Pod"])
+@pytest.mark.parametrize("options", ["--show=pods", "--since=soon", "--since=9 --until=3", "-f --until=3"])
 def test_bad_options_are_refused(options):
     assert isinstance(CliRunner().invoke(app, ["log", *options.split()]).exception, OptionsError)
 

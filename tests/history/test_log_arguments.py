@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray import Client
-from etcray.cli.history import change_log, follow
+from etcray.cli.history import change_log, follow, pages
 from etcray.cli.main import app
 from etcray.client.errors import SqlError
 from etcray_storage.errors import Code
@@ -99,6 +99,7 @@ def revisions_in(result):
     [
         ("deploy/web", [2]),
         pytest.param("deployments", [2, 5], marks=LARGER),
+        ("--kind deploy --manager helm", [2, 5]),
         ("/a/1", [3]),
         ("/a/", [3, 4]),
         pytest.param("/a/1 --prefix", [3, 4], marks=LARGER),
@@ -111,6 +112,18 @@ def test_an_argument_means_the_same_in_every_form(run, argument, revisions):
         result = run(f"log {argument} {options}")
         assert revisions_in(result) == revisions, options
         assert ("the history has no key" in result.stderr) == (not revisions), options
+
+
+def test_the_size_of_the_pages_does_not_change_the_output(run, client, monkeypatch):
+    rng = Random(1)
+    revisions = [client.put(f"/paged/{rng.randrange(5)}", "x" * rng.randrange(30)).revision for _ in range(9)]
+    client.delete("/paged/", prefix=True)
+    lines = ["log /paged/", "log /paged/ -n 2", "log /paged/1 --json", f"diff {revisions[2]} {revisions[-1]}"]
+    whole = [run(line).stdout for line in lines]
+    assert all(whole)
+    assert len(whole[1].splitlines()) == 2
+    monkeypatch.setattr(pages, "PAGE_BYTES_MAX", 40)
+    assert [run(line).stdout for line in lines] == whole
 
 
 def test_a_followed_object_shows_each_change_once_despite_a_failed_query(run, client, pauses, monkeypatch):

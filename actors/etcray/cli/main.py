@@ -246,7 +246,8 @@ _ADVICE: Final = {
     "user name is empty": "Authenticate with --user",
     "space exceeded": "`etcray status` shows what is full, and what to do",
     "root user does not exist": "`etcray user add root` adds it",
-    "the result has more than": "Raise --rows-max, or use `etcray history export`",
+    "or raise the row limit": "Raise --rows-max, or use `etcray history export`",
+    "select fewer columns or rows": "`etcray history export` has no such limit",
     "revision has been compacted": "The history may have it: `etcray log KEY`, kv_at() in `etcray sql`",
 }
 """Advice, keyed by a substring of the error message."""

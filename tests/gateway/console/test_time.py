@@ -157,7 +157,7 @@ def test_a_secret_is_masked_until_it_is_asked_for(page: Page, cluster: ServedClu
         (f"keys?key={key}", "pre.value", "password"),
         ("keys?search=password", "main", "Found: 1"),
         (f"time?since={since}", ".changes", "data.password: *** (before) → *** (after)"),
-        (f"time?key={key}", ".difference", "*** (after)"),
+        (f"time?key={key}&secrets=1", ".difference", "*** (after)"),
     ):
         page.go(f"{page.address}#/{view}")
         page.wait_for_text(text, place)

@@ -85,9 +85,13 @@ def test_the_default_memory_answers_the_manuals_questions(tmp_path, size, keys, 
         if size > REQUEST_BYTES_MAX:  # the manual asks for more memory to compare such documents
             return
         for question in (*examples("sql.md", "sql"), *examples("kubernetes-history.md", "sql")):
-            # The expired values exceed the size limit of a result.
-            sql = question.replace("previous_value_text FROM", "previous_value_text[:9] FROM")
-            rows_of(run(opened, pool, sql.replace("/jobs/17/state", WEB).replace("/jobs/%/state", "%")))
+            sql = (
+                question.replace("/jobs/17/state", WEB).replace("/jobs/%/state", "%").replace("/jobs/%", "%")
+            )
+            rows_of(run(opened, pool, sql))
+        for rows in (100, 200, 300, 400):
+            answer = run(opened, pool, f"SELECT value_text FROM history WHERE op = 'put' LIMIT {rows}")
+            assert "MiB" in answer.message, "a result that is too large names the limit that it exceeds"
 
 
 def check_lookups(monkeypatch, opened, sql, slice_bytes=2_000, **options):

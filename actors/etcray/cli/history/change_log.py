@@ -9,8 +9,9 @@ from typing import Any, Final, NamedTuple
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history import moments
-from etcray.cli.history.key_log import ROWS_MAX, Display, field_lines, texts_json
+from etcray.cli.history.key_log import Display, field_lines, texts_json
 from etcray.cli.history.masking import masked_field
+from etcray.cli.history.pages import ROWS_MAX
 from etcray.cli.history.sql import QueryOptions, ask
 from etcray.cli.history.subjects import Subject
 from etcray.cli.output import print_json
@@ -94,11 +95,7 @@ def log(
     stale: bool,
 ) -> None:
     """Raises OptionsError or EtcrayError."""
-    if unknown := {name.strip() for name in filters.show.split(",")} - {*CATEGORIES, "all", ""}:
-        raise OptionsError(f"--show takes {', '.join(CATEGORIES)} or all, not {min(unknown)!r}")
-    given = {"since": span[0], "until": span[1], **filters._asdict(), "newest": limit, "whole": display.full}
-    given["prefix" if subject.is_prefix else "one_key"] = subject.key
-    given["kinds"] = subject.objects or filters.kinds
+    given = {**selection(subject, filters, display), "since": span[0], "until": span[1], "newest": limit}
     with at.client() as client:
         found = search(client, given, QueryOptions(stale, ROWS_MAX, client.timeout))
     found.warnings += subject.warnings
@@ -120,6 +117,15 @@ def log(
             say("the counts that name --show include the changes of all managers", sys.stderr)
     for warning in warnings:
         say(f"Warning: {warning}", sys.stderr)
+
+
+def selection(subject: Subject, filters: Filters, display: Display) -> dict[str, Any]:
+    """The arguments of `change_log`, without the range. Raises OptionsError."""
+    if unknown := {name.strip() for name in filters.show.split(",")} - {*CATEGORIES, "all", ""}:
+        raise OptionsError(f"--show takes {', '.join(CATEGORIES)} or all, not {min(unknown)!r}")
+    arguments = {**filters._asdict(), "kinds": subject.objects or filters.kinds, "whole": display.full}
+    arguments["prefix" if subject.is_prefix else "one_key"] = subject.key
+    return arguments
 
 
 def search(client: Client, arguments: dict[str, Any], options: QueryOptions) -> Timeline:

@@ -182,11 +182,11 @@ def log(
     span = moments.parse_range(since, until, datetime.now())
     filters = change_log.Filters(*(",".join(one or ()) for one in (namespace, kind, manager, show)))
     if follow:
-        history_follow.check_options(span, filters, limit=limit, stale=stale)
+        history_follow.check_options(span, limit=limit, stale=stale)
     subject = subjects.find(key, at, prefix=prefix, has_kinds=bool(kind), follow=follow, stale=stale)
     display = key_log.Display(full=values, show_secrets=show_secrets)
     if follow:
-        history_follow.follow(subject, at, display, since=span[0], limit=limit)
+        history_follow.follow(subject, at, filters, display, since=span[0], limit=limit)
     elif subject.key is None or span != (None, None) or any(filters):
         change_log.log(subject, at, span, filters, display, limit=limit, stale=stale)
     else:

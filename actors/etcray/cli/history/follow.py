@@ -11,8 +11,9 @@ from typing import Any, Final
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history import change_log
-from etcray.cli.history.key_log import ROWS_MAX, Display, changed_fields, log_json, log_line, shown_value
+from etcray.cli.history.key_log import Display, changed_fields, log_json, log_line, shown_value
 from etcray.cli.history.moments import Moment
+from etcray.cli.history.pages import ROWS_MAX
 from etcray.cli.history.sql import QueryOptions, warn_of_gaps
 from etcray.cli.history.subjects import Subject, key_condition
 from etcray.cli.interrupts import until_interrupted
@@ -24,16 +25,14 @@ from etcray.support.terminal import say
 from etcray_storage.query.views.change_log import RESUME_AT_NEWEST
 
 POLL_SECONDS: Final = 1.0
-"""The pause between two searches for new changes of Kubernetes objects."""
+"""The pause between two searches for new changes of a timeline."""
 
 
-def check_options(
-    span: tuple[Moment | None, Moment | None], filters: change_log.Filters, *, limit: int, stale: bool
-) -> None:
+def check_options(span: tuple[Moment | None, Moment | None], *, limit: int, stale: bool) -> None:
     """Raises OptionsError for options that cannot be used with --follow."""
     since, until = span
-    if until is not None or any(filters):
-        raise OptionsError("--follow cannot be used with --until, --namespace, --kind, --manager or --show")
+    if until is not None:
+        raise OptionsError("--follow cannot be used with --until")
     if stale:
         raise OptionsError("--stale cannot be used with --follow")
     if limit and since is not None:
@@ -41,14 +40,20 @@ def check_options(
 
 
 def follow(
-    subject: Subject, at: ClientOptions, display: Display, *, since: Moment | None, limit: int
+    subject: Subject,
+    at: ClientOptions,
+    filters: change_log.Filters,
+    display: Display,
+    *,
+    since: Moment | None,
+    limit: int,
 ) -> None:
     """Print changes until interrupted. Raises OptionsError, CommandFailedError or EtcrayError."""
     for warning in subject.warnings:
         say(f"Warning: {warning}", sys.stderr)
     with until_interrupted(), at.client() as client:
-        if subject.objects:
-            for found in _timelines(client, subject.objects, display, since, limit):
+        if subject.objects or any(filters):
+            for found in _timelines(client, change_log.selection(subject, filters, display), since, limit):
                 _print_timeline(found, at, display)
         else:
             for change in _changes(client, subject, since, limit):
@@ -56,11 +61,10 @@ def follow(
 
 
 def _timelines(
-    client: Client, objects: str, display: Display, since: Moment | None, limit: int
+    client: Client, selection: dict[str, Any], since: Moment | None, limit: int
 ) -> Iterator[change_log.Timeline]:
-    """Yield the timeline of these objects so far, and then each addition to it."""
+    """Yield the timeline so far, and then each addition to it."""
     options = QueryOptions(False, ROWS_MAX, client.timeout)
-    selection = {"kinds": objects, "whole": display.full}
     found = change_log.search(client, {**selection, "since": since, "newest": limit}, options)
     if found.unknown:
         raise OptionsError("\n".join(found.unknown + found.warnings))

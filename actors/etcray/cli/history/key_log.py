@@ -7,12 +7,15 @@ import itertools
 import json
 import os
 import sys
+from collections import Counter
+from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history.masking import masked_pair
 from etcray.cli.history.moments import Moment
-from etcray.cli.history.sql import QueryOptions, ask
+from etcray.cli.history.pages import Queries, Row
+from etcray.cli.history.sql import ask
 from etcray.cli.history.subjects import Subject, key_condition
 from etcray.cli.output import print_json
 from etcray.errors import OptionsError
@@ -20,25 +23,30 @@ from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
 from etcray_storage.field_changes import Field, compare
 from etcray_storage.kubernetes import MAGIC, object_json
-from etcray_storage.query.result_types import timeline_in
 from etcray_storage.query.views.change_log import no_revision
 
-ROWS_MAX: Final = 1_000_000
 VALUE_CHARACTERS: Final = 60
 """How many characters of a value are shown without --values."""
 FIELD_CHARACTERS: Final = 100
 """How many characters of a changed field are shown in a line of `log KEY`."""
 ERASED: Final = "(erased)"
 
+_LOG_SIZES: Final = """SELECT mod_revision AS position, octet_length(value) AS size
+    FROM history WHERE {condition} ORDER BY mod_revision DESC, sub_revision DESC"""
 _LOG: Final = """SELECT mod_revision, sub_revision, committed_at, op, key, version, lease, author, value,
     lease_expired, time_source
-    FROM history WHERE {condition} ORDER BY mod_revision DESC, sub_revision DESC"""
+    FROM history WHERE {condition} AND mod_revision BETWEEN ? AND ?
+    ORDER BY mod_revision DESC, sub_revision DESC"""
 
 _MANAGERS: Final = """SELECT mod_revision, field_manager, previous_object, object FROM kubernetes_history
-    WHERE key = ? AND mod_revision >= ?"""
+    WHERE key = ? AND mod_revision BETWEEN ? AND ?"""
 
+_DIFF_KEYS: Final = "SELECT key, change FROM {changes} ORDER BY key"
+_DIFF_SIZES: Final = """SELECT key AS position,
+    coalesce(octet_length(old_value), 0) + coalesce(octet_length(new_value), 0) AS size
+    FROM {changes} ORDER BY key"""
 _DIFF: Final = """SELECT key, change, old_value, new_value, old_mod_revision, new_mod_revision
-    FROM changes({first}, {last}) WHERE {condition} ORDER BY key"""
+    FROM {changes} AND key BETWEEN ? AND ? ORDER BY key"""
 
 
 class Display(NamedTuple):
@@ -56,18 +64,22 @@ def log(subject: Subject, at: ClientOptions, display: Display, *, limit: int, st
     """Every change of a key, or of all keys with a prefix, the newest first."""
     assert subject.key is not None, "objects are shown in a timeline"
     condition, parameters = key_condition(subject.key, prefix=subject.is_prefix)
-    query = _LOG.format(condition=condition) + (f" LIMIT {limit}" if limit else "")
-    warnings = list(subject.warnings)
-    for warning in warnings:
-        say(f"Warning: {warning}", sys.stderr)
-    rows, revision = _rows(query, parameters, at, stale, warnings)
-    if at.json:
-        print_json({"revision": revision, "changes": [log_json(row) for row in rows], "warnings": warnings})
-        return
-    notes = {} if subject.is_prefix or display.full else _kubernetes_notes(rows, at, display, stale)
-    for row in rows:
-        _, row["value"] = display.pair(None, row["value"])
-        say(log_line(row, with_key=subject.is_prefix, full=display.full) + notes.get(row["mod_revision"], ""))
+    newest = _LOG_SIZES.format(condition=condition) + (f" LIMIT {limit}" if limit else "")
+    with at.client() as client:
+        queries = Queries(client, stale=stale)
+        queries.warn(subject.warnings)
+        sizes, revision = queries.rows(newest, parameters)
+        pages = queries.pages(_LOG.format(condition=condition), parameters, sizes)
+        if at.json:
+            changes = [log_json(row) for rows in pages for row in rows]
+            print_json({"revision": revision, "changes": changes, "warnings": queries.warnings})
+            return
+        for rows in pages:
+            notes = {} if subject.is_prefix or display.full else _kubernetes_notes(rows, queries, display)
+            for row in rows:
+                _, row["value"] = display.pair(None, row["value"])
+                line = log_line(row, with_key=subject.is_prefix, full=display.full)
+                say(line + notes.get(row["mod_revision"], ""))
 
 
 def diff(
@@ -82,75 +94,64 @@ def diff(
 ) -> None:
     """The keys that differ between two revisions or times."""
     condition, parameters = key_condition(os.fsencode(prefix), prefix=True)
-    warnings: list[str] = []
-    first, last = (_revision(one, at, stale, warnings) for one in (since, until))
+    with at.client() as client:
+        queries = Queries(client, stale=stale)
+        first, last = _revisions(since, until, queries)
+        changes = f"changes({first}, {last}) WHERE {condition}"
+        rows: Iterable[Row]
+        if stat and not at.json:
+            rows, _ = queries.rows(_DIFF_KEYS.format(changes=changes), parameters)
+        else:
+            sizes, _ = queries.rows(_DIFF_SIZES.format(changes=changes), parameters)
+            pages = queries.pages(_DIFF.format(changes=changes), parameters, sizes)
+            rows = itertools.chain.from_iterable(pages)
+        if at.json:
+            span = {"from_revision": first, "to_revision": last}
+            print_json({**span, "changes": [_diff_json(row) for row in rows], "warnings": queries.warnings})
+            return
+        counts = _print_diff(rows, stat=stat, show_secrets=show_secrets)
+    told = ", ".join(f"{counts[change]} {change}" for change in _MARKS)
+    print(f"revision {first} to {last}: {told}", file=sys.stderr)
+
+
+def _print_diff(rows: Iterable[Row], *, stat: bool, show_secrets: bool) -> Counter[str]:
+    """Returns the number of keys with each kind of change."""
+    counts: Counter[str] = Counter()
+    for row in rows:
+        counts[row["change"]] += 1
+        if stat:
+            say(_diff_head(row))
+            continue
+        if not show_secrets:
+            row["old_value"], row["new_value"] = masked_pair(row["old_value"], row["new_value"])
+        for line in _diff_lines(row):
+            say(line)
+    return counts
+
+
+def _revisions(since: Moment, until: Moment | None, queries: Queries) -> tuple[int, int]:
+    first, last = _revision(since, queries), _revision(until, queries)
     if until is None and first > last:
         raise OptionsError(no_revision(first, last))
     if first < 1 or last < first:
         raise OptionsError(f"FROM must be at least revision 1, and TO not before it; got {first} and {last}")
-    rows, _ = _rows(
-        _DIFF.format(first=first, last=last, condition=condition), parameters, at, stale, warnings
-    )
-    if at.json:
-        print_json(
-            {
-                "from_revision": first,
-                "to_revision": last,
-                "changes": [_diff_json(row) for row in rows],
-                "warnings": warnings,
-            }
-        )
-        return
-    for row in rows:
-        if not show_secrets:
-            row["old_value"], row["new_value"] = masked_pair(row["old_value"], row["new_value"])
-        for line in [_diff_head(row)] if stat else _diff_lines(row):
-            say(line)
-    counts = {
-        change: sum(1 for row in rows if row["change"] == change)
-        for change in ("added", "changed", "removed")
-    }
-    told = ", ".join(f"{count} {change}" for change, count in counts.items())
-    print(f"revision {first} to {last}: {told}", file=sys.stderr)
+    return first, last
 
 
-def _rows(
-    query: str, parameters: list[Any], at: ClientOptions, stale: bool, warnings: list[str]
-) -> tuple[list[dict[str, Any]], int]:
-    """New warnings are printed, and added to `warnings`."""
-    with at.client() as client:
-        result = ask(client, query, parameters, QueryOptions(stale, ROWS_MAX, client.timeout))
-    table = result.arrow()
-    rows = table.to_pylist()
-    clocks = (
-        one.reason
-        for one in timeline_in(table.schema.metadata).suspects
-        if any(one.first <= row.get("mod_revision", 0) <= one.last for row in rows)
-    )
-    for text in (result.warning, *clocks):
-        if text and text not in warnings:
-            warnings.append(text)
-            say(f"Warning: {text}", sys.stderr)
-    return rows, result.revision
-
-
-def _revision(moment: Moment | None, at: ClientOptions, stale: bool, warnings: list[str]) -> int:
+def _revision(moment: Moment | None, queries: Queries) -> int:
     if moment is None:
-        return _rows("SELECT 1", [], at, stale, warnings)[1]
+        return queries.rows("SELECT 1", [])[1]
     if isinstance(moment, int):
         return moment
-    return int(_rows("SELECT revision_at(?) AS revision", [moment], at, stale, warnings)[0][0]["revision"])
+    return int(queries.rows("SELECT revision_at(?) AS revision", [moment])[0][0]["revision"])
 
 
-def _kubernetes_notes(
-    rows: list[dict[str, Any]], at: ClientOptions, display: Display, stale: bool
-) -> dict[int, str]:
+def _kubernetes_notes(rows: list[Row], queries: Queries, display: Display) -> dict[int, str]:
     """The field manager and changed fields of each revision of a Kubernetes object."""
     if not any(_kubernetes_object(row["value"], 0) for row in rows):
         return {}
-    with at.client() as client:  # the first query has given the warnings
-        query_options = QueryOptions(stale, ROWS_MAX, client.timeout)
-        found = ask(client, _MANAGERS, [rows[-1]["key"], rows[-1]["mod_revision"]], query_options)
+    parameters = [rows[0]["key"], rows[-1]["mod_revision"], rows[0]["mod_revision"]]
+    found = ask(queries.client, _MANAGERS, parameters, queries.options)  # its warnings were already given
     notes = {}
     for revision, manager, old, new in found:
         notes[revision] = f"  by {manager}" if manager else ""

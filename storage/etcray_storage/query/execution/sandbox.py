@@ -622,11 +622,12 @@ def _collect(
                 )
             if time.monotonic() > deadline:
                 raise QueryFailedError(Failure.INTERRUPTED, "the query timed out")
-            writer.write_batch(pa.RecordBatch.from_arrays(batch.columns, schema=schema))
-            if out.tell() > query.bytes_max:
+            # Checked before the batch is copied, because the memory may not hold it twice.
+            if out.tell() + pa.ipc.get_record_batch_size(batch) > query.bytes_max:
                 raise _TooMuchError(
                     f"the result has more than {query.bytes_max / MIB:.0f} MiB: select fewer columns or rows"
                 )
+            writer.write_batch(pa.RecordBatch.from_arrays(batch.columns, schema=schema))
     return out.getvalue(), rows
 
 

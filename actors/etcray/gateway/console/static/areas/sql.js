@@ -28,7 +28,8 @@ FROM history ORDER BY mod_revision DESC LIMIT 100`,
   "How many writes were there per minute?": `SELECT date_trunc('minute', committed_at) AS minute, count(*) AS writes
 FROM history GROUP BY ALL ORDER BY ALL`,
   "Which prefixes are large, and which are rewritten?": "SELECT * FROM prefixes(1) ORDER BY writes DESC",
-  "What were the old and new values of each change?": `SELECT committed_at, key_text, previous_value_text, value_text
+  "What were the old and new values of each change?": `SELECT committed_at, key_text,
+    left(previous_value_text, 1000) AS previous_value_text, left(value_text, 1000) AS value_text
 FROM history_with_previous ORDER BY mod_revision DESC LIMIT 100`,
 };
 /** @type {[string, string, string][]} Label, the gateway's name for the format, file extension. */

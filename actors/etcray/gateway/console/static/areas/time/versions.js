@@ -18,6 +18,9 @@ import { changeAt, lastRevisionOf, valueAt, versionsOf } from "./past.js";
 /** @import { Entry, Version } from "./past.js" */
 /** @typedef {{ earlier: number, later: number, showsSecrets: boolean }} Choice The compared revisions, and whether Secrets are unmasked. */
 
+/** A link alone does not unmask a Secret, because its reader did not ask for that. */
+let wereSecretsAskedFor = false;
+
 const VERSIONS_MAX = 100;
 const FIELDS_MAX = 3;
 
@@ -50,7 +53,7 @@ export async function showVersions(place, key, address, until, signal) {
     const later = Number(address.get("new")) || (found.versions[0]?.revision ?? newest);
     const earlier = Number(address.get("old")) || ((await lastRevisionOf(key, later - 1, signal)) ?? later - 1);
     const change = found.versions.find(({ revision }) => revision === later)?.change ?? (await changeAt(key, later, signal));
-    const choice = { earlier, later, showsSecrets: address.has("secrets") };
+    const choice = { earlier, later, showsSecrets: wereSecretsAskedFor && address.has("secrets") };
     const comparison = element("div", { class: "comparison" }, "…");
     const list = element("table", { class: "versions" }, head(), element("tbody", {}));
     let oldest = until;
@@ -91,7 +94,11 @@ function showChange(change, showsSecrets) {
 /** @param {string} kind @param {boolean} withStatus @param {number | undefined} hidden @param {boolean} showsSecrets */
 function showOptions(kind, withStatus, hidden, showsSecrets) {
   const status = element("input", { type: "checkbox", name: "status", checked: withStatus, onchange: () => go({ show: withStatus ? null : "status" }) });
-  const secrets = element("input", { type: "checkbox", name: "secrets", checked: showsSecrets, onchange: () => go({ secrets: showsSecrets ? null : 1 }) });
+  const toggleSecrets = () => {
+    wereSecretsAskedFor = true;
+    go({ secrets: showsSecrets ? null : Date.now() }); // differs from the value in a received link
+  };
+  const secrets = element("input", { type: "checkbox", name: "secrets", checked: showsSecrets, onchange: toggleSecrets });
   return element(
     "div",
     { class: "buttons categories" },
