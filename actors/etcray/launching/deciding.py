@@ -307,7 +307,7 @@ def _beside_owner(facts: Facts, start: Start) -> Decision:
         return _unless_copied(facts, start, backups)
     if _succeeds(facts, start, backups.newest):
         return _unless_owner_runs(facts, start.noting(reasons.SucceedsOwner(backups)), backups)
-    return start.noting(reasons.BackupsWillFail(backups))
+    return start.noting(reasons.BackupsWillFail(start.spec.name, backups))
 
 
 def _succeeds(facts: Facts, start: Start, newest: Backup) -> bool:
@@ -330,7 +330,7 @@ def _unless_copied(facts: Facts, start: Start, backups: Overview) -> Decision:
     if is_from_other_disks and not facts.running.outside:
         decision = _unless_owner_runs(facts, start, backups)
     if isinstance(decision, Start) and original is not None and not facts.options.take_over:
-        return Refuse(reasons.CopiedData(facts.directory, original, backups))
+        return Refuse(reasons.CopiedData(facts.directory, original, backups, facts.is_reconfiguration))
     return decision
 
 

@@ -154,11 +154,10 @@ def _load(cluster: identity.Found, facts: Facts, nodes: Nodes) -> ClusterSpec:
 
 def _original_of(directory: Path, stored: ClusterSpec) -> Path | None:
     """A state file names the directory in which its cluster last ran, until the next start rewrites it."""
-    with suppress(DataDirectoryError, OSError):  # without a readable original, the data counts as moved
+    with suppress(DataDirectoryError, OSError):
         if (written := state_file.read(directory)) is not None:
             last = Path(cluster_directory(written))
-            there = None if last.samefile(directory) else state_file.read(last)
-            if there is not None and there.cluster_id == stored.cluster_id:
+            if state_file.is_copy_of(directory, last, stored.cluster_id):
                 return last
     return None
 
@@ -212,7 +211,17 @@ def with_backups(facts: Facts) -> Facts:
     from etcray_storage.backup.overview import overview_of
 
     backups, read = (overview_of(one, cluster_id) if one else None for one in (location, source))
-    return facts._replace(backups=backups, source=read, now_ms=wall_ms())
+    return _with_writer_of_backups(facts._replace(backups=backups, source=read, now_ms=wall_ms()))
+
+
+def _with_writer_of_backups(facts: Facts) -> Facts:
+    """After a copy's first start, only the heartbeat in the backups still names its original."""
+    stored, beat = facts.disks.stored, facts.backups.heartbeat if facts.backups else None
+    if stored is None or beat is None or not beat.directory:
+        return facts
+    if not state_file.is_copy_of(facts.directory, Path(beat.directory), stored.cluster_id):
+        return facts
+    return facts._replace(disks=facts.disks._replace(original=Path(beat.directory)))
 
 
 def _check_kind(path: Path, *, is_backup: bool) -> None:

@@ -116,6 +116,7 @@ class CopiedData(Struct, frozen=True):
     directory: Path
     original: Path
     backups: Overview
+    is_reconfiguration: bool
 
 
 class UnreadableSource(Struct, frozen=True):
@@ -273,6 +274,7 @@ class BackupsMayFail(Struct, frozen=True):
 
 
 class BackupsWillFail(Struct, frozen=True):
+    name: str
     backups: Overview
 
 

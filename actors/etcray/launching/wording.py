@@ -26,7 +26,9 @@ _DRILL: Final = (
     "To try a restore beside it, add `--drill :PORT` to `etcray up`. For a copy that keeps its data, "
     'see "Restore drills" in the manual'
 )
-_RESTORE: Final = "To continue from the backups, start with --auto-restore and another --data-dir"
+_RESTORE: Final = (
+    "To continue from the backups, give them as --backup-dir, with --auto-restore and another --data-dir"
+)
 
 
 # --- refusals ---------------------------------------------------------------------------------
@@ -147,12 +149,8 @@ def _wrong_backups(reason: reasons.WrongBackups) -> Exception:
                 f"{_outdated_survivor(lag)}. A recovery could bring back access that was revoked: to recover "
                 "all the same, add --accept-data-loss"
             )
-        case reasons.CopiedData(directory, original, backups):
-            return OptionsError(
-                f"{directory} is a copy of {original}, and would write to that cluster's backups in "
-                f"{backups.name}. If the copy is for a trial, start it with another --backup-dir. If it "
-                "replaces the original, add --take-over once, and do not start the original again"
-            )
+        case reasons.CopiedData():
+            return OptionsError(_copied(reason))
         case reasons.UnreadableSource(source):
             return DataDirectoryError(f"--from-backup: {source.problem}")
         case reasons.UnreadableBackups(name, backups):
@@ -167,6 +165,22 @@ def _wrong_backups(reason: reasons.WrongBackups) -> Exception:
                 f"own: use another --backup-dir. {_DRILL}"
             )
     assert_never(reason)
+
+
+def _copied(reason: reasons.CopiedData) -> str:
+    fact = (
+        f"{reason.directory} is a copy of {reason.original}, and would write to that cluster's backups in "
+        f"{reason.backups.name}"
+    )
+    if reason.is_reconfiguration:
+        return (
+            f"nothing was changed: {fact}. If the copy is for a trial, give it another backup-dir. If it "
+            "replaces the original, stop the copy, and start it with this --backup-dir and --take-over"
+        )
+    return (
+        f"{fact}. If the copy is for a trial, start it with another --backup-dir. If it replaces the "
+        "original, add --take-over once, and do not start the original again"
+    )
 
 
 # --- waits and starts -------------------------------------------------------------------------
@@ -253,10 +267,11 @@ def _backup_note(note: reasons.BackupNote) -> str:
             return "clients connect with TLS, as in the original cluster"
         case reasons.BackupsMayFail(backups):
             return f"warning: scheduled backups may fail: {backups.problem}"
-        case reasons.BackupsWillFail(backups):
+        case reasons.BackupsWillFail(name, backups):
             return (
                 f"warning: scheduled backups will fail: {backups.name} has those of {_owner(backups)}. Use "
-                "another --backup-dir, or run `etcray backup --take-over` if this cluster replaces that one"
+                "another --backup-dir. If this cluster replaces that one, stop that one, which would "
+                f"otherwise refuse writes, and run `etcray backup --take-over --name {name}`"
             )
         case reasons.SucceedsOwner(backups):
             return f"this cluster takes over the backups in {backups.name} from {_owner(backups)}"
@@ -288,6 +303,8 @@ def _owner(backups: Overview) -> str:
     if backups.newest is None:
         return "another cluster"
     host = f" on {backups.heartbeat.host}" if backups.heartbeat else ""
+    if backups.heartbeat and backups.heartbeat.directory:
+        host += f" in {backups.heartbeat.directory}"
     return f"cluster {backups.newest.cluster} ({backups.newest.cluster_id}){host}"
 
 

@@ -345,3 +345,13 @@ def refuse_etcds(directory: Path) -> None:
 def sync(path: Path) -> None:
     """Make a file durable, or the creations and renames in a directory."""
     fsync_path(path)
+
+
+def is_copy_of(directory: Path, other: Path, cluster_id: int) -> bool:
+    """Whether `other` is a different directory on this machine that has the same cluster. If it cannot be
+    read, the data counts as moved."""
+    try:
+        there = None if other.samefile(directory) else read(other)
+    except (DataDirectoryError, OSError):
+        return False
+    return there is not None and there.cluster_id == cluster_id

@@ -27,7 +27,9 @@ class Heartbeat(msgspec.Struct, frozen=True):
     time_ms: int
     is_last: bool = False
     """The cluster has stopped cleanly."""
-    format: int = 1
+    directory: str = ""
+    """The cluster's directory, by which a copy of it finds its original. Format 1 lacks it."""
+    format: int = 2
     """Later formats may only add fields, because every release must see that a cluster runs."""
 
 

@@ -14,7 +14,7 @@ from etcray.config.options import merged
 from etcray.errors import ClusterRunningError, OptionsError
 from etcray.history.maintenance import backups
 from etcray.launching import gathering, launch
-from etcray.launching.facts import Action
+from etcray.launching.facts import Action, Disks
 from etcray.launching.inquiry import Inquiry
 from etcray.operations import reconfiguring
 from etcray.operations.recovery import Recovery
@@ -140,9 +140,33 @@ def test_an_idle_cluster_is_not_superseded_until_it_has_stopped(tmp_path: Path, 
     assert (decide(), len(waits)) == (Action.RESTORE, 1)
 
 
-def test_the_first_formats_of_the_heartbeat_and_of_a_snapshots_removals_are_read(tmp_path: Path) -> None:
+def test_a_copy_that_has_run_gets_its_originals_backups_in_no_way(tmp_path: Path) -> None:
+    original, copy = tmp_path / "original" / "test", tmp_path / "copy" / "test"
+    plan = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600)
+    original.mkdir(parents=True)
+    with LocalCluster(copy, 1) as cluster:
+        spec = replace(cluster.spec, history=HistorySpec(directory="history"), formed=True)
+        state_file.save(original, spec)
+        with serving_history(cluster, original / "history", plan) as service:
+            wait_for(lambda: service.status().backup.time_ms, "a backup")
+            service.finish_backups()
+            wait_for(lambda: overview_of(plan.directory).has_stopped, "the last heartbeat")
+        with serving_history(cluster, copy / "history") as service:
+            assert f"is a copy of {original}" in service.backup(plan.directory).problem
+            assert not service.backup(str(tmp_path / "other")).problem
+    options = options_in(tmp_path, name="test")
+    facts = gathering.of_options(options, copy)._replace(disks=Disks(stored=spec))
+    with pytest.raises(OptionsError, match="is a copy of"):
+        launch.accepted(Inquiry(gathering.with_backups(facts), print).decide())
+    with pytest.raises(OptionsError, match=r"nothing was changed: .* is a copy of"):
+        reconfiguring._check_backup_location(spec, merged(spec, options, copy))
+
+
+def test_the_formats_of_the_heartbeat_and_of_a_snapshots_removals_are_read(tmp_path: Path) -> None:
     shutil.copy(Path(__file__).with_name("heartbeat_format_1.json"), tmp_path / "etcray-heartbeat.json")
-    assert read_heartbeat(Directory(tmp_path)) == Heartbeat("cafe", "host", 5_000, is_last=True)
+    assert read_heartbeat(Directory(tmp_path)) == Heartbeat("cafe", "host", 5_000, is_last=True, format=1)
+    shutil.copy(Path(__file__).with_name("heartbeat_format_2.json"), tmp_path / "etcray-heartbeat.json")
+    assert read_heartbeat(Directory(tmp_path)) == Heartbeat("cafe", "host", 5_000, directory="/data/default")
     removals = [(b"removals-1", Path(__file__).with_name("removals_format_1.msgpack").read_bytes())]
     file = write(tmp_path / "db", {b"key": [], b"meta": [], b"etcray": removals})
     assert stored_history(restore(str(file), tmp_path / "here", PLAIN)[0]).redact == ("/secret",)

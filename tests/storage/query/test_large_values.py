@@ -91,7 +91,7 @@ def test_the_default_memory_answers_the_manuals_questions(tmp_path, size, keys, 
             rows_of(run(opened, pool, sql))
         for rows in (100, 200, 300, 400):
             answer = run(opened, pool, f"SELECT value_text FROM history WHERE op = 'put' LIMIT {rows}")
-            assert "MiB" in answer.message, "a result that is too large names the limit that it exceeds"
+            assert "MiB" in answer.error_message, "a result that is too large names the limit that it exceeds"
 
 
 def check_lookups(monkeypatch, opened, sql, slice_bytes=2_000, **options):

@@ -31,11 +31,12 @@ from etcray.history.maintenance.location_locks import LocationLocks
 from etcray.history.threads import Threads
 from etcray.protocol.history import BackupReply, BackupStatus
 from etcray.protocol.spec import BackupPlan
+from etcray.runtime.state_file import is_copy_of
 from etcray.support.tick_clock import wall_ms
 from etcray_storage import urls
 from etcray_storage.backup.directories import Directory, open_directory
 from etcray_storage.backup.generations import Generations, SupersededError
-from etcray_storage.backup.heartbeat import HEARTBEAT_SECONDS, Heartbeat, write_heartbeat
+from etcray_storage.backup.heartbeat import HEARTBEAT_SECONDS, Heartbeat, read_heartbeat, write_heartbeat
 from etcray_storage.backup.location import Location, LostError
 from etcray_storage.backup.manifests import Checker, Lease
 from etcray_storage.backup.receipts import Receipts, key_of
@@ -163,7 +164,8 @@ class Backups:
         a backup can take minutes."""
         plan, is_last, problem = self._plan, self._is_finished, ""
         if plan is not None and self.status.time_ms:
-            heartbeat = Heartbeat(self._cluster.id, os.uname().nodename, wall_ms(), is_last)
+            directory = str(self._store.directory.parent)
+            heartbeat = Heartbeat(self._cluster.id, os.uname().nodename, wall_ms(), is_last, directory)
             with suppress(OperatingError):  # without this copy, the next start only takes longer
                 write_heartbeat(Directory(self._store.directory), heartbeat)
             try:
@@ -260,6 +262,8 @@ class Backups:
 
         def add() -> Written:
             generations = location.survey(accepts_loss=not is_planned)
+            if not is_planned:  # the plan's location was checked when it was set
+                self._refuse_if_copied(location)
             with self._content(self._store.snapshot_to_copy, is_scheduled=False) as content:
                 return location.back_up(generations, content, keep, checker_of)
 
@@ -269,6 +273,16 @@ class Backups:
                 self._schedule.forget_warnings()
                 self._threads.wake("backups")
         return written
+
+    def _refuse_if_copied(self, location: Location) -> None:
+        beat, directory = read_heartbeat(location.root), self._store.directory.parent
+        if beat is None or beat.cluster_id != self._cluster.id or not beat.directory:
+            return
+        if is_copy_of(directory, Path(beat.directory), int(beat.cluster_id, 16)):
+            raise DataDirectoryError(
+                f"{directory} is a copy of {beat.directory}, whose backups are in {location.root}. Use "
+                "another directory, or pass --take-over if the copy replaces the original"
+            )
 
     def _take_over(self, location: Location, keep: int | None, ends_alarm: bool) -> Written:
         def take_over() -> Written:
