@@ -10,7 +10,7 @@ import hpack
 import pytest
 
 from etcray.protocol import http2_frames as frames
-from etcray_bench.load import Checked, Load, connection, driver, run
+from etcray_bench.load import Checked, Load, arrivals, connection, driver, run
 from etcray_bench.load.ledger import Ledger
 from etcray_bench.load.result import together
 from etcray_storage.proto import rpc_pb2
@@ -40,7 +40,9 @@ class Loop(asyncio.SelectorEventLoop):
         return asyncio.sleep(0, function())
 
 
-class Alarm:
+class Alarm(arrivals.Alarm):
+    """A subclass, because a compiled driver checks the type."""
+
     def __init__(self, loop, call):
         self.set = lambda moment: loop.call_at(moment, call)
         self.close = lambda: None
