@@ -27,7 +27,7 @@ from tests.waiting import wait_for
 __all__ = ["emulator_of", "jobs", "location"]
 
 EXAMPLE = Path(__file__).parents[2] / "actors" / "docs" / "examples" / "embeddings.py"
-TEXTS = 1_500 * (os.cpu_count() or 1)
+TEXTS = 4_500 * (os.cpu_count() or 1)  # enough for a fast machine to be killed three times
 """There is a worker for each CPU, and the job must outlast three runs of a few seconds."""
 
 READ_BY_RAY_DATA = """

@@ -44,8 +44,13 @@ class Alarm(arrivals.Alarm):
     """A subclass, because a compiled driver checks the type."""
 
     def __init__(self, loop, call):
-        self.set = lambda moment: loop.call_at(moment, call)
-        self.close = lambda: None
+        self._loop, self._call = loop, call
+
+    def set(self, moment):
+        self._loop.call_at(moment, self._call)
+
+    def close(self):
+        pass
 
 
 @dataclass
