@@ -162,7 +162,8 @@ HISTORY_REBUILD = Experiment(
     variables={"changes": 1_000_000, "files": ["kept", "lost"]},
     quick={"changes": 2_000},
     in_turns="files",
-    options=lambda point: {"purpose": Changes(point["changes"]).purpose},
+    # No load may share the cluster: the compaction after it removes the revisions that a rebuild needs.
+    options=lambda point: {"purpose": f"rebuilding {Changes(point['changes']).purpose}"},
     workload=None,
     measures=_rebuild,
     plots=[
