@@ -57,7 +57,7 @@ def test_on_three_hosts_beside_another_user_who_presses_ctrl_c(hosts):
     sweep = "etcray experiment sweep members=1 history=no gateways=4 rate=20 seconds=2,900 --quick"
     other = hosts.start(2, "sh", "-c", f"echo $$ >{hosts.directory}/pid; {here} {sweep} --address auto")
     hosts.running.append(other)
-    while not re.search(r"seconds 2.0: (FAILED|[\d,]+/s)", line := other.stderr.readline()):
+    while not re.search(r"seconds 2: (FAILED|[\d,]+/s)", line := other.stderr.readline()):
         assert line, "the sweep has ended"
     assert "FAILED" not in line
 
