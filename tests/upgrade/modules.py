@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from enum import EnumType
 from importlib import import_module
-from types import ModuleType, NoneType
+from types import GenericAlias, ModuleType, NoneType
 from typing import Any, Final
 
 EXPORTING: Final = ("etcray", "etcray.client", "etcray.maps", "etcray.testing", "etcray_bench.lab")
@@ -54,6 +54,8 @@ def _call(about: str, thing: Any) -> Iterator[str]:
     yield about
     if isinstance(thing, EnumType):  # its parameters are Python's
         return
+    if isinstance(thing, GenericAlias):  # Python 3.11.7 finds no signature for a type alias, but 3.11.17 does
+        thing = GenericAlias.__call__.__get__(thing)
     with suppress(TypeError, ValueError):  # not callable, or written in C
         for name, parameter in inspect.signature(thing).parameters.items():
             if not name.startswith("_") and parameter.kind >= parameter.POSITIONAL_OR_KEYWORD:
