@@ -51,7 +51,7 @@ class Supervisor:
             {MemberRecord: member_class, GatewayRecord: gateway_class, HistoryRecord: history_class}
         )
         is_restarted = get_runtime_context().was_current_actor_reconstructed
-        self._deaths = Deaths(first.name, self._log.note, is_restarted=is_restarted)
+        self._deaths = Deaths(first.name, self._log, is_restarted=is_restarted)
         self._loop = ControlLoop(self._runtime, first, self._deaths.note, is_restarted=is_restarted)
         self._spec_store, self._membership = self._loop.spec_store, self._loop.membership
         self._autoscaling = Autoscaling(self._spec_store.spec, self._loop.machines, self._log.note)

@@ -9,7 +9,7 @@ from typing import Final
 from etcray.protocol.status import Death
 from etcray.runtime import ray_deaths
 from etcray.runtime.ray_runtime import problem_of
-from etcray.support.event_log import Note, Value
+from etcray.support.event_log import EventLog, Value
 from etcray.support.tick_clock import wall_ms
 
 PAUSES_SECONDS: Final = (1.0, 4.0, 60.0)
@@ -20,8 +20,8 @@ SHOWN_MS: Final = 24 * 3600 * 1000
 class Deaths:
     """Calls to the head block while it is unreachable, so the lookups have a thread of their own."""
 
-    def __init__(self, cluster: str, note: Note, *, is_restarted: bool) -> None:
-        self._cluster, self._note = cluster, note
+    def __init__(self, cluster: str, log: EventLog, *, is_restarted: bool) -> None:
+        self._cluster, self._log = cluster, log
         self._latest: tuple[Death, ...] = ()
         self._is_new_cluster = not is_restarted
         self._has_died = threading.Event()
@@ -29,7 +29,7 @@ class Deaths:
 
     def note(self, event: str, **fields: Value) -> None:
         """Pass an event on to the log. A death starts the lookups."""
-        self._note(event, **fields)
+        self._log.note(event, **fields)
         if event == "died":
             self._has_died.set()
 
@@ -54,10 +54,11 @@ class Deaths:
                 reported, self._latest = ray_deaths.look_up(self._cluster)
                 for death in self._latest:
                     if death not in reported:
-                        self._note(
+                        self._log.note(
                             "death_cause", who=death.name, reason=death.cause, process=death.process_id
                         )
+                self._log.write()  # no later supervisor reports what is stored, and this one may die next
             ray_deaths.store(self._cluster, self._latest)
             self._is_new_cluster = False
         except Exception as error:
-            self._note("trouble", reason=f"cannot ask Ray why actors die: {problem_of(error)}")
+            self._log.note("trouble", reason=f"cannot ask Ray why actors die: {problem_of(error)}")
