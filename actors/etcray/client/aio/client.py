@@ -115,7 +115,7 @@ class AsyncClient(AsyncCaller):
         return AsyncTxn(self)
 
     async def compact(self, revision: int, physical: bool = False) -> results.CompactResult:
-        """Discard revisions older than `revision`. With `physical`, return once the space is freed."""
+        """Discard revisions older than `revision`. etcray ignores `physical`, which is for etcd."""
         return await self._call(calls.compact(revision, physical))
 
     def watch(self, key: Data, range_end: Data | None = None, **options: Unpack[WatchOptions]) -> AsyncWatch:
