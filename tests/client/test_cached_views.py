@@ -199,6 +199,34 @@ def run_steps(model, view, own, foreign, network, change_leader):
 # --- single guarantees ------------------------------------------------------------------------
 
 
+@pytest.mark.slow
+def test_a_paused_watch_misses_no_delete_at_the_compacted_revision(store, make_client, monkeypatch):
+    """Older releases of etcd lose that event (etcd-io/etcd 18089)."""
+    endpoint, _ = store
+    monkeypatch.setattr(watching, "WATCH_QUEUE_EVENTS_MAX", 1)
+    take, is_held, watches = cache._SingleStreamWatch.take, threading.Event(), set()
+
+    def take_unless_held(watch):
+        watches.add(watch._state)
+        return None if is_held.is_set() else take(watch)
+
+    monkeypatch.setattr(cache._SingleStreamWatch, "take", take_unless_held)
+    with Foreign(endpoint, 30) as foreign:
+        foreign.delete("paused/", prefix=True)
+        view = make_client(endpoint, 30).cached("paused/", max_staleness=HOUR)
+        is_held.set()
+        view.sync()
+        foreign.put("paused/a", "1")
+        wait_for(lambda: any(one._batches for one in [*watches]), "a full queue")
+        revision = foreign.txn().then(Delete("paused/a"), Put("paused/b", "2")).commit().revision
+        wait_for(lambda: any(one.phase is watching.Phase.PAUSED for one in [*watches]), "a paused watch")
+        foreign.compact(revision, physical=True)
+        is_held.clear()
+        view.sync()
+        assert texts(view.get_prefix()) == {"paused/b": "2"}
+        view.close()
+
+
 def test_hits_send_nothing_and_the_watch_keeps_them_current(client, other, monkeypatch, loads):
     other.put("p/a", "1")
     view = client.cached("p/", max_staleness=HOUR)

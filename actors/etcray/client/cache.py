@@ -74,6 +74,9 @@ class _SingleStreamWatch(Watch):
 
     def _start(self, timeout: float) -> None:
         self._state.is_resumable = False
+        # Older releases of etcd omit the deletes of the compacted revision (etcd-io/etcd 18089). A watch that
+        # starts one revision earlier fails instead, and the prefix is loaded again.
+        self._state.resume_overlap = 1
         super()._start(timeout)
 
     def take(self) -> WatchBatch | None:

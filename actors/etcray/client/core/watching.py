@@ -177,6 +177,8 @@ class WatchState:
         """Whether a server has accepted the watch. From then on, no event is missed."""
         self.is_resumable = True
         """If False, the watch ends with the stream on which it was accepted."""
+        self.resume_overlap = 0
+        """How many revisions that the consumer already has are requested again when the watch resumes."""
         self.was_denied = False
         """Whether the watch was denied once. The first denial is retried with a new token."""
         self.error: EtcrayError | None = None
@@ -188,7 +190,7 @@ class WatchState:
         self._bytes_pending = 0
 
     def create_message(self) -> bytes:
-        self._request.start_revision = self.next_revision
+        self._request.start_revision = self.next_revision - (self.resume_overlap if self.was_created else 0)
         return rpc_pb2.WatchRequest(create_request=self._request).SerializeToString()
 
     def take(self) -> WatchBatch | None:
