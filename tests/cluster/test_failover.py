@@ -10,12 +10,16 @@ from itertools import islice
 from pathlib import Path
 
 import pytest
+import ray
 
 from etcray import Client, Cluster
+from etcray.protocol.spec import member_actor_name
+from etcray.runtime.ray_runtime import find_actor
 from etcray.support.processes import descendants
 from etcray_bench import failures
 from tests.cluster.leaders import (
     kill_leader,
+    leader_of,
     pause_leader,
     term_of,
 )
@@ -73,6 +77,32 @@ def kill_supervisor(cluster: Cluster) -> None:
         ] == [member.process_id for member in before.members]
 
     wait_for(has_found_them, "a successor with the same members")
+
+
+@on_both_transports
+def test_writes_go_on_while_a_new_supervisor_has_not_heard_from_a_member(victim: Cluster) -> None:
+    """As when Ray's head ends just after it has restarted the supervisor."""
+    before = victim.status()
+    leader = find_actor(member_actor_name(victim.name, leader_of(victim).name))
+
+    def has_reached_the_gateways() -> bool:
+        status = victim.status()
+        is_new = status.supervisor.process_id != before.supervisor.process_id
+        return is_new and all(one.phase == "serving" for one in status.gateways)
+
+    with Writers(victim.endpoints[0]) as writers:
+        ray.get(leader.__ray_call__.remote(lambda actor: actor._member._opening.acquire()))
+        try:
+            failures.kill(before.supervisor.process_id)
+            wait_for(has_reached_the_gateways, "a successor")
+            writers.progress()
+            assert sorted(one.phase for one in victim.status().members) == ["opening", "serving", "serving"]
+            assert not any(one.problem for one in victim.status().gateways)
+        finally:
+            ray.get(leader.__ray_call__.remote(lambda actor: actor._member._opening.release()))
+    with Client(victim.endpoints[0]) as client:
+        writers.check(client)
+    wait_until_healed(victim, before)
 
 
 @on_both_transports

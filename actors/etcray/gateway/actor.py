@@ -204,9 +204,9 @@ class GatewayActor:
         """
         return {} if self._server is None else await self._server.members.client_urls(members)
 
-    async def set_streams(self, addresses: dict[int, Address]) -> None:
-        """Set the addresses of all members. Called again whenever one was restarted."""
-        self._links.set_addresses(addresses)
+    async def set_streams(self, addresses: dict[int, Address], is_partial: bool = False) -> None:
+        """See `Links.set_addresses`. Called again whenever a member was restarted."""
+        self._links.set_addresses(addresses, is_partial=is_partial)
         if self._server is not None:
             self._server.dispatcher.set_links(self._links.by_member)
             self._server.dispatcher.router.local_members = self._links.local_members()

@@ -107,9 +107,9 @@ class HistoryActor:
         self._service.open()
         return self.status()
 
-    def set_streams(self, addresses: dict[int, Address]) -> None:
-        """Set the addresses of all members. Called again whenever one was restarted."""
-        self._links.set_addresses(addresses)
+    def set_streams(self, addresses: dict[int, Address], is_partial: bool = False) -> None:
+        """See `Links.set_addresses`. Called again whenever a member was restarted."""
+        self._links.set_addresses(addresses, is_partial=is_partial)
         self._service.set_links(self._links.by_member)
 
     def read_settings(self, version: int) -> None:

@@ -108,6 +108,10 @@ class Lifecycle:
     def serving(self) -> list[ActorRecord]:
         return [one for one in self.records.values() if one.is_serving]
 
+    def has_unconfirmed_members(self) -> bool:
+        """Whether a member may be serving at an address that this supervisor does not know yet."""
+        return bool(self._strays) or any(one.is_unconfirmed for one in members_of(self.records))
+
     def gateways(self) -> list[GatewaySpec]:
         """The gateways to advertise. One that never opened is left out if there are others, because another
         program may have its port."""

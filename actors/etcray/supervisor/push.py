@@ -5,6 +5,9 @@ the same for all: send the newest version until the actor's current process has 
 At most one call for each actor and piece is in flight. Ray does not order calls, so a paused process could
 otherwise apply two in reverse and keep the older state.
 
+A new supervisor must not take from the actors what it has yet to learn itself: if it then ends or loses Ray's
+head, nothing gives that back. So they keep their links to unconfirmed members and copies of the history.
+
 Settings are not pushed, because the actors read them from the log. A whole spec goes only to an actor that
 cannot: one of an earlier release, or any while the cluster version is below 9.
 """
@@ -28,6 +31,7 @@ from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.pacing import Pace
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
 from etcray.supervisor.spec_store import SpecStore
+from etcray.support.release import VERSION
 from etcray.transport.link import Address
 
 RETRY_SECONDS: Final = 0.25
@@ -72,11 +76,13 @@ class Pusher:
     def turn(self) -> None:
         now, before, self._deliveries = self._lifecycle.clock(), self._deliveries, {}
         of_gateways = list(self._gateway_updates())
+        is_partial = self._lifecycle.has_unconfirmed_members()
         paced = []
         for record in self._lifecycle.serving():
             key = record.name, record.state.generation
             deliveries = self._deliveries[key] = before.get(key, {})
-            for update in of_gateways if isinstance(record, GatewayRecord) else self._updates(record):
+            others = of_gateways if isinstance(record, GatewayRecord) else self._updates(record)
+            for update in (*self._address_updates(record, is_partial=is_partial), *others):
                 piece = update.piece or update.method.name
                 delivery = deliveries.get(piece) or deliveries.setdefault(piece, _Delivery())
                 is_current = (
@@ -118,13 +124,23 @@ class Pusher:
         else:
             delivery.acknowledged, delivery.is_in_flight = version, False
 
+    def _address_updates(self, record: ActorRecord, *, is_partial: bool) -> Iterator[_Update]:
+        version = self._lifecycle.addresses_version
+        is_member = isinstance(record, MemberRecord)  # it keeps the peers that are left out anyway
+        if is_member and record.pin is not None:
+            yield _Update(calls.FENCE, version, lambda: (self._incarnations(),))
+        is_other_release = record.version not in ("", VERSION)  # it may take only one argument
+        if is_member or is_other_release or not is_partial:
+            yield _Update(calls.SET_STREAMS, version, lambda: (self._addresses(),))
+        elif record.version:
+            yield _Update(calls.SET_STREAMS, (version, is_partial), lambda: (self._addresses(), is_partial))
+
     def _gateway_updates(self) -> Iterator[_Update]:
-        """Yield the updates for the gateways, which are the same for all of them."""
-        yield _Update(calls.SET_STREAMS, self._lifecycle.addresses_version, lambda: (self._addresses(),))
+        """Yield the updates that are the same for all gateways."""
         if (urls := self._client_urls()) != self._urls:
             self._urls = urls
         yield _Update(calls.SET_CLIENT_URLS, self._urls, lambda: (urls,))
-        if self._spec_store.spec.history is not None:
+        if self._spec_store.spec.history is not None and not self._histories.is_active_unknown():
             active = self._histories.active()
             version = () if active is None else (active.name, active.state.generation)
             yield _Update(calls.SET_HISTORY, version, lambda: (None if active is None else active.handle,))
@@ -135,10 +151,6 @@ class Pusher:
 
     def _updates(self, record: ActorRecord) -> Iterator[_Update]:
         """Yield the updates for a member or a copy of the history."""
-        addresses = self._lifecycle.addresses_version
-        if isinstance(record, MemberRecord) and record.pin is not None:
-            yield _Update(calls.FENCE, addresses, lambda: (self._incarnations(),))
-        yield _Update(calls.SET_STREAMS, addresses, lambda: (self._addresses(),))
         yield from self._spec_updates(record)
         if isinstance(record, HistoryRecord):
             peers = self._histories.peers_of(record)

@@ -118,6 +118,12 @@ class ActorRecord(ABC):
         """Whether the actor has opened, and is not known to be dead."""
         return self.state.phase is Phase.SERVING
 
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether the actor was taken over from an earlier supervisor, and has not answered this one's
+        `open`. It may well be serving."""
+        return self.state.phase is Phase.OPENING and self.created_at == -inf
+
     def is_placed_on(self, node: str) -> bool:
         return self.ray_node == node
 

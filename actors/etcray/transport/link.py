@@ -161,10 +161,11 @@ class Links(Generic[L]):
         self.by_member: Mapping[MemberId, L] = {}
         """Replaced as a whole."""
 
-    def set_addresses(self, addresses: Mapping[int, Address]) -> None:
-        """Set the addresses of all members, and close the links to any others."""
+    def set_addresses(self, addresses: Mapping[int, Address], *, is_partial: bool = False) -> None:
+        """Set the addresses of members. Unless the list `is_partial`, close the links to all others."""
         with self._changing:
-            before, now = self.by_member, dict[MemberId, L]()
+            before = self.by_member
+            now = dict(before) if is_partial else {}
             for member, address in ((MemberId(number), address) for number, address in addresses.items()):
                 now[member] = before.get(member) or self._make(member, address)
                 now[member].redirect(address)

@@ -26,7 +26,8 @@ What is checked
     removed members are set aside, the most complete history is never discarded, no member with an intact disk
     is replaced before `--replace-after`, and none is built on a machine whose volume is awaited. In the end
     the membership is full and spread, the history has its copies, and every actor has the current state. No
-    acknowledged setting, redaction or erasure is undone, in the log or in an actor (`promises`).
+    acknowledged setting, redaction or erasure is undone, in the log or in an actor (`promises`). No gateway
+    loses its link to a serving leader, or its last link to a running history.
 
 Out of scope
     Raft itself (`tests.simulation`), partitions between live nodes, the autoscaler, and real files. A host

@@ -23,6 +23,7 @@ from etcray.protocol.history import CopyStatus, HistoryStatus
 from etcray.protocol.logged_settings import copy_for_member, fixed_in, with_logged
 from etcray.protocol.spec import ClusterSpec, Hints, Overrides, Upkeep, decode_spec, encode_spec, peer_url
 from etcray.support.process_usage import ProcessUsage
+from etcray.support.release import VERSION
 from etcray_storage import commands, control, versions
 from etcray_storage.commands import BatchAnswer, CommandKind
 from etcray_storage.control import NO_LIMIT, Control
@@ -117,18 +118,26 @@ class Actor:
         return self.is_open and self.is_alive and not self.host.is_paused
 
     def locate(self) -> tuple[int, str, str, bytes]:
-        return self.process_id, self.node, "1", api.encode(fixed_in(self.began_with))
+        return self.process_id, self.node, VERSION, api.encode(fixed_in(self.began_with))
 
     @property
     def protocol(self) -> object:
         """Processes understand each other only if this is equal."""
         return self.began_with.transport, self.began_with.client_tls and self.began_with.authority
 
-    def set_streams(self, addresses: dict[int, Any]) -> None:
-        self.addresses = {
+    def set_streams(self, addresses: dict[int, Any], is_partial: bool = False) -> None:
+        if self.is_open and not is_partial and not isinstance(self, Member):
+            self._check_links(set(addresses))
+        self.addresses = (self.addresses if is_partial else {}) | {
             member: one.port if isinstance(one, api.StreamAddress) else one._handle.process_id
             for member, one in addresses.items()
         }
+
+    def _check_links(self, remaining: set[int]) -> None:
+        for member in self.world.running(Member):
+            is_cut = self.addresses.get(member.id) == member.process_id and member.id not in remaining
+            if is_cut and member.has_quorum:
+                raise ViolationError(f"{self.name} loses its link to the leader, {member.name}")
 
     def member_died(self, _member: int) -> None:
         pass
@@ -168,6 +177,8 @@ class Gateway(Actor):
         self.urls = urls
 
     def set_history(self, handle: Any) -> None:
+        if handle is None and self.history is not None and self.history.is_running:
+            raise ViolationError(f"{self.name} loses its link to {self.history.name}, and gets no other")
         self.history = handle
 
     def set_history_copies(self, _handles: dict[str, Any]) -> None:

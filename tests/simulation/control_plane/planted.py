@@ -13,6 +13,7 @@ from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import identity
 from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.placement import locating, spread
+from etcray.supervisor.records import HistoryRecord
 from etcray.supervisor.spec_store import SpecStore
 
 
@@ -57,6 +58,13 @@ PLANTED = {
     ),
     "shared host": Planted(
         mock.patch.object(spread, "may_succeed", return_value=True), "a replacement gives"
+    ),
+    "unconfirmed leader": Planted(
+        mock.patch.object(Lifecycle, "has_unconfirmed_members", return_value=False),
+        "loses its link to the leader",
+    ),
+    "unconfirmed history": Planted(
+        mock.patch.object(HistoryRecord, "is_unconfirmed", False), "loses its link to history"
     ),
     "early gateway": Planted(mock.patch.object(Lifecycle, "turn", _open_at_once), "setting is undone"),
     "outdated spec": Planted(
