@@ -19,7 +19,6 @@ from etcray.support.processes import descendants
 from etcray_bench import failures
 from tests.cluster.leaders import (
     kill_leader,
-    leader_of,
     pause_leader,
     term_of,
 )
@@ -80,10 +79,13 @@ def kill_supervisor(cluster: Cluster) -> None:
 
 
 @on_both_transports
-def test_writes_go_on_while_a_new_supervisor_has_not_heard_from_a_member(victim: Cluster) -> None:
+def test_writes_go_on_while_a_new_supervisor_has_not_heard_from_the_members(victim: Cluster) -> None:
     """As when Ray's head ends just after it has restarted the supervisor."""
     before = victim.status()
-    leader = find_actor(member_actor_name(victim.name, leader_of(victim).name))
+    members = [find_actor(member_actor_name(victim.name, one.name)) for one in before.members]
+
+    def in_members(function) -> None:
+        ray.get([member.__ray_call__.remote(function) for member in members])
 
     def has_reached_the_gateways() -> bool:
         status = victim.status()
@@ -91,15 +93,15 @@ def test_writes_go_on_while_a_new_supervisor_has_not_heard_from_a_member(victim:
         return is_new and all(one.phase == "serving" for one in status.gateways)
 
     with Writers(victim.endpoints[0]) as writers:
-        ray.get(leader.__ray_call__.remote(lambda actor: actor._member._opening.acquire()))
+        in_members(lambda actor: actor._member._opening.acquire())
         try:
             failures.kill(before.supervisor.process_id)
             wait_for(has_reached_the_gateways, "a successor")
             writers.progress()
-            assert sorted(one.phase for one in victim.status().members) == ["opening", "serving", "serving"]
+            assert {one.phase for one in victim.status().members} == {"opening"}
             assert not any(one.problem for one in victim.status().gateways)
         finally:
-            ray.get(leader.__ray_call__.remote(lambda actor: actor._member._opening.release()))
+            in_members(lambda actor: actor._member._opening.release())
     with Client(victim.endpoints[0]) as client:
         writers.check(client)
     wait_until_healed(victim, before)
