@@ -6,7 +6,8 @@ At most one call for each actor and piece is in flight. Ray does not order calls
 otherwise apply two in reverse and keep the older state.
 
 A new supervisor must not take from the actors what it has yet to learn itself: if it then ends or loses Ray's
-head, nothing gives that back. So they keep their links to unconfirmed members and copies of the history.
+head, nothing gives that back. So they keep their links to unconfirmed members, and those to the history until
+a copy has answered.
 
 Settings are not pushed, because the actors read them from the log. A whole spec goes only to an actor that
 cannot: one of an earlier release, or any while the cluster version is below 9.
@@ -70,6 +71,7 @@ class Pusher:
         self._deliveries: dict[tuple[str, int], dict[str, _Delivery]] = {}
         """The deliveries, by actor name and generation."""
         self._pace = Pace()
+        self._has_found_history = False
         self._urls: tuple[str, ...] = ()
         """Replaced only when they change, so that a thousand gateways' versions compare by identity."""
 
@@ -140,8 +142,9 @@ class Pusher:
         if (urls := self._client_urls()) != self._urls:
             self._urls = urls
         yield _Update(calls.SET_CLIENT_URLS, self._urls, lambda: (urls,))
-        if self._spec_store.spec.history is not None and not self._histories.is_active_unknown():
-            active = self._histories.active()
+        active = self._histories.active()
+        self._has_found_history |= active is not None
+        if self._spec_store.spec.history is not None and self._has_found_history:
             version = () if active is None else (active.name, active.state.generation)
             yield _Update(calls.SET_HISTORY, version, lambda: (None if active is None else active.handle,))
             usable = self._histories.usable()

@@ -13,7 +13,7 @@ from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import identity
 from etcray.supervisor.lifecycle import Lifecycle
 from etcray.supervisor.placement import locating, spread
-from etcray.supervisor.records import HistoryRecord
+from etcray.supervisor.push import Pusher
 from etcray.supervisor.spec_store import SpecStore
 
 
@@ -45,7 +45,12 @@ def _open_at_once(lifecycle: Lifecycle, **_options: bool) -> None:
     _turn(lifecycle)
 
 
-_turn = Lifecycle.turn
+def _push_history_at_once(pusher: Pusher) -> None:
+    pusher._has_found_history = True
+    _push(pusher)
+
+
+_turn, _push = Lifecycle.turn, Pusher.turn
 _decide, _formed = identity.decide, SpecStore.formed
 
 PLANTED = {
@@ -64,7 +69,7 @@ PLANTED = {
         "loses its link to the leader",
     ),
     "unconfirmed history": Planted(
-        mock.patch.object(HistoryRecord, "is_unconfirmed", False), "loses its link to history"
+        mock.patch.object(Pusher, "turn", _push_history_at_once), "loses its link to history"
     ),
     "early gateway": Planted(mock.patch.object(Lifecycle, "turn", _open_at_once), "setting is undone"),
     "outdated spec": Planted(

@@ -121,10 +121,6 @@ class HistoryController:
         active = self._lifecycle.records.get(self._active)
         return active if active is not None and active.is_serving else None
 
-    def is_active_unknown(self) -> bool:
-        """Whether a copy may be serving, although none has answered this supervisor."""
-        return self.active() is None and any(one.is_unconfirmed for one in self._copies())
-
     def usable(self) -> list[HistoryRecord]:
         """The copies that can answer queries, best first."""
         serving = {one.name: one for one in self._copies() if one.is_serving}
