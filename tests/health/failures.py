@@ -42,6 +42,8 @@ class Cluster(Scenario):
         self.patch(Member.__base__, "locate", lambda one: (one.process_id, one.node, "", locate(one)[3]))
         self.up()
         self.heal()
+        leader = next(one for one in self.world.running(Member) if one.host is self.head)
+        assert leader.campaign(), "the expected conditions are those of a leader on the head"
         self.world.time += START_SECONDS
         self.run(12)
         followers = [one for one in self.world.running(Member) if one.leader != one.id]
