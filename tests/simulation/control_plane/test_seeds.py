@@ -35,5 +35,11 @@ def test_a_seed_repeats_its_run() -> None:
 @pytest.mark.parametrize("fault", PLANTED)
 def test_a_fault_that_is_put_back_is_found(fault: str) -> None:
     patch, symptom = PLANTED[fault]
-    with patch, pytest.raises(ViolationError, match=symptom):
-        run_seeds(range(200))
+    with patch:
+        for seed in range(200):
+            try:
+                run_seed(seed)
+            except ViolationError as error:
+                if symptom in str(error):  # a fault may also break other invariants
+                    return
+    pytest.fail(f"no seed ends with: {symptom}")
