@@ -212,7 +212,7 @@ def _prepare(path: Path) -> int:
         missing.append(parent)
         parent = parent.parent
     for directory in reversed(missing):
-        directory.mkdir(mode=0o700)
+        directory.mkdir(mode=0o700, exist_ok=True)  # other actors create the same parents
         sync_directory(directory.parent)
     names = {item.name for item in path.iterdir()} - {_LOCK, _IDENTITY + ".tmp"}
     if names and _IDENTITY not in names:

@@ -51,6 +51,20 @@ def test_creates_a_private_directory_and_counts_incarnations(tmp_path: Path) -> 
     assert stored["incarnation"] == 3
 
 
+@pytest.mark.parametrize("shared", ["data", "data/jobs"])
+def test_another_actor_may_create_a_parent_at_the_same_time(tmp_path, monkeypatch, shared):
+    mkdir = Path.mkdir
+
+    def mkdir_after_another(path, *arguments, **options):
+        if path == tmp_path / shared:
+            mkdir(path)
+        mkdir(path, *arguments, **options)
+
+    monkeypatch.setattr(Path, "mkdir", mkdir_after_another)
+    _open(tmp_path / "data/jobs/member1").close()
+    assert (tmp_path / "data/jobs/member1/identity.json").exists()
+
+
 def test_a_directory_that_cannot_be_looked_into_is_refused_and_not_taken_for_lost(tmp_path: Path) -> None:
     path = tmp_path / ("long" * 100)
     with pytest.raises(DataDirectoryError, match="cannot be used: File name too long"):
