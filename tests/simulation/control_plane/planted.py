@@ -22,6 +22,8 @@ class Planted(NamedTuple):
     """A context manager."""
     symptom: str
     """Part of the violation's message."""
+    side_effects: tuple[str, ...] = ()
+    """Parts of other violations that the fault causes. They do not count as finding it."""
 
 
 def _highest_version_wins(entries: Iterable[identity.Entry], **options: Any) -> Any:
@@ -73,6 +75,8 @@ PLANTED = {
     ),
     "early gateway": Planted(mock.patch.object(Lifecycle, "turn", _open_at_once), "setting is undone"),
     "outdated spec": Planted(
-        mock.patch.object(logged_settings, "with_logged", _spec_wins), "acknowledged setting is undone"
+        mock.patch.object(logged_settings, "with_logged", _spec_wins),
+        "acknowledged setting is undone",
+        side_effects=("has outdated state",),
     ),
 }

@@ -34,12 +34,14 @@ def test_a_seed_repeats_its_run() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", PLANTED)
 def test_a_fault_that_is_put_back_is_found(fault: str) -> None:
-    patch, symptom = PLANTED[fault]
+    patch, symptom, side_effects = PLANTED[fault]
     with patch:
         for seed in range(200):
             try:
                 run_seed(seed)
             except ViolationError as error:
-                if symptom in str(error):  # a fault may also break other invariants
+                if symptom in str(error):
                     return
+                if not any(one in str(error) for one in side_effects):
+                    raise
     pytest.fail(f"no seed ends with: {symptom}")
