@@ -74,8 +74,8 @@ class _SingleStreamWatch(Watch):
 
     def _start(self, timeout: float) -> None:
         self._state.is_resumable = False
-        # Older releases of etcd omit the deletes of the compacted revision (etcd-io/etcd 18089). A watch that
-        # starts one revision earlier fails instead, and the prefix is loaded again.
+        # Older releases of etcd omit the deletes of the compacted revision (etcd-io/etcd 18089). A paused
+        # watch that continues one revision earlier fails instead, and the prefix is loaded again.
         self._state.resume_overlap = 1
         super()._start(timeout)
 

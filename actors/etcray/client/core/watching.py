@@ -178,7 +178,7 @@ class WatchState:
         self.is_resumable = True
         """If False, the watch ends with the stream on which it was accepted."""
         self.resume_overlap = 0
-        """How many revisions that the consumer already has are requested again when the watch resumes."""
+        """How many revisions that the consumer already has are requested again, as after a pause."""
         self.was_denied = False
         """Whether the watch was denied once. The first denial is retried with a new token."""
         self.error: EtcrayError | None = None
