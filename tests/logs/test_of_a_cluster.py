@@ -57,11 +57,13 @@ def test_the_log_says_why_the_leader_changed(tmp_path: Path) -> None:
         (died,) = [event for event in events if event["event"] == "died"]
         assert died["actor"] == "supervisor"
         assert died["who"] == leader.name
-        assert died["reason"] == f"process {leader.process_id} ended"
+        assert died["process"] == leader.process_id
         assert Path(died["output"]).is_file(), "Ray's own log of that process"
         (cause,) = [event for event in events if event["event"] == "death_cause"]
         assert (cause["who"], cause["process"]) == (leader.name, leader.process_id)
         assert "SIGKILL" in cause["reason"]
+        # Either the kernel or a failed Ray call can be the first to tell the supervisor.
+        assert died["reason"] in (f"process {leader.process_id} ended", cause["reason"])
         assert [(one.name, one.cause) for one in cluster.status().deaths] == [(leader.name, cause["reason"])]
         opened = [event["actor"] for event in events if event["event"] == "opened"]
         assert sorted(opened) == sorted(
