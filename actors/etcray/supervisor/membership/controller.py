@@ -35,7 +35,7 @@ from etcray.supervisor.records import MemberRecord, members_of
 from etcray.supervisor.report import find_leader, newest_status
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
-from etcray_storage import errors
+from etcray_storage import errors, versions
 from etcray_storage.commands import encode_member_command
 from etcray_storage.errors import error_by_number
 from etcray_storage.types import NOBODY, MemberId
@@ -328,6 +328,7 @@ class MembershipController:
             replicas_wanted=settings.replicas,
             nodes=self._nodes(),
             node_count=len(self._machines.living),
+            are_intents_logged=newest.cluster_version >= versions.CONTROL_RECORDS,
             goal=pending.goal if (pending := self._first_pending()) else None,
         ).with_intents(settings.intents)
 

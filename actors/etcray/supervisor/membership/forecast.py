@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from etcray.protocol.goals import Change, Forecast, Goal, HandOver, Propose, RecordIntents, StartActor
+from etcray.protocol.goals import Change, Forecast, Goal, HandOver, Propose, RecordIntents, StartActor, Update
 from etcray.supervisor.facts import Facts, ObservedMember
 from etcray.supervisor.membership.reconciler import plan
 from etcray.supervisor.placement.spread import node_for
@@ -52,7 +52,7 @@ def _described(before: Facts, after: Facts, change: Change) -> Iterator[str]:
         case MemberRemove(id=member):
             gone, where = _name(before, member), "Its directory is set aside, and its name cannot be reused."
             yield f"{gone} is removed: {_majority(after)}. {where}"
-        case MemberUpdate(id=member, peer_urls=urls):
+        case MemberUpdate(id=member, peer_urls=urls) if isinstance(before.goal, Update):
             yield f"{_name(before, member)} is listed with {', '.join(urls)}."
 
 
