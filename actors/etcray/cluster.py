@@ -85,6 +85,9 @@ where its packages do not exist."""
 HISTORY_START_SECONDS: Final = 30.0
 """How long a query waits for the history, which may still be starting when a launch returns."""
 
+LAUNCHER_SECONDS: Final = 30.0
+"""How long `stop` waits for the cluster's `etcray up` process to end."""
+
 LOOK_SECONDS: Final = 0.5
 """How long one poll of the status may block."""
 
@@ -121,6 +124,17 @@ def _warn(step: str) -> None:
     """A `Teller` gets lines of text, of which warnings have this prefix."""
     if step.startswith("warning: "):
         warnings.warn(step.removeprefix("warning: "), RuntimeWarning, stacklevel=2)
+
+
+def _wait_for_up_command(record: run_file.RunRecord) -> None:
+    """`etcray up` holds its cluster's name and directory until it notices that the cluster has stopped."""
+    if not record.wait_for_launcher(LAUNCHER_SECONDS):
+        warnings.warn(
+            f"cluster {record.name!r} is stopped, but its `etcray up` (process {record.process_id}) has not "
+            "ended. The next start is refused until it has",
+            RuntimeWarning,
+            stacklevel=3,
+        )
 
 
 class Cluster(Membership, Programs):
@@ -538,6 +552,7 @@ class Cluster(Membership, Programs):
             self._connected()
             self._is_held = False
             atexit.unregister(self.stop)
+            record = run_file.read(self.name) if self._launched is None else None
             try:
                 ray_runtime.stop_cluster(
                     self._supervisor,
@@ -549,6 +564,8 @@ class Cluster(Membership, Programs):
                     self._launched.release()
                 else:
                     ray_connection.leave(self._session)
+            if record is not None and record.is_command and record.ray_address == self._session.address:
+                _wait_for_up_command(record)
 
     def close(self) -> None:
         """Disconnect and leave the cluster running. Idempotent. A cluster in a Ray instance that this program

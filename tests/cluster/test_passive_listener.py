@@ -54,7 +54,10 @@ def test_no_value_token_or_private_key_crosses_the_network_in_the_clear(hosts, t
 
     def stop():
         """Returns the cluster's secrets."""
+        record = hosts.disk(1) / "run/jobs.json"
+        assert record.exists()
         hosts.run(1, "etcray", "down", *where)
+        assert not record.exists(), "the launcher still runs, so the next start would be refused"
         stored = json.loads(file.read_text())["cluster"]
         return [stored["token"], stored["authority"]["key"].splitlines()[1]]
 

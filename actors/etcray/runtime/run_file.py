@@ -16,6 +16,7 @@ import os
 import shlex
 import socket
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -62,6 +63,15 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     def launcher_lives(self) -> bool:
         """Whether the process that wrote this is still running."""
         return self.is_from_this_boot and process_lives(self.process_id, self.process_started)
+
+    def wait_for_launcher(self, seconds: float) -> bool:
+        """Wait up to `seconds` for the launcher to end, and return whether it has."""
+        deadline = time.monotonic() + seconds
+        while self.launcher_lives:
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(0.05)
+        return True
 
     @property
     def options(self) -> str:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import sys
-import time
 from contextlib import redirect_stdout
 from typing import Final
 
@@ -67,11 +66,8 @@ def down(at: Running) -> None:
 
 def _end_launcher(record: RunRecord) -> None:
     os.kill(record.process_id, signal.SIGTERM)
-    deadline = time.monotonic() + DOWN_SECONDS
-    while record.launcher_lives:
-        if time.monotonic() > deadline:
-            raise NotReadyError(
-                f"process {record.process_id} has not stopped its cluster in {DOWN_SECONDS:.0f} s; "
-                f"its log is in {record.data_directory}"
-            )
-        time.sleep(0.05)
+    if not record.wait_for_launcher(DOWN_SECONDS):
+        raise NotReadyError(
+            f"process {record.process_id} has not stopped its cluster in {DOWN_SECONDS:.0f} s; "
+            f"its log is in {record.data_directory}"
+        )
