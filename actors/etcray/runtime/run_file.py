@@ -16,7 +16,6 @@ import os
 import shlex
 import socket
 import threading
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -24,7 +23,7 @@ from typing import Final
 import msgspec
 
 from etcray.errors import OptionsError
-from etcray.support.processes import boot_id, process_lives
+from etcray.support.processes import boot_id, process_lives, wait_until_gone
 from etcray_storage.files.atomic import replace_file
 
 _CHOOSE: Final = "Set ETCRAY_RUN_DIR to a writable directory: commands find the cluster by a file there"
@@ -66,12 +65,9 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     def wait_for_launcher(self, seconds: float) -> bool:
         """Wait up to `seconds` for the launcher to end, and return whether it has."""
-        deadline = time.monotonic() + seconds
-        while self.launcher_lives:
-            if time.monotonic() > deadline:
-                return False
-            time.sleep(0.05)
-        return True
+        if self.launcher_lives:
+            wait_until_gone([self.process_id], seconds)
+        return not self.launcher_lives
 
     @property
     def options(self) -> str:
