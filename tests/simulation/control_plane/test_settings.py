@@ -8,9 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from etcray.config.settings import settings_of
-from etcray.protocol.goals import Lead
+from etcray.protocol.goals import Lead, Resize
 from etcray.protocol.logged_settings import decode
 from etcray.protocol.spec import DEFAULT_UPKEEP, ClusterSpec, Hints, Identity, Launch, Settings
+from etcray.supervisor.membership.controller import PendingGoal
 from etcray.supervisor.settings import REQUESTS_MAX, Request
 from etcray_storage import versions
 from tests.simulation.control_plane.actors import Actor, Gateway, Member
@@ -166,6 +167,15 @@ def test_a_held_version_refuses_changes_and_says_how_to_raise_it():
     assert not ask(scenario, cluster_version=versions.NEWEST).refusal
     assert ask(scenario, history_redact=["/s/"]).done.is_set()
     assert (last(scenario).version, redacted(scenario)) == (versions.NEWEST, [b"/s/"])
+
+
+@pytest.mark.parametrize("version", [7, versions.NEWEST])
+def test_an_intent_is_in_a_peer_url_only_if_the_log_cannot_hold_settings(version):
+    scenario = started(cluster_version=version, is_version_held=True)
+    scenario.loop.membership.submit(PendingGoal(Resize(4)))
+    scenario.run(30)
+    assert ("?voter" in str(scenario.world.events)) == (version < versions.CONTROL_RECORDS)
+    assert ["?" in one.peer_urls[0] for one in scenario.loop.membership.facts.voters] == [False] * 4
 
 
 def test_the_version_rises_only_once_the_gateways_support_it_too(monkeypatch: pytest.MonkeyPatch):
