@@ -128,6 +128,8 @@ def _warn(step: str) -> None:
 
 def _wait_for_up_command(record: run_file.RunRecord) -> None:
     """`etcray up` holds its cluster's name and directory until it notices that the cluster has stopped."""
+    if record.ray_directory and ray_connection.is_connected():
+        return  # it stops its own Ray before it ends, which would kill a task that waits here
     if not record.wait_for_launcher(LAUNCHER_SECONDS):
         warnings.warn(
             f"cluster {record.name!r} is stopped, but its `etcray up` (process {record.process_id}) has not "
