@@ -5,5 +5,5 @@ from typing import Final
 STOPPED: Final = ("8399d82", "7824fbb", "2d906fa4")
 """`etcray restart` refuses these. They are upgraded with `down` and `up`."""
 
-ROLLING: Final = ("e5b45ba8", "33fda989", "6bae7a63")
+ROLLING: Final = ("e5b45ba8", "33fda989", "6bae7a63", "3668e8d9")
 PREVIOUS: Final = ROLLING[-1]
