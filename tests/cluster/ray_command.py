@@ -10,9 +10,8 @@ import sys
 from unittest import mock
 
 from ray._private.node import Node
-from ray.scripts.scripts import main
 
-from tests.cluster.ray_nodes import lean_ray
+from etcray.runtime.ray_settings import without_helpers
 
 LEAN = {
     # Actors on a joined Ray have a runtime environment, so they cannot use a prestarted worker.
@@ -23,9 +22,15 @@ LEAN = {
     "RAY_task_events_report_interval_ms": "0",
 }
 
+OTHER_COMMANDS = ("ray.util.state.state_cli", "ray.dashboard.modules.job.cli", "ray.serve.scripts")
+"""`ray` does without these if they cannot be imported. They take half of its start."""
+
 if __name__ == "__main__":
+    sys.modules.update(dict.fromkeys(OTHER_COMMANDS))
+    from ray.scripts.scripts import main
+
     if "--include-dashboard=true" in sys.argv:
         sys.exit(main())
     os.environ.update(LEAN)
-    with lean_ray(), mock.patch.object(Node, "start_ray_client_server"):
+    with without_helpers(), mock.patch.object(Node, "start_ray_client_server"):
         sys.exit(main())

@@ -10,15 +10,11 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
-from unittest import mock
 
 from etcray.runtime.ray_settings import without_helpers
 from etcray.support.processes import descendants, wait_until_gone
 from etcray_bench import failures
-from tests.cluster import setup_worker
 
 FAST_HEALTH_CHECKS = {
     "RAY_health_check_initial_delay_ms": "0",
@@ -75,14 +71,6 @@ def kill_all(process_id: int) -> None:
     wait_until_gone(processes, 10.0)
 
 
-@contextmanager
-def lean_ray() -> Iterator[None]:
-    """Start nodes without the processes and imports that no test uses."""
-    script = mock.patch("ray._private.ray_constants.SETUP_WORKER_FILENAME", setup_worker.__file__)
-    with without_helpers(), script:
-        yield
-
-
 def main() -> None:
     from ray.cluster_utils import Cluster
 
@@ -91,7 +79,7 @@ def main() -> None:
     options: dict[str, Any] = {"enable_token_auth": False} if asks_for_tokens else {}
     nodes = Cluster(**options)
     raylets: list[int] = []
-    with lean_ray():
+    with without_helpers():
         for name in sys.argv[1:]:
             node = nodes.add_node(
                 num_cpus=1, include_dashboard=False, node_ip_address="127.0.0.1", node_name=name

@@ -89,8 +89,11 @@ def analyst_on(hosts: Hosts, number: int) -> Callable[..., Any]:
     return ask
 
 
-def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts) -> None:
+def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts, monkeypatch) -> None:
     """With generated certificates, on an unpatched `ray start`."""
+    monkeypatch.setenv("CI_STOCK_RAY", "1")
+    loader = "from importlib.util import find_spec; print(type(find_spec('ray').loader).__name__)"
+    assert hosts.run(1, "python", "-c", loader) == "SourceFileLoader\n"
     ray = hosts.start_ray(1, 2, stock=True)
     for number in (1, 2):
         commands = hosts.run(number, "sh", "-c", "cat /proc/[0-9]*/cmdline")
