@@ -14,7 +14,9 @@ from etcray.support.processes import wait_until_gone
 from etcray_storage.limits import REQUEST_BYTES_MAX
 from tests.cluster.leaders import (
     kill_leader,
+    leader_of,
 )
+from tests.cluster.writers import Writers, kill, kill_all, wait_until_healed
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
@@ -63,7 +65,9 @@ def check(cluster: Cluster, files: dict[bytes, bytes]) -> None:
         assert client.range("/etc/", prefix=True, count_only=True).revision == 1 + len(files)
 
 
-def test_every_file_below_etc_survives_a_leader_kill_and_a_restart(tmp_path: Path) -> None:
+def test_every_file_below_etc_survives_a_leader_kill_a_restart_and_a_kill_of_everything(
+    tmp_path: Path,
+) -> None:
     """Stopping leaves no process behind, and the restart yields the same cluster."""
     files = readable_files()
     assert len(files) > 20
@@ -78,6 +82,34 @@ def test_every_file_below_etc_survives_a_leader_kill_and_a_restart(tmp_path: Pat
     with Cluster.launch(name="etc", data_dir=data, listen="127.0.0.1:0") as cluster:
         check(cluster, files)
         assert cluster.status().cluster_id == before.cluster_id
+        writers, last = kill_a_follower_and_then_everything(cluster)
+    with (
+        Cluster.launch(name="etc", data_dir=data, listen="127.0.0.1:0") as cluster,
+        cluster.client(timeout=30) as client,
+    ):
+        assert {pair.key: pair.value for pair in client.get_prefix("/etc/").kvs} == files
+        writers.check(client)
+        last.check(client)
+        assert client.put("after", "all").revision == max(last.revisions) + 1
+        written = client.sql("SELECT mod_revision FROM history WHERE key != 'after'::BLOB ORDER BY 1")
+        revisions = [*range(2, 2 + len(files)), *sorted(writers.revisions + last.revisions)]
+        assert [revision for (revision,) in written.fetchall()] == revisions
+
+
+def kill_a_follower_and_then_everything(cluster: Cluster) -> tuple[Writers, Writers]:
+    wait_until_healed(cluster, cluster.status())
+    with Writers(cluster.endpoints[0], count=4) as writers:
+        writers.progress()
+        leader = leader_of(cluster)
+        follower = next(member for member in cluster.status().members if member.id != leader.id)
+        kill(follower)
+        writers.progress(500)
+    healed = wait_until_healed(cluster, cluster.status())
+    assert follower.process_id not in {member.process_id for member in healed.members}
+    with Writers(cluster.endpoints[0], count=4) as last:
+        last.progress(200)
+    kill_all(cluster)
+    return writers, last
 
 
 def is_whole_after_a_restart(status: ClusterStatus) -> bool:

@@ -16,6 +16,7 @@ import pytest
 from tests.cluster.churn import PROGRAMS, leader
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import Hosts
+from tests.logs.machines import check_that_any_machine_shows_the_logs_of_all
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
@@ -111,12 +112,13 @@ def test_hosts_speak_tls_with_each_other_and_with_clients(hosts: Hosts, monkeypa
     assert "this Ray cluster has no token authentication" in (own / "up.log").read_text()
 
 
+@pytest.mark.timeout(600)
 def test_behind_a_firewall_ray_serves_and_direct_names_the_port_that_it_needs(hosts: Hosts) -> None:
     for number in (1, 2):
         hosts.allow_only(number, "2379, 2390-2391")
     ray = hosts.start_ray(1, 2)
     data = str(hosts.directory / "data")
-    up = ("etcray", "up", "--address", ray, "--name", "jobs", "--data-dir", data, "--no-history", "--detach")
+    up = ("etcray", "up", "--address", ray, "--name", "jobs", "--data-dir", data, "--detach")
 
     def serves_everywhere() -> None:
         for number in (1, 2):
@@ -128,8 +130,9 @@ def test_behind_a_firewall_ray_serves_and_direct_names_the_port_that_it_needs(ho
 
     hosts.run(1, *up)
     serves_everywhere()
-    down()
+    check_that_any_machine_shows_the_logs_of_all(hosts, data)
 
+    up += ("--no-history",)
     hosts.run(1, *up, "--transport", "direct", "--transport-ports", "2380-2381")  # one host has a quorum
     observer = observer_on(hosts)
 

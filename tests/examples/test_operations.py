@@ -101,11 +101,9 @@ def test_following(machine, one_member):
     assert {"a", "before", "later"} & set(keys) == {"a", "before"}
 
 
-def test_a_lost_root_password_is_reset(machine):
-    machine.run("etcray up --detach --nodes 1 --no-history && etcray put greeting hello")
-    machine.run(example("security.md", "auth enable"), answers=["lost"] * 3)
-    machine.run(example("failures.md", "reset.key"), answers=["new"] * 2)
-    assert machine.run("etcray get greeting --user root:new") == "greeting\nhello\n"
+def check_that_a_lost_root_password_is_reset(machine):
+    machine.run(example("failures.md", "reset.key"), answers=["secret"] * 2)
+    assert machine.run("etcray get greeting --user root:secret") == "greeting\nhello\n"
     assert "authentication failed" in machine.run("! etcray get greeting --user root:lost")
     assert "invalid auth token" in machine.run('! etcray get greeting --auth-jwt-token "$token"')
 
@@ -120,7 +118,9 @@ def test_security(machine):
     machine.run("etcray up --detach --nodes 1 --no-history && etcray put /jobs/17/state running")
     value = "/jobs/17/state\nrunning\n"
 
-    machine.run(example("security.md", "auth enable"), answers=["secret"] * 3)
+    machine.run("etcray put greeting hello")
+    machine.run(example("security.md", "auth enable"), answers=["lost"] * 3)
+    check_that_a_lost_root_password_is_reset(machine)
     assert machine.run(example("security.md", "role add"), answers=["secret"] * 7).endswith(value)
     machine.run(example("security.md", "jwt.key"))
     login = """curl -s 127.0.0.1:2379/v3/auth/authenticate -d '{"name": "ann", "password": "secret"}'"""

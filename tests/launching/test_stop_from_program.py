@@ -33,7 +33,7 @@ def python(*arguments):
 @pytest.fixture
 def record(tmp_path):
     options = ("--name=ending", "--nodes=1", "--listen=127.0.0.1:0", f"--data-dir={tmp_path}")
-    python("-m", "etcray.cli", "up", "--detach", *options)
+    python("-m", "etcray.cli", "up", "--detach", "--no-history", *options)
     record = run_file.read("ending")
     yield record
     if record.launcher_lives:

@@ -4,5 +4,5 @@
 `test_log_files` reads while files are written and rotated: each line must appear once. `test_slow_requests`
 and `test_members` check the events for slow requests, members and alarms, and `test_refusals` the counts of
 rejected clients. `test_commands` reads the files of a stopped cluster, `test_of_a_cluster` those of a cluster
-whose leader is killed, and `test_machines` those of several machines.
+whose leader is killed, and `machines` those of several machines, for `tests/cluster/test_hosts.py`.
 """

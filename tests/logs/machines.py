@@ -5,23 +5,11 @@ from __future__ import annotations
 import json
 import os
 import signal
-from collections.abc import Iterator
 from typing import Any
-
-import pytest
 
 from etcray.support.processes import descendants
 from tests.cluster.hosts import Hosts
 from tests.waiting import wait_for
-
-pytestmark = pytest.mark.cluster
-
-
-@pytest.fixture
-def hosts() -> Iterator[Hosts]:
-    machines = Hosts(2)
-    yield machines
-    machines.end()
 
 
 def logs(hosts: Hosts, number: int, *arguments: str) -> list[dict[str, Any]]:
@@ -29,11 +17,8 @@ def logs(hosts: Hosts, number: int, *arguments: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in told.splitlines() if line.startswith("{")]
 
 
-def test_any_machine_shows_the_logs_of_all(hosts: Hosts) -> None:
-    for number in (1, 2):
-        ray = hosts.start_ray(number)
-    data = str(hosts.directory / "data")
-    hosts.run(1, "etcray", "up", "--address", ray, "--name", "jobs", "--data-dir", data, "--detach")
+def check_that_any_machine_shows_the_logs_of_all(hosts: Hosts, data: str) -> None:
+    """For a new cluster `jobs` on two hosts, which this stops."""
     actors = {
         "member1",
         "member2",
