@@ -36,9 +36,13 @@ PARTS: Final = {
     "backups": "need emulators of S3, GCS and Azure",
     "ray-libraries": "need Ray Serve, Ray Data, Ray Train, torch or a pretrained model",
     "versions": "need other builds of etcray, or other versions of its dependencies",
+    "stored": "the data and the backups of the releases before the newest",
+    "repeats": "scenarios of .ci/run with a second transport, or with more gateways",
     "installing": "need further installations with all development tools",
 }
 """The parts of `.ci/long` that pytest runs, and why their tests are not in `.ci/run`."""
+
+REPEAT: Final = pytest.mark.long(part="repeats")
 
 COLLECTED: Final = pytest.StashKey[frozenset[str]]()
 """The names of all collected tests, also of deselected ones."""

@@ -23,12 +23,15 @@ from tests.cluster.leaders import (
     term_of,
 )
 from tests.cluster.writers import Writers, is_gone, kill, wait_until_healed
+from tests.suites import REPEAT
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("own_ray")]
 
 
-on_both_transports = pytest.mark.parametrize("victim", ["ray", "direct"], indirect=True)
+on_both_transports = pytest.mark.parametrize(
+    "victim", ["ray", pytest.param("direct", marks=REPEAT)], indirect=True
+)
 
 
 @pytest.fixture(scope="module")

@@ -73,6 +73,9 @@ def test_no_value_token_or_private_key_crosses_the_network_in_the_clear(hosts, t
     for number in (1, 2):  # the other host restores a backup, with secrets that are on no disk yet
         shutil.rmtree(hosts.disk(number) / "data")
     hosts.run(1, *new)
+    get = ("get", "key", f"--endpoints=https://{Hosts.address(2)}:2379", "--insecure-skip-tls-verify")
+    assert hosts.run(1, "etcray", *get).split() == ["key", VALUE]
+    assert not list(hosts.disk(1).glob("data/*/member*"))
     query_through_both_gateways()
     secrets += stop()
 

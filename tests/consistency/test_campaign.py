@@ -9,16 +9,28 @@ import pytest
 from etcray.protocol.tuning import RELAY_ABOVE_GATEWAYS
 from etcray_storage.compiled import is_compiled
 from tests.consistency import campaign, kill_cycles
+from tests.suites import REPEAT
 
 pytestmark = pytest.mark.cluster
 
 
+CLUSTERS = {
+    "ray": ("ray", 2, ("pause", "stuck-thread", "hung-writes", "broken-disk")),
+    "direct": ("direct", 2, ("pause", "broken-disk")),
+    "relays": ("ray", RELAY_ABOVE_GATEWAYS + 1, ("pause", "hung-writes", "broken-disk")),
+}
+LARGER = pytest.mark.long(part="larger")
+
+
 @pytest.mark.parametrize(
-    ("transport", "gateways", "own_faults"),
+    ("is_long", "transport", "gateways", "own_faults"),
     [
-        pytest.param("ray", 2, ("pause", "stuck-thread", "broken-disk"), id="ray"),
-        pytest.param("direct", 2, ("pause", "broken-disk"), id="direct"),
-        pytest.param("ray", RELAY_ABOVE_GATEWAYS + 1, ("pause", "hung-writes", "broken-disk"), id="relays"),
+        pytest.param(False, *CLUSTERS["ray"], id="usual-ray"),
+        *(
+            pytest.param(False, *CLUSTERS[one], id=f"usual-{one}", marks=REPEAT)
+            for one in ("direct", "relays")
+        ),
+        *(pytest.param(True, *CLUSTERS[one], id=f"long-{one}", marks=LARGER) for one in CLUSTERS),
     ],
 )
 def test_a_history_under_faults_is_strictly_serializable(

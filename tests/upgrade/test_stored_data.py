@@ -15,6 +15,7 @@ from etcray.launching.restoring import BackupMoment
 from etcray.runtime import state_file
 from etcray_storage import versions
 from tests.upgrade import objects, stored
+from tests.upgrade.releases import PREVIOUS
 from tests.upgrade.stored import PASSWORDS
 from tests.waiting import wait_for
 
@@ -27,6 +28,11 @@ WITH_EXPORTS = [archive for archive in WITH_BACKUPS if "7824fbb" not in archive.
 
 def name_of(archive: Path) -> str:
     return archive.name.partition(".")[0]
+
+
+def newest_and_older(archives: list[Path]) -> list[object]:
+    older = pytest.mark.long(part="stored")
+    return [one if PREVIOUS in one.name else pytest.param(one, marks=older) for one in archives]
 
 
 def assert_users_hold(cluster: Cluster, expected: dict[str, Any]) -> None:
@@ -50,7 +56,7 @@ def assert_the_export_is_extended(kv: Client, directory: Path, exported: list[li
     assert len(rows) > len(exported) > 0
 
 
-@pytest.mark.parametrize("archive", ARCHIVES, ids=name_of)
+@pytest.mark.parametrize("archive", newest_and_older(ARCHIVES), ids=name_of)
 def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_path: Path) -> None:
     expected = stored.unpack(archive, tmp_path)
     login = ("root", PASSWORDS["root"]) if "auth" in expected else ()
@@ -86,7 +92,7 @@ def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_p
                 objects.check(cluster, kv, expected["objects"])
 
 
-@pytest.mark.parametrize("archive", WITH_BACKUPS, ids=name_of)
+@pytest.mark.parametrize("archive", newest_and_older(WITH_BACKUPS), ids=name_of)
 def test_a_backup_of_a_released_version_is_restored(archive: Path, tmp_path: Path) -> None:
     expected = stored.unpack(archive, tmp_path / "old")["backup"]
     backup = BackupMoment(str(tmp_path / "old" / "backups"))

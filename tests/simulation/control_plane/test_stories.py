@@ -434,7 +434,7 @@ def test_an_idle_cluster_is_polled_less_until_the_next_write() -> None:
     assert calls_in(scenario, 10)["Member", "status"] == 3 * 10
 
 
-@pytest.mark.parametrize("count", [100, pytest.param(1000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [100, pytest.param(1000, marks=pytest.mark.long(part="larger"))])
 def test_routine_calls_do_not_grow_with_the_number_of_gateways(count: int) -> None:
     scenario = Scenario(0, hosts=count, gateways=count)
     world, round_seconds = scenario.world, count // GATEWAY_CALLS_PER_SECOND + 3

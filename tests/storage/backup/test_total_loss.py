@@ -29,6 +29,7 @@ from etcray_bench import failures
 from etcray_bench.etcd import free_ports
 from tests.cluster.hosts import PROGRAMS, Hosts
 from tests.storage.backup.locations import AnyLocation, only_on
+from tests.suites import REPEAT
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
@@ -193,9 +194,10 @@ def test_a_map_goes_on_in_a_new_ray_cluster(location: AnyLocation, tmp_path: Pat
     assert set(stored).isdisjoint(calls.read_text().split())
 
 
+@REPEAT
 @pytest.mark.timeout(600)
 def test_the_restore_runs_on_a_worker_if_the_head_has_no_member(tmp_path: Path) -> None:
-    """As under KubeRay. The hosts share `tmp_path`."""
+    """As under KubeRay. The hosts share `tmp_path`. `test_passive_listener` does this on `direct`."""
     for action in ("created", "restored"):
         hosts = Hosts(2)
         try:
