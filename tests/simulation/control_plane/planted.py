@@ -24,6 +24,8 @@ class Planted(NamedTuple):
     """Part of the violation's message."""
     side_effects: tuple[str, ...] = ()
     """Parts of other violations that the fault causes. They do not count as finding it."""
+    first_seed: int = 0
+    """Where the search begins, for a fault that few seeds show."""
 
 
 def _highest_version_wins(entries: Iterable[identity.Entry], **options: Any) -> Any:
@@ -59,7 +61,9 @@ PLANTED = {
     "two clusters": Planted(
         mock.patch.object(identity, "decide", _highest_version_wins), "chose between two clusters"
     ),
-    "late founder": Planted(mock.patch.object(SpecStore, "formed", _formed_only_with_all), "did not heal"),
+    "late founder": Planted(
+        mock.patch.object(SpecStore, "formed", _formed_only_with_all), "did not heal", first_seed=42
+    ),
     "late volume": Planted(
         mock.patch.object(locating, "_awaits_volume", return_value=False), "before --replace-after"
     ),
@@ -69,6 +73,7 @@ PLANTED = {
     "unconfirmed leader": Planted(
         mock.patch.object(Lifecycle, "has_unconfirmed_members", return_value=False),
         "loses its link to the leader",
+        first_seed=121,
     ),
     "unconfirmed history": Planted(
         mock.patch.object(Pusher, "turn", _push_history_at_once), "loses its link to history"

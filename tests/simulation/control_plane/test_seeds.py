@@ -34,9 +34,9 @@ def test_a_seed_repeats_its_run() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", PLANTED)
 def test_a_fault_that_is_put_back_is_found(fault: str) -> None:
-    patch, symptom, side_effects = PLANTED[fault]
+    patch, symptom, side_effects, first = PLANTED[fault]
     with patch:
-        for seed in range(200):
+        for seed in (*range(first, 200), *range(first)):
             try:
                 run_seed(seed)
             except ViolationError as error:
