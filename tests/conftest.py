@@ -25,7 +25,7 @@ from tests.etcd_tools import etcd_program
 SHARED_WITH_REAL_HOME = (".cache", ".config", ".gitconfig", ".m2", ".npmrc", ".pip")
 """The settings and caches of the tools that tests run."""
 
-STARTED_FIRST = ("test_project.py", "test_rolling_upgrade.py")
+STARTED_FIRST = ("test_map.py", "test_project.py", "test_rolling_upgrade.py")
 """Long files at the end of the alphabet. Under xdist, the other workers would have to wait for them."""
 
 environment.clear(os.environ)
