@@ -27,6 +27,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -148,6 +149,15 @@ def compile_modules(root: Path, modules: list[str], into: Path) -> list[Path]:
     return [library.relative_to(into) for library in into.rglob(f"*{suffix}")]
 
 
+def archive_sources(packages: list[Path], path: Path) -> None:
+    """Write the archive that `etcray.own_release` reads. The same sources give the same bytes."""
+    with zipfile.ZipFile(path, "w") as archive:
+        for package in packages:
+            for source in sorted(package.rglob("*.py")):
+                member = zipfile.ZipInfo(source.relative_to(package.parent).as_posix())
+                archive.writestr(member, source.read_bytes(), zipfile.ZIP_DEFLATED)
+
+
 class CompiledModules(BuildHookInterface[Any]):
     """Hatchling's way to add something to a wheel."""
 
@@ -155,10 +165,16 @@ class CompiledModules(BuildHookInterface[Any]):
         if version == "editable":
             return
         self._directory = tempfile.TemporaryDirectory(prefix="etcray-build-")
+        archive = Path(self._directory.name, "sources.zip")
+        archive_sources(
+            [Path(self.root, one) for one in ("actors/etcray", "storage/etcray_storage")], archive
+        )
+        build_data["force_include"][str(archive)] = f"etcray/{archive.name}"
         if reason := why_not_compile():
             self.app.display_warning(f"not compiling: {reason}. etcray works without that, but slower")
             return
-        into = Path(self._directory.name)
+        into = Path(self._directory.name, "compiled")
+        into.mkdir()
         try:
             libraries = compile_modules(Path(self.root), modules_to_compile(Path(self.root)), into)
         except CompileError as error:

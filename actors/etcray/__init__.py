@@ -33,7 +33,8 @@ Packages
     runtime       Ray and the machine, for actors and the launcher; `support` has general-purpose modules
 
 `cluster` is the class that programs use, and `errors` what it raises. `spec`, `status` and `tuning` are
-public import paths of modules in `protocol`, and `moved` keeps those of released versions.
+public import paths of modules in `protocol`, and `moved` keeps those of released versions. `own_release`
+keeps a running process from importing the files of a version that was installed later.
 
 Without an address, in a program that is not connected to Ray, a launch starts a private Ray instance: on
 loopback, with an authentication token. It ends with its last cluster, or with the program. Otherwise the
@@ -54,6 +55,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any
 
+from etcray import own_release
 from etcray.moved import Importer
 
 if TYPE_CHECKING:
@@ -62,6 +64,7 @@ if TYPE_CHECKING:
 
 __all__ = ["AsyncClient", "Client", "Cluster"]
 
+own_release.keep()
 sys.meta_path.append(Importer())
 
 

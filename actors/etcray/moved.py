@@ -1,6 +1,7 @@
 """Keeps the module names of released versions importable: programs import them, and pickles name them.
 
-An old name gives the module that is now at the new name, not a copy of it.
+An old name gives the module that is now at the new name, not a copy of it. Where that would not help a
+program of the old version, the import fails with an error that names the upgrade.
 """
 
 from __future__ import annotations
@@ -50,6 +51,22 @@ MOVED["etcray.launching.option_table"] = "etcray.config.option_table"
 MOVED["etcray.client.asynchronous_keeper"] = "etcray.client.aio.keep_alive"
 MOVED["etcray.client.forks"] = "etcray.client.core.forks"
 
+REMOVED = {
+    # The workers of `map` up to 6bae7a63. Their drivers could not read the replies of today's workers.
+    *(f"etcray.maps.{name}" for name in ("actor", "arguments", "causes", "columns", "draining", "schemas")),
+    "etcray.maps.task",
+    # What a start and `etcray logs` ran on other nodes, up to 33fda989.
+    *(f"etcray.launching.{name}" for name in ("existing_data", "outdated_data")),
+    "etcray.runtime.log_places",
+}
+
+
+def upgrade_error(module: str) -> ModuleNotFoundError:
+    return ModuleNotFoundError(
+        f"etcray was upgraded while this program was running, and only one of the two versions has {module}. "
+        "Start the program again; its `map` jobs then resume"
+    )
+
 
 def former_name(module: str) -> str:
     """The name under which a module was released. Stored hashes of classes and functions use it."""
@@ -60,10 +77,12 @@ class Importer:
     """The last finder of `sys.meta_path`, and the loader of what it finds."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if name in MOVED else None  # type: ignore[arg-type]
+        return ModuleSpec(name, self) if name in MOVED or name in REMOVED else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
+        if module.__name__ in REMOVED:
+            raise upgrade_error(module.__name__)
         sys.modules[module.__name__] = import_module(MOVED[module.__name__])

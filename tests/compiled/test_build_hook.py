@@ -31,7 +31,8 @@ def build(monkeypatch):
         built = hook(str(ROOT), {}, None, None, "", "wheel", SimpleNamespace(display_warning=warnings.append))
         built.initialize("standard", data)
         built.finalize("standard", data, "")
-        assert data == {"force_include": {}}
+        assert list(data.pop("force_include").values()) == ["etcray/sources.zip"]
+        assert data == {}
         return "\n".join(warnings)
 
     return run

@@ -233,7 +233,7 @@ LAYERS = (
     "health",
     "protocol",
     "raft",
-    "support",
+    "own_release support",
     "errors moved",
 )
 
