@@ -111,7 +111,7 @@ def test_development_setup_and_recording_a_release(checkout):
     assert "passed" in checkout.run(".venv/bin/pytest -q tests/raft/test_election.py")
     checkout.run(example("development.md", "git worktree"), seconds=INSTALL_SECONDS)
     new = re.findall(r"\?\? tests/upgrade/(\w+)_by_", checkout.run("git status --short"))
-    assert new == ["importable", "offered", "pickled", "spoken", "stored"]
+    assert new == ["importable", "offered", "pickled", "sent", "spoken", "stored"]
 
 
 @pytest.mark.long(part="installing")

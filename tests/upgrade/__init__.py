@@ -1,4 +1,4 @@
-"""Checks this version against the API, messages and data of released versions. Each release has five files.
+"""Checks this version against the API, messages and data of released versions. Each release has six files.
 
 `offered_by_COMMIT.txt` is its public API (`surface`): names, parameters, commands, options, HTTP routes,
 metrics with their types and labels, SQL tables and columns.
@@ -10,6 +10,9 @@ parameters (`modules`).
 included. Members of two versions serve together during an upgrade, so messages may only grow.
 
 `pickled_by_COMMIT.txt` has a pickle of each public class that can be pickled without a server (`pickles`).
+
+`sent_by_COMMIT.txt` has the names by which its processes ask a Ray worker for a class or a function (`sent`).
+The releases that must be stopped for an upgrade have no such file.
 
 `stored_by_COMMIT.tar.xz` is the data directory of three members after SIGKILL (`stored`): journals, segments,
 defragmented tables, a compaction, leases and a history. That of 8399d82 has a DuckDB write-ahead log and

@@ -10,6 +10,7 @@ from pathlib import Path
 import etcray
 import etcray_bench
 import etcray_storage
+from tests.upgrade.sent import sent
 
 HERE = Path(__file__).parent
 PACKAGES = {"actors": etcray, "storage": etcray_storage, "benchmarks": etcray_bench}
@@ -41,7 +42,7 @@ def differences_from(commit: str) -> list[str]:
 
 parser = argparse.ArgumentParser(prog="python -m tests.upgrade", description=__doc__)
 parser.add_argument("commit", help="of the etcray that this Python imports; it names the files")
-parser.add_argument("--only", choices=(*LISTS, "stored"), help="record only this file")
+parser.add_argument("--only", choices=(*LISTS, "sent", "stored"), help="record only this file")
 options = parser.parse_args()
 if different := differences_from(options.commit):
     parser.error(f"this Python does not import {options.commit}: {different[0]} differs")
@@ -50,5 +51,7 @@ for kind, (module, function) in LISTS.items():
     if options.only in (None, kind):
         lines = getattr(import_module(f"tests.upgrade.{module}"), function)
         (HERE / f"{kind}_by_{options.commit}.txt").write_text("\n".join(lines()) + "\n")
+if options.only in (None, "sent"):
+    (HERE / f"sent_by_{options.commit}.txt").write_text("\n".join(sent(options.commit)) + "\n")
 if options.only in (None, "stored"):
     import_module("tests.upgrade.stored").record(HERE / f"stored_by_{options.commit}.tar.xz")

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from etcray.errors import OptionsError
-from etcray.moved import MOVED
+from etcray.moved import MOVED, REMOVED
 from etcray.tuning import without_effect
 from tests.upgrade.modules import lines_of
+from tests.upgrade.releases import ROLLING
 from tests.upgrade.surface import REQUIRED, surface
 
 RELEASED = sorted(Path(__file__).parent.glob("offered_by_*.txt"))
@@ -74,6 +75,28 @@ def test_public_modules_keep_their_names_and_defaults(file: Path) -> None:
     gone = released - {line for module, name in names for line in lines_of(module, name)}
     known = DIFFERENCES.get(file.stem.rpartition("_")[2], ())
     assert sorted(line for line in gone if not any(re.search(pattern, line) for pattern in known)) == []
+
+
+NOT_SENT_ANY_MORE = {
+    # Only a start of e5b45ba8 or 33fda989 that restores a backup on another node sends these.
+    "etcray.launching.auto_restore:_restore_in_task",
+    "etcray.config.restore_options:RestoreOptions",
+    # Replies to a dry run of 6bae7a63 through Ray Client. No worker is asked for them.
+    *(f"etcray.launching.facts:{name}" for name in ("Refuse", "Start", "Wait")),
+}
+
+
+@pytest.mark.parametrize("release", ROLLING)
+def test_a_worker_has_every_name_that_a_release_sends_or_says_that_it_was_upgraded(release: str) -> None:
+    """No program outlives the upgrade of an older release, because its cluster is stopped."""
+    names = set(Path(__file__).with_name(f"sent_by_{release}.txt").read_text().split())
+    assert len(names) > 100
+    for module, name in (line.split(":") for line in sorted(names - NOT_SENT_ANY_MORE)):
+        if module in REMOVED and release in ("e5b45ba8", "33fda989", "6bae7a63"):
+            with pytest.raises(ImportError, match=r"etcray was upgraded .* Start the program again"):
+                import_module(module)
+        else:
+            assert hasattr(import_module(module), name), f"{module}:{name}"
 
 
 def test_without_effect_lists_unused_choices_and_checks_the_transport() -> None:
