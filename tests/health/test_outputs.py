@@ -164,7 +164,7 @@ def test_the_table_has_every_failure_of_the_manual():
 
 def test_the_table_has_every_kind_and_every_job():
     in_table = {name for one in FAILURES for name in (*one.conditions.split(), *one.info.split())}
-    elsewhere = {"SupervisorDown", "Unknown", "VersionsDiffer", "NoBackupsScheduled"}
+    elsewhere = {"SupervisorDown", "Unknown", "VersionsDiffer", "LauncherOutdated", "NoBackupsScheduled"}
     assert in_table | elsewhere == kinds.KINDS.keys()
     options = {option for group in JOBS for option in group.split()}
     assert {row.name for row in OPTIONS.values() if row.changeable} <= options <= OPTIONS.keys()

@@ -11,11 +11,14 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from etcray import Client
 from etcray.runtime import run_file
 from etcray.support.processes import descendants, wait_until_gone
 from etcray_bench import failures
+from tests.cluster.ray_nodes import RayNodes
+from tests.upgrade.releases import declare_version
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
@@ -57,7 +60,33 @@ def hear(systemd, message):
         pass
 
 
-def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
+def upgrade(site, name, version):
+    """The launcher runs the new version afterwards, in the same process and with the same Ray."""
+    before = run_file.read(name)
+    declare_version(site, version)
+    done = etcray("restart", f"--name={name}")
+    assert (done.returncode, "still runs" in done.stdout + done.stderr) == (0, False), done.stderr
+    assert run_file.read(name) == replace(before, version=version)
+    assert before.launcher_lives
+
+
+@pytest.mark.long(part="versions")
+def test_a_launcher_in_a_joined_ray_is_upgraded_and_then_stops_its_cluster(tmp_path, systemd, monkeypatch):
+    monkeypatch.setenv("RAY_AUTH_MODE", "disabled")
+    nodes = RayNodes("head")
+    try:
+        where = f"--address={nodes.address}", f"--data-dir={tmp_path}/data", "--listen=127.0.0.1:0"
+        assert etcray("up", "--detach", "--nodes=1", "--no-history", *where).returncode == 0
+        upgrade(tmp_path, "default", "7.0")
+        (member,) = json.loads(etcray("status", "--json").stdout)["members"]
+        assert etcray("down").returncode == 0
+        assert wait_until_gone([member["process_id"]], WAIT_SECONDS) == []
+    finally:
+        etcray("down")
+        nodes.kill_everything()
+
+
+def test_it_survives_a_logout_upgrades_and_the_death_of_its_ray(tmp_path, systemd):
     name = f"--name=service-{os.getpid()}"
     with socket.create_server(("127.0.0.1", 0)) as free:  # a fixed port: a restart must find it free again
         endpoint = f"127.0.0.1:{free.getsockname()[1]}"
@@ -79,6 +108,8 @@ def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
         wait_for(lambda: run_file.read(answer["name"]), "the run record", WAIT_SECONDS)
         assert etcray("status", name).returncode == 0
 
+        upgrade(tmp_path, answer["name"], "7.0")
+
         failures.expect("died")
         failures.expect("failed", matching=" supervisor failed ")  # its calls to Ray raise
         for victim in ("raylet", "gcs_server"):
@@ -90,7 +121,13 @@ def test_it_survives_a_logout_and_the_death_of_its_ray(tmp_path, systemd):
             with Client(endpoint, timeout=WAIT_SECONDS) as kv:
                 assert kv.get("kept").text == "yes"
 
+        upgrade(tmp_path, answer["name"], "8.0")
+        failures.kill(json.loads(etcray("status", name, "--json").stdout)["members"][0]["process_id"])
+        with Client(endpoint, timeout=WAIT_SECONDS) as kv:
+            assert kv.get("kept").text == "yes"
+        before, directory = titles(launcher), run_file.read(answer["name"]).ray_directory
         assert etcray("down", name).returncode == 0
+        assert (wait_until_gone(list(before), 5.0), os.path.exists(directory)) == ([], False)
         hear(systemd, "STOPPING=1")
         assert etcray("status", name).returncode == 1
     finally:

@@ -8,12 +8,15 @@ import io
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
 import tarfile
+import tempfile
 import threading
 import urllib.request
+from contextlib import contextmanager
 from pathlib import Path
 
 import psutil
@@ -23,9 +26,10 @@ import etcray
 import etcray_storage
 from etcray import Client
 from etcray.runtime import run_file, state_file
+from etcray.support.release import VERSION
 from etcray_bench import failures
 from etcray_storage import versions
-from tests.upgrade.releases import ROLLING, STOPPED
+from tests.upgrade.releases import PREVIOUS, ROLLING, STOPPED, declare_version
 from tests.waiting import until_next_tick, wait_for
 
 pytestmark = pytest.mark.cluster
@@ -33,6 +37,7 @@ pytestmark = pytest.mark.cluster
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("actors/etcray", "storage/etcray_storage")
 OLDER = pytest.mark.long(part="versions")
+WITH_OTHER_MAP_WORKERS = ("33fda989", "6bae7a63")
 
 
 @pytest.fixture(autouse=True)
@@ -45,26 +50,55 @@ def newest_and_older(releases):
     return [releases[-1], *(pytest.param(release, marks=OLDER) for release in releases[:-1])]
 
 
+SITECUSTOMIZE = """
+import os, sys
+
+# conda-forge's Python lacks this flag, which the two oldest releases need. No test cuts the power.
+vars(os).setdefault("RWF_DSYNC", 0)
+
+def record(event, arguments):
+    if event == "pickle.find_class" and arguments[0].startswith("etcray"):
+        with open(os.path.join(os.path.dirname(__file__), "unpickled"), "a") as file:
+            file.write(f"{arguments[0]}:{arguments[1].partition('.')[0]}\\n")
+
+sys.addaudithook(record)
+"""
+
+
 class Installation:
-    """A directory on the path of every process, whose packages are replaced as `pip install` does it."""
+    """A directory on the path of every process, whose files are replaced as `pip install` does it."""
 
     def __init__(self, directory):
         self._site = directory / "site"
         self._site.mkdir()
-        # conda-forge's Python lacks this flag, which the two oldest releases need. No test cuts the power.
-        (self._site / "sitecustomize.py").write_text("import os; vars(os).setdefault('RWF_DSYNC', 0)")
+        (self._site / "sitecustomize.py").write_text(SITECUSTOMIZE)
         self._environment = {**os.environ, "PYTHONPATH": str(self._site)}
 
-    def install(self, *paths):
-        for path in paths:
-            link = self._site / path.name
-            link.unlink(missing_ok=True)
-            link.symlink_to(path)
+    def install(self, *paths, version="0.1"):
+        new, old = (Path(tempfile.mkdtemp(dir=self._site.parent)) for _ in range(2))
+        subprocess.run(["cp", "-a", *paths, new], check=True)
+        declare_version(new, version)
+        for source, target in ((self._site, old), (new, self._site)):
+            for path in list(source.glob("etcray*")):
+                path.rename(target / path.name)
+        shutil.rmtree(old)
 
     def install_this_version(self):
         """As this process has it: a wheel has libraries beside its packages."""
         packages = [Path(package.__path__[0]) for package in (etcray, etcray_storage)]
-        self.install(*packages, *packages[1].parent.glob("etcray*__mypyc.*.so"))
+        self.install(*packages, *packages[1].parent.glob("etcray*__mypyc.*.so"), version=VERSION)
+
+    def unpickled(self):
+        return set((self._site / "unpickled").read_text().split())
+
+    @contextmanager
+    def program(self, path):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        with subprocess.Popen([sys.executable, "-P", path], env=self._environment, **pipes) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
 
     def etcray(self, *arguments):
         command = [sys.executable, "-m", "etcray.cli", *arguments, "--name", "rolling"]
@@ -98,12 +132,21 @@ def check_out(directory, release):
 class Load(threading.Thread):
     """Puts, transactions, leases, additions, deletions and compactions."""
 
-    def __init__(self, endpoints):
+    def __init__(self, endpoints, rounds=0):
         super().__init__()
         self._endpoints = endpoints
         self.ending = threading.Event()
-        self.rounds = 0
+        self.rounds = rounds
         self.error = None
+
+    def __enter__(self):
+        self.start()
+        return self
+
+    def __exit__(self, *_):
+        self.ending.set()
+        self.join()
+        assert self.error is None
 
     def run(self):
         try:
@@ -156,9 +199,7 @@ def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_
     try:
         before = machine.status_once_started()
         assert before["supported_version"] == 7, "that is not the released version"
-        load = Load(before["endpoints"])
-        load.start()
-        try:
+        with Load(before["endpoints"]) as load:
             wait_for(lambda: load.rounds > 10 or load.error, "writes before the upgrade")
             machine.etcray("config", "set", "history-redact=/secrets/")
             pause_in_a_replacement(machine, before)
@@ -176,10 +217,6 @@ def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_
             assert "/more/,/secrets/" in machine.etcray("config", "set", "history-redact=/more/")
             done = load.rounds
             wait_for(lambda: load.rounds > done + 10 or load.error, "writes after the upgrade")
-        finally:
-            load.ending.set()
-            load.join()
-        assert load.error is None
         after = machine.status()
         assert (after["transport"], after["alarms"]) == ("ray", [])
         assert {actor["restarts"] for actor in (*after["members"], after["history"])} == {1}
@@ -196,32 +233,69 @@ def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_
         machine.etcray("down")
 
 
-@pytest.mark.timeout(600)
+def upgrade_beside_a_program(machine, release):
+    with machine.program(Path(__file__).with_name("running_program.py")) as program:
+        assert "under way\n" in program.stdout
+        recorded = Path(__file__).with_name(f"sent_by_{release}.txt").read_text().split()
+        assert "etcray.supervisor.actor:Supervisor" in machine.unpickled()
+        assert machine.unpickled() - set(recorded) == set()
+        machine.install_this_version()
+        told = machine.etcray("restart", "--hold-cluster-version")
+        printed, _ = program.communicate("go on\n", timeout=280)
+    results = json.loads(re.search(r"(?m)^results (.*)", printed)[1])
+    assert results.pop("consumers") == [1, 2, 3, 4]
+    assert len(results) == 3
+    for result in results.values():
+        if release in WITH_OTHER_MAP_WORKERS:
+            assert re.search("etcray was upgraded .* Start the program again", result)
+        else:
+            assert result == [1, 2, 3, 4]
+    return told
+
+
+def kill_the_raylet_and_wait():
+    failures.expect("died")
+    failures.expect("failed", matching=" supervisor failed ")  # its calls to Ray raise
+    before = run_file.read("rolling")
+    (raylet,) = (one for one in psutil.Process(before.process_id).children() if one.name() == "raylet")
+    raylet.kill()
+
+    def is_back():
+        assert before.launcher_lives, Path(before.data_directory, "up.log").read_text()
+        now = run_file.read("rolling")
+        return now and now.ray_directory != before.ray_directory and now.endpoints
+
+    wait_for(is_back, "the cluster on a new Ray", seconds=200)
+
+
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", newest_and_older(ROLLING[1:]))
 def test_a_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_load(tmp_path, release):
     machine, released = Installation(tmp_path), check_out(tmp_path / "released", release)
     machine.install(*released)
-    options = "--listen=127.0.0.1:0", "--gateways=2", "--audit=16M", "--max-txn-ops=77"
-    machine.etcray("up", "--detach", "--data-dir", str(tmp_path / "data"), *options)
+    up = "up", "--detach", f"--data-dir={tmp_path}/data", "--listen=127.0.0.1:0", "--gateways=2"
+    machine.etcray(*up, "--audit=16M", "--max-txn-ops=77", f"--backup-dir={tmp_path}/backups")
     try:
-        load = Load(endpoints := machine.status_once_started()["endpoints"])
-        load.start()
-        try:
+        with Load(machine.status_once_started()["endpoints"]) as load:
             machine.etcray("config", "set", "history-redact=/a/")
-            machine.install_this_version()
-            machine.etcray("restart", "--hold-cluster-version")
+            told = upgrade_beside_a_program(machine, release)
             after = machine.status()
-            assert {one["restarts"] for one in (*after["members"], *after["gateways"], after["history"])} == {
-                1
-            }
+            actors = (*after["members"], *after["gateways"], after["history"])
+            assert {(one["restarts"], one["version"]) for one in actors} == {(1, VERSION)}
             assert "/a/,/b/" in machine.etcray("config", "set", "history-redact=/b/")
+
+        (outdated,) = (one for one in after["conditions"] if one["name"] == "LauncherOutdated")
+        assert f"(process {run_file.read('rolling').process_id})" in outdated["message"] in told
+        assert not after["healthy"]
+        if release != PREVIOUS:  # their launchers cannot restart Ray with today's files, so follow the advice
+            machine.etcray("down")
+            machine.etcray(*up)
+        kill_the_raylet_and_wait()
+
+        with Load(endpoints := machine.status_once_started()["endpoints"], load.rounds) as load:
             machine.install(*released)
             machine.etcray("restart")
             assert "/a/,/b/,/c/" in machine.etcray("config", "set", "history-redact=/c/")
-        finally:
-            load.ending.set()
-            load.join()
-        assert load.error is None
         spec = state_file.load(tmp_path / "data" / "rolling", "rolling")
         assert (spec.client_api.max_txn_ops, spec.history.audit_bytes) == (77, 16 << 20)
         with Client(endpoints, timeout=60) as kv:

@@ -120,6 +120,7 @@ def up(
         ),
     ] = None,
     json: Json = False,
+    replace_launcher: Annotated[int | None, typer.Option("--replace-launcher", hidden=True)] = None,
     *,
     flags: UpFlags,
 ) -> None:
@@ -129,18 +130,22 @@ def up(
     check_platform()
     from etcray.cli.cluster import detaching, drills
     from etcray.cli.cluster import up as command
+    from etcray.launching import resuming
 
     options = launch_options(vars(flags))
     if drill is not None:
         options = drills.options_of_drill(options, drill)
-    if dry_run:
+    if dry_run and replace_launcher is not None:
+        resuming.record_of(options, replace_launcher)
+    elif dry_run:
         command.dry_run(options, json)
     elif detach:
         command.run_detached(options, json, context.meta[WORDS])
     else:
-        data = nullcontext() if drill is None else drills.temporary_data(options)
+        resumes = replace_launcher is not None
+        data = nullcontext() if drill is None else drills.temporary_data(options, is_running=resumes)
         with detaching.reporting() as parent, data:
-            command.run(options, json, parent)
+            command.run(options, json, parent, words=context.meta[WORDS], resumes=resumes)
 
 
 @app.command()

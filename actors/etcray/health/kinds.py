@@ -347,6 +347,13 @@ CLUSTER_VERSION_PENDING: Final = Kind(
     (),
     60,
 )
+LAUNCHER_OUTDATED: Final = Kind(
+    "LauncherOutdated",
+    WARNING,
+    "the `etcray up` process that runs the cluster's Ray has another version of etcray than the cluster; "
+    "only `etcray status` on its machine reports this",
+    "Run `etcray down` and then your `etcray up` command, or restart its service",
+)
 UNUSED_DATA: Final = Kind(
     "UnusedData",
     WARNING,
@@ -381,7 +388,7 @@ HISTORY_STARTING: Final = Kind(
 VERSIONS_DIFFER: Final = Kind(
     "VersionsDiffer",
     INFO,
-    "the actors run different versions of etcray",
+    "the cluster's processes run different versions of etcray",
     "`etcray restart` starts the installed version",
 )
 NO_BACKUPS_SCHEDULED: Final = Kind(

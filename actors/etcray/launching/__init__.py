@@ -16,5 +16,5 @@ the launch on the head for a `ray://` address.
 
 Afterwards, `readiness` decides how long to wait for the cluster to serve, and `systemd` notifies systemd.
 `finding` locates a running cluster, and `survivors` detects members that outlived their Ray head, by
-`probing` their gateways.
+`probing` their gateways. `resuming` gives a launcher its cluster back after it has loaded a new version.
 """

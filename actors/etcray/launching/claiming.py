@@ -16,6 +16,7 @@ from etcray.runtime import ray_directory, run_file, state_file
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.run_file import RunRecord
 from etcray.support.processes import boot_id, process_started, wait_until_gone
+from etcray.support.release import VERSION
 
 ORPHAN_SECONDS_MAX: Final = 15.0
 """How long to wait for the processes of a killed launcher to exit."""
@@ -35,6 +36,7 @@ def claim_name(facts: Facts, undo: ExitStack, report: Reporter) -> tuple[Facts, 
         process_started=process_started(os.getpid()),
         is_command=facts.options.is_command,
         boot_id=boot_id(),
+        version=VERSION,
     )
     if (before := facts.running.record) is not None:
         record, last = msgspec.structs.replace(record, restored=before.restored), before.data_directory

@@ -3,6 +3,7 @@
 The new processes import the version that is installed now, which is how a cluster is upgraded. The supervisor
 comes first, because it creates the others; then the followers, the leader after a leadership transfer, the
 gateways and the history. A process is stopped only once the previous one serves again and has caught up.
+The cluster's `etcray up` then loads the new version by itself; see `cli.cluster.upgrading`.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Final, Protocol
 
 from etcray.config.options import raise_warning
 from etcray.errors import ClusterError, NotReadyError
+from etcray.operations import launchers
 from etcray.protocol.spec import (
     gateway_actor_name,
     history_actor_name,
@@ -86,6 +88,8 @@ def restart(cluster: Cluster, seconds: float, report: Callable[[str], None], *, 
             seconds,
             lambda now: now.cluster_version >= now.supported_version,
         )
+    if (launcher := launchers.wait_for_upgrade(cluster.status())) is not None:
+        report(f"warning: {launchers.condition_of(launcher).text}")
 
 
 def _check(status: ClusterStatus) -> None:

@@ -96,6 +96,8 @@ class RaySession:
     """The token file of an own Ray. Empty if the user configured authentication."""
     vital: tuple[tuple[str, int], ...] = ()
     """The names and process ids of an own Ray's `VITAL_PROCESSES`."""
+    is_rejoined: bool = False
+    """This process started the Ray before an exec, so `ray.shutdown` does not stop it."""
 
     @property
     def is_connected(self) -> bool:
@@ -298,6 +300,26 @@ def join(address: str, token_path: str = "", *, for_new_cluster: bool = False) -
         return _opened(_join(address, token_path))
 
 
+def rejoin_own(address: str, directory: str, token_path: str) -> RaySession:
+    """Connect to the Ray that this process started before an exec. If that fails, this stops the Ray and
+    raises RayDiedError."""
+    with _lock:
+        vital = ray_directory.processes_named(directory, VITAL_PROCESSES)
+        try:
+            if len(vital) < len(VITAL_PROCESSES):
+                raise RayError("one of its processes has died")
+            ray_directory.protect(Path(directory))
+            changes = _own_settings() | (_with_token(token_path) if token_path else {})
+            _initialize(changes, on_loopback=True, address=address)
+        except Exception as error:
+            _discard(Path(directory))
+            died = RayDiedError(f"cannot join the cluster's own Ray again: {error}")
+            died.process = next((name for name in VITAL_PROCESSES if name not in dict(vital)), "connection")
+            raise died from error
+        worker = ray_runtime.connection()[1]
+        return _opened(RaySession(address, worker, True, directory, token_path, vital, is_rejoined=True))
+
+
 def _opened(ray: RaySession) -> RaySession:
     global _connection
     _connection = _Connection(ray)
@@ -309,13 +331,17 @@ def _check_dashboard() -> None:
         raise RayError("--dashboard needs the packages of Ray's dashboard: pip install 'etcray[dashboard]'")
 
 
-def _start_in(directory: Path, dashboard: bool) -> RaySession:
+def _own_settings() -> ray_settings.Changes:
     changes: ray_settings.Changes = {n: v for n, v in _OWN_SETTINGS.items() if n not in os.environ}
     changes |= {name: None for name in os.environ if name.startswith(_OF_ANOTHER_RAY)}
     # Ray ends a driver on the spot if a message to the raylet fails and the process named here is dead. It
     # defaults to the parent, which counts as dead under systemd or in the background. Workers get their own.
     changes["RAY_RAYLET_PID"] = str(os.getpid())
-    token_path = ""
+    return changes
+
+
+def _start_in(directory: Path, dashboard: bool) -> RaySession:
+    changes, token_path = _own_settings(), ""
     if not _has_chosen_authentication():
         token_path = str(ray_directory.write_token(directory))
         changes.update(_with_token(token_path))
@@ -482,8 +508,12 @@ def _end(ours: _Connection) -> None:
         processes = _own_processes(ours.ray.directory) if ours.ray.is_own else []
         with _calls.none():
             ray.shutdown()
-        if has_failed:
+        if has_failed or ours.ray.is_rejoined:
             ray_directory.end_processes(ours.ray.directory)
+            if ours.ray.is_rejoined:  # Ray no longer knows them as its children
+                for _, process_id in ours.ray.vital:
+                    with suppress(ChildProcessError):
+                        os.waitpid(process_id, os.WNOHANG)
         wait_until_gone(processes, 10.0)
     _own_ray_ended.set()
     if not is_connected():

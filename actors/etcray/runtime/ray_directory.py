@@ -46,18 +46,23 @@ def create() -> Path:
         chosen = os.environ.get("ETCRAY_RAY_DIR") or tempfile.gettempdir()
         parent = parent if _why_unfit(chosen) else chosen
         directory = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
-        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        protect(directory)
     except OSError as error:
         raise RayError(
             f"cannot create a directory for Ray in {parent}: {error.strerror}. Set ETCRAY_RAY_DIR to a "
             f"writable directory with a path of at most {PARENT_BYTES_MAX} bytes"
         ) from error
+    return directory
+
+
+def protect(directory: Path) -> None:
+    """Keep /tmp cleaners away and trim the logs, until `remove`. Raises OSError."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     with suppress(OSError):  # on a file system without flock the timestamps still protect it
         take_lock(descriptor, shared=True)
     refreshing = Periodic("etcray-ray-directory", REFRESH_SECONDS, partial(_refresh, directory))
     trimming = Periodic("etcray-ray-logs", ray_logs.TRIM_SECONDS, partial(_trim_logs, directory))
     _protected[directory] = descriptor, refreshing, trimming
-    return directory
 
 
 def warnings() -> Iterator[str]:

@@ -53,6 +53,8 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The kernel's boot id, because process ids and start times repeat after a reboot. Empty if unknown."""
     restored: str = ""
     """Identifies the restore that created the cluster, so that a killed program does not ask for it again."""
+    version: str = ""
+    """The launcher's version of etcray. Releases up to 3668e8d9 do not record it."""
 
     @property
     def is_from_this_boot(self) -> bool:

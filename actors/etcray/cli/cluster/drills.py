@@ -57,10 +57,11 @@ def options_of_drill(production: LaunchOptions, listen: str) -> LaunchOptions:
 
 
 @contextmanager
-def temporary_data(drill: LaunchOptions) -> Iterator[None]:
+def temporary_data(drill: LaunchOptions, *, is_running: bool) -> Iterator[None]:
     """Delete the drill's data after the block, and before it that of a drill that was killed."""
     directory = Path(drill.data_dir, drill.name)
-    _delete(directory)
+    if not is_running:
+        _delete(directory)
     try:
         yield
     finally:

@@ -35,7 +35,7 @@ from etcray.health import kinds, supervised, unsupervised
 from etcray.health.alarms import KIND_OF_ALARM
 from etcray.launching import probing, survivors
 from etcray.launching.survivors import Survivors
-from etcray.operations import listing
+from etcray.operations import launchers, listing
 from etcray.protocol import gateway_view
 from etcray.protocol.conditions import Condition, is_healthy
 from etcray.protocol.gateway_view import GatewayView, HistoryView
@@ -94,6 +94,8 @@ def _by_name(at: Running, login: Login) -> Answer:
         if not isinstance(error, ClusterNotFoundError):
             typer.echo(f"warning: {error}", err=True)
         return _through_gateways(left, login, is_missing_in_ray=True)
+    if (launcher := launchers.outdated(report)) is not None:
+        report = supervised.conclude(report, [*report.conditions, launchers.condition_of(launcher)])
     record = run_file.read(name)
     return _supervised(report, as_json(report), record.data_directory if record is not None else "")
 

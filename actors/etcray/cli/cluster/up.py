@@ -4,7 +4,8 @@ Ctrl-C, SIGTERM and SIGHUP stop the cluster cleanly. During start-up they take e
 starting Ray is one step. Further signals are ignored.
 
 If the raylet or GCS of the cluster's own Ray dies, Ray and the cluster are started again in this process. If
-that keeps happening, the command fails, and leaves recovery to the service manager.
+that keeps happening, the command fails, and leaves recovery to the service manager. After a rolling
+upgrade, the process loads the new version; see `upgrading`.
 
 What Ray prints on the driver's standard output goes to `up.log` in the cluster's directory, as does all
 output of a detached cluster.
@@ -20,6 +21,7 @@ import stat
 import sys
 import time
 from collections import deque
+from collections.abc import Sequence
 from contextlib import ExitStack, redirect_stderr, redirect_stdout, suppress
 from pathlib import Path
 from types import FrameType
@@ -30,13 +32,14 @@ import typer
 from etcray.cli.cluster import detaching
 from etcray.cli.cluster.detaching import NO_PARENT, Parent, Serving
 from etcray.cli.cluster.screen import Screen, death_line, headline, open_screen
+from etcray.cli.cluster.upgrading import Upgrade
 from etcray.cli.output import print_json
 from etcray.cluster import Cluster, with_address_of_job
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import check_options
 from etcray.config.settings import settings_of
 from etcray.errors import ClusterNotFoundError, NotReadyError
-from etcray.launching import launch, ray_client, wording
+from etcray.launching import launch, ray_client, resuming, wording
 from etcray.launching.decisions import Refuse, Start, Wait
 from etcray.launching.platforms import check_platform
 from etcray.launching.systemd import Notifier
@@ -62,6 +65,10 @@ class _StopRequested(Exception):
     """A signal came before the cluster was up."""
 
 
+class _UpgradeDue(Exception):
+    """The process has to load the installed version, while the cluster keeps running."""
+
+
 class _Signals:
     """Remembers that a stop signal came."""
 
@@ -70,6 +77,7 @@ class _Signals:
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
         """Unlike an event, this may be used in a signal handler. It holds at most one item."""
         self.install(ray_runs=False)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)  # they are blocked during an upgrade
 
     def install(self, *, ray_runs: bool) -> None:
         """Call it again after Ray has started, because Ray replaces the SIGTERM handler.
@@ -80,6 +88,12 @@ class _Signals:
             signal.signal(number, self._on_signal)
         if not ray_runs:
             signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+    def defer(self) -> None:
+        """Keep stop signals pending, also one that has come, for the code that runs after an exec."""
+        signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+        if self.came:
+            signal.raise_signal(signal.SIGTERM)
 
     def check(self) -> None:
         if self.came:
@@ -98,6 +112,17 @@ class _Signals:
             self._wakeups.put(None)
 
 
+@dataclasses.dataclass(frozen=True)
+class _Surroundings:
+    """What stays the same when Ray is started again."""
+
+    screen: Screen
+    signals: _Signals
+    systemd: Notifier
+    parent: Parent
+    upgrade: Upgrade
+
+
 def cluster_directory(options: LaunchOptions) -> Path:
     """The local directory that holds `LOG_NAME`."""
     if ray_client.is_used(options.address):
@@ -111,14 +136,23 @@ def _shown_directory(options: LaunchOptions) -> str:
     return str(cluster_directory(options))
 
 
-def run(options: LaunchOptions, as_json: bool, parent: Parent = NO_PARENT) -> None:
+def run(
+    options: LaunchOptions,
+    as_json: bool,
+    parent: Parent = NO_PARENT,
+    *,
+    words: Sequence[str] = (),
+    resumes: bool = False,
+) -> None:
     """Run the cluster in the foreground. Returns after a clean stop; raises ClusterError or
-    OperatingError."""
+    OperatingError. `words` are the command's arguments. With `resumes`, the cluster already runs, and this
+    process has launched it with an earlier version."""
     check_platform()
     check_options(options)
     directory = cluster_directory(options)
     state_file.make_directory(directory)
     signals = _Signals()
+    upgrade, is_upgrade_due = Upgrade([*words, "--json"] if as_json else words), False
     with ExitStack() as stack:
         log = stack.enter_context(open(directory / LOG_NAME, "a", opener=run_file.for_owner))
         disk = DiskThread()
@@ -130,9 +164,14 @@ def run(options: LaunchOptions, as_json: bool, parent: Parent = NO_PARENT) -> No
         screen = open_screen(terminal, _shown_directory(options), as_json=as_json, forward=parent.show)
         stack.callback(screen.close)
         try:
-            _run(options, screen, signals, Notifier(), parent)
+            _run(options, _Surroundings(screen, signals, Notifier(), parent, upgrade), resumes=resumes)
         except _StopRequested:
             screen.step("stopped before the cluster was up")
+        except _UpgradeDue:
+            is_upgrade_due = True
+    if is_upgrade_due:
+        signals.defer()
+        upgrade.replace_process()
 
 
 def _lossy_if_on_disk(file: TextIO, disk: DiskThread) -> TextIO:
@@ -143,13 +182,12 @@ def _lossy_if_on_disk(file: TextIO, disk: DiskThread) -> TextIO:
     return file
 
 
-def _run(
-    options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier, parent: Parent
-) -> None:
+def _run(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> None:
+    screen = around.screen
     if not is_compiled():
         screen.step("not compiled: puts take more CPU; `pip install .` compiles if there is a C compiler")
     restarts: deque[float] = deque(maxlen=RAY_RESTARTS_MAX)
-    while (died := _serve(options, screen, signals, systemd, parent)) is not None:
+    while (died := _serve(options, around, resumes=resumes)) is not None:
         if len(restarts) == RAY_RESTARTS_MAX and time.monotonic() < restarts[0] + RAY_RESTARTS_SECONDS:
             minutes = RAY_RESTARTS_SECONDS / 60
             raise NotReadyError(
@@ -157,15 +195,14 @@ def _run(
                 "minutes. The data is intact; check the machine's memory and its kernel log"
             ) from died
         restarts.append(time.monotonic())
-        options = dataclasses.replace(options, is_restart=True)
-        signals.install(ray_runs=False)
+        options, resumes = dataclasses.replace(options, is_restart=True), False
+        around.signals.install(ray_runs=False)
     screen.step("stopped")
 
 
-def _serve(
-    options: LaunchOptions, screen: Screen, signals: _Signals, systemd: Notifier, parent: Parent
-) -> RayDiedError | None:
+def _serve(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> RayDiedError | None:
     """Launch the cluster, show it until it has to end, and stop it. Returns the error if its Ray died."""
+    screen, signals, systemd = around.screen, around.signals, around.systemd
 
     def tell(step: str) -> None:
         signals.check()
@@ -176,14 +213,26 @@ def _serve(
         if status is not None:
             screen.show(status)
 
-    cluster = Cluster.launch_with(options, tell=tell)
+    if resumes:
+        try:
+            launched = resuming.resume(options)
+        except RayDiedError as error:
+            screen.step(f"warning: {error}; starting it again")
+            return error
+        cluster = Cluster(options.name, launched.supervisor, launched.session, launched)
+    else:
+        cluster = Cluster.launch_with(options, tell=tell)
     signals.install(ray_runs=True)
-    died, has_failed = None, False
+    died, has_failed, is_upgrade_due = None, False, False
     try:
-        status = cluster.wait_ready(watch=watch, tell=tell)
-        systemd.ready(headline(status))
-        parent.finish(Serving(status.endpoints))
-        _show_until_signal(cluster, screen, signals, systemd)
+        if not resumes:
+            status = cluster.wait_ready(watch=watch, tell=tell)
+            systemd.ready(headline(status))
+            around.parent.finish(Serving(status.endpoints))
+        _show_until_signal(cluster, around)
+    except _UpgradeDue:
+        is_upgrade_due = True
+        raise
     except RayDiedError as error:
         # A signal to the whole process group ends Ray too, and may reach this process a moment later.
         died = None if signals.wait(REFRESH_SECONDS) else error
@@ -195,13 +244,15 @@ def _serve(
     finally:
         if has_failed:
             systemd.stopping()
-        elif died is None:
-            systemd.stopping()
-            screen.step("stopping: members are flushing their data")
-        else:
+            cluster._give_up()
+        elif died is not None:
             systemd.status(f"Ray's {died.process} died")
             screen.step(f"warning: Ray's {died.process} died; stopping the cluster to start it again")
-        cluster._give_up() if has_failed else cluster.stop()
+            cluster.stop()
+        elif not is_upgrade_due:
+            systemd.stopping()
+            screen.step("stopping: members are flushing their data")
+            cluster.stop()
     return died
 
 
@@ -230,13 +281,16 @@ def dry_run(options: LaunchOptions, as_json: bool) -> None:
         raise wording.error_for(decision.reason)
 
 
-def _show_until_signal(cluster: Cluster, screen: Screen, signals: _Signals, systemd: Notifier) -> None:
+def _show_until_signal(cluster: Cluster, around: _Surroundings) -> None:
+    screen, signals = around.screen, around.signals
     informed_at, shown = time.monotonic(), set[str]()
     while not signals.wait(REFRESH_SECONDS):
         if (status := cluster.look()) is not None:
             informed_at, shown = time.monotonic(), set()
             screen.show(status)
-            systemd.status(headline(status))
+            around.systemd.status(headline(status))
+            if around.upgrade.is_due(status, screen.step):
+                raise _UpgradeDue
         elif time.monotonic() > informed_at + SILENCE_SECONDS:
             for death in cluster._unreported_deaths():
                 if death.name not in shown:

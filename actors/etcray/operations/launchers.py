@@ -1,0 +1,54 @@
+"""Finds an `etcray up` process on this machine that runs another version than its cluster."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from etcray.health import kinds
+from etcray.protocol.conditions import Condition
+from etcray.protocol.status import ClusterStatus
+from etcray.runtime import run_file
+from etcray.runtime.run_file import RunRecord
+from etcray.support.release import VERSION
+
+UPGRADE_SECONDS: Final = 60.0
+"""How long a rolling restart waits for the launcher to load the new version."""
+POLL_SECONDS: Final = 0.2
+
+
+def outdated(status: ClusterStatus) -> RunRecord | None:
+    """The launcher's record, if all actors run one version and the launcher is known to run another."""
+    record = run_file.read(status.name)
+    if record is None or not record.is_command or not record.launcher_lives or len(status.versions) > 1:
+        return None
+    if set(record.endpoints).isdisjoint(status.endpoints):  # it launched another cluster of this name
+        return None
+    if record.version:
+        return record if record.version != status.supervisor.version else None
+    return record if status.supervisor.version == VERSION else None
+
+
+def wait_for_upgrade(status: ClusterStatus) -> RunRecord | None:
+    """As `outdated`, after a launcher that can upgrade itself has had the time for that."""
+    deadline = time.monotonic() + UPGRADE_SECONDS
+    while (record := outdated(status)) is not None and record.version and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+    return record
+
+
+def condition_of(record: RunRecord) -> Condition:
+    """It is a warning only if the cluster depends on the launcher, which restarts its own Ray."""
+    version = f"etcray {record.version}" if record.version else "an earlier release"
+    message = f"the cluster's `etcray up` (process {record.process_id}) still runs {version}"
+    if record.ray_directory:
+        return kinds.LAUNCHER_OUTDATED.found(
+            f"{message}, and may be unable to restart its Ray after a failure",
+            advice=f"When clients can do without the cluster for a moment, run `etcray down --name "
+            f"{record.name}` and then your `etcray up` command, or restart its service",
+        )
+    return kinds.VERSIONS_DIFFER.found(
+        message,
+        advice=f"Run `kill -9 {record.process_id}`, which leaves the cluster serving. Then run your "
+        "`etcray up` command again, unless a service manager does",
+    )
