@@ -100,7 +100,7 @@ def revisions_in(result):
         ("deploy/web", [2]),
         pytest.param("deployments", [2, 5], marks=LARGER),
         ("--kind deploy --manager helm", [2, 5]),
-        ("/a/1", [3]),
+        ("/a/10", [4]),
         ("/a/", [3, 4]),
         pytest.param("/a/1 --prefix", [3, 4], marks=LARGER),
         ("web", []),
@@ -112,6 +112,26 @@ def test_an_argument_means_the_same_in_every_form(run, argument, revisions):
         result = run(f"log {argument} {options}")
         assert revisions_in(result) == revisions, options
         assert ("the history has no key" in result.stderr) == (not revisions), options
+
+
+def test_a_key_stands_for_itself_except_in_a_change_feed(run):
+    for options in ("", "--since=1", "--follow --show=all"):
+        assert revisions_in(run(f"log /a/1 {options}")) == [3], options
+
+
+def test_a_change_feed_has_all_keys_that_begin_with_its_argument(run, client):
+    rng = Random(1)
+    keys = ["feed" + "".join(rng.choices("1/", k=rng.randrange(3))) for _ in range(12)]
+    written = {client.put(key, "x").revision: key for key in ["feed", *keys]}
+    for argument in ("fee", "feed", *rng.sample(keys, 2)):
+        expected = [revision for revision, key in written.items() if key.startswith(argument)]
+        assert revisions_in(run(f"log -f {argument}")) == expected, argument
+    assert revisions_in(run("log -f feed -n 3")) == list(written)[-3:]
+
+
+def test_a_missing_key_is_not_taken_for_a_prefix_in_silence(run):
+    assert "'/a' is no key" in json.loads(run("log /a --json").stdout)["warnings"][0]
+    assert not run("log /a/").stderr
 
 
 def test_the_size_of_the_pages_does_not_change_the_output(run, client, monkeypatch):

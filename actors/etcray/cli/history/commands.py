@@ -155,7 +155,8 @@ def log(
         typer.Option(
             "--follow",
             "-f",
-            help="Show the changes oldest first and with their previous values, then wait for more.",
+            help="Show the changes oldest first and with their previous values, then wait for more. "
+            "Without filters, this includes all keys that start with KEY.",
         ),
     ] = False,
     since: Since = None,
@@ -183,7 +184,8 @@ def log(
     filters = change_log.Filters(*(",".join(one or ()) for one in (namespace, kind, manager, show)))
     if follow:
         history_follow.check_options(span, limit=limit, stale=stale)
-    subject = subjects.find(key, at, prefix=prefix, has_kinds=bool(kind), follow=follow, stale=stale)
+    is_feed = follow and not any(filters)
+    subject = subjects.find(key, at, prefix=prefix, has_kinds=bool(kind), is_feed=is_feed, stale=stale)
     display = key_log.Display(full=values, show_secrets=show_secrets)
     if follow:
         history_follow.follow(subject, at, filters, display, since=span[0], limit=limit)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from dataclasses import replace
 from datetime import datetime
 from time import sleep
 from typing import Any, Final
@@ -56,7 +55,7 @@ def follow(
             for found in _timelines(client, change_log.selection(subject, filters, display), since, limit):
                 _print_timeline(found, at, display)
         else:
-            for change in _changes(client, subject, since, limit):
+            for change in _changes(client, subject.key or b"", since, limit):
                 _print(change, at, display)
 
 
@@ -107,20 +106,14 @@ def _print_timeline(found: change_log.Timeline, at: ClientOptions, display: Disp
         say(f"Warning: {warning}", sys.stderr)
 
 
-def _changes(client: Client, subject: Subject, since: Moment | None, limit: int) -> Iterator[Change]:
-    """Yield the changes of a key, of a prefix or of all keys, from a change feed."""
-    key, is_prefix = subject.key or b"", subject.is_prefix or subject.key is None
+def _changes(client: Client, prefix: bytes, since: Moment | None, limit: int) -> Iterator[Change]:
     if isinstance(since, datetime):
         warn_of_gaps(found := client.sql("SELECT revision_at(?)", [since]))
         since = int(found.fetchall()[0][0])
     elif since is None:
-        since = _start(client, key, is_prefix, limit)
+        since = _start(client, prefix, limit)
     try:
-        for change in client.changes(key, since=since):
-            if is_prefix:
-                yield change
-            elif change.key == key:
-                yield replace(change, ends_revision=True)
+        yield from client.changes(prefix, since=since)
     except HistoryGapError as error:
         raise CommandFailedError(
             f"the history lacks changes of revisions {error.first_revision} to {error.last_revision}: "
@@ -128,13 +121,13 @@ def _changes(client: Client, subject: Subject, since: Moment | None, limit: int)
         ) from error
 
 
-def _start(client: Client, key: bytes, is_prefix: bool, limit: int) -> int:
+def _start(client: Client, prefix: bytes, limit: int) -> int:
     """The revision to follow from: just before the newest `limit` changes (0: all), but after the last
     gap."""
     ((after_gaps,),) = client.sql("SELECT coalesce(max(last_revision) + 1, 0) FROM gaps")
     since = 0
     if limit:
-        condition, parameters = key_condition(key, prefix=is_prefix)
+        condition, parameters = key_condition(prefix, prefix=True)
         newest = f"SELECT mod_revision FROM history WHERE {condition} ORDER BY 1 DESC LIMIT {limit}"
         ((since,),) = client.sql(f"SELECT coalesce(min(mod_revision) - 1, 0) FROM ({newest})", parameters)
     if since < after_gaps:

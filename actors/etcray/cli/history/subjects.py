@@ -1,7 +1,8 @@
-"""What the argument of `etcray log` names. All forms of the command ask here, so they agree.
+"""What the argument of `etcray log` names. All forms of the command ask here.
 
 The first of these that the history has seen is meant: a key, a prefix of keys, or a Kubernetes kind, which
-may be followed by `/NAME`.
+may be followed by `/NAME`. A change feed, which is `--follow` without filters, takes a key for a prefix too:
+what a consumer gets must not depend on whether that key existed when it started.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Subject(NamedTuple):
 
 
 def find(
-    text: str | None, at: ClientOptions, *, prefix: bool, has_kinds: bool, follow: bool, stale: bool
+    text: str | None, at: ClientOptions, *, prefix: bool, has_kinds: bool, is_feed: bool, stale: bool
 ) -> Subject:
     """An argument that matches nothing is taken for a prefix, with a warning. With `has_kinds`, an option
     selects the kinds, so the argument cannot. Raises EtcrayError."""
@@ -38,12 +39,13 @@ def find(
     key = os.fsencode(text)
     warnings = []
     with at.client() as client:
-        if not prefix and _has_rows(client, *key_condition(key, prefix=False), stale):
-            if follow and _has_longer_keys(client, key):
-                warnings.append(f"following only the key {text!r}; --prefix adds the keys that begin with it")
-            return Subject(key, warnings=tuple(warnings))
+        may_be_key = not (prefix or is_feed)
+        if may_be_key and _has_rows(client, *key_condition(key, prefix=False), stale):
+            return Subject(key)
         if _has_rows(client, *key_condition(key, prefix=True), stale):
-            return Subject(key, is_prefix=True)
+            if may_be_key and text and not text.endswith("/"):
+                warnings.append(f"{text!r} is no key, so these are the keys that begin with it")
+            return Subject(key, is_prefix=True, warnings=tuple(warnings))
         if prefix or has_kinds or text.startswith("/"):
             warnings.append(f"the history has no key that begins with {text!r}")
             return Subject(key, is_prefix=True, warnings=tuple(warnings))
@@ -66,11 +68,6 @@ def key_condition(key: bytes, *, prefix: bool) -> tuple[str, list[Any]]:
         return "true", []
     end = prefix_end(key)
     return ("key >= ?", [key]) if end == FROM_KEY_END else ("key >= ? AND key < ?", [key, end])
-
-
-def _has_longer_keys(client: Client, key: bytes) -> bool:
-    condition, parameters = key_condition(key, prefix=True)
-    return _has_rows(client, f"{condition} AND key > ?", [*parameters, key], stale=False)
 
 
 def _has_rows(client: Client, condition: str, parameters: list[Any], stale: bool) -> bool:
