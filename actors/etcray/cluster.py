@@ -417,7 +417,8 @@ class Cluster(Membership, Programs):
         The default is the cluster's `backup_dir`. With `keep`, only that many of the newest backups are kept.
 
         `take_over` makes this cluster the owner of the location. Use it after the cluster was superseded, or
-        after the backups there were lost. The reply's `warnings` list damage found in earlier backups."""
+        after the backups there were lost. It fails while another cluster runs and backs up there. If that
+        cluster returns, it refuses writes. The reply's `warnings` list damage found in earlier backups."""
         wait_for_history(self.status)
         with ray_connection.calls(self._session):
             location = scheduled_location(self.name) if directory is None else directory

@@ -197,6 +197,7 @@ def follow_advice(world: World, earlier: tuple[str, ...] = ()) -> Iterator[str]:
         text = str(error_for(decision.reason))
         assert text not in earlier, world
         assert not re.search(r"\b(delete|remove|rm)\b", text, re.IGNORECASE), text
+        assert "--take-over" not in text or "refuses writes" in text, text
         fitting = [one for one in ADVICE if re.search(one, text)]
         assert fitting, text
         for one in fitting:

@@ -4,6 +4,7 @@ The starts are real up to the point at which they would start Ray, which is afte
 
 from __future__ import annotations
 
+import os
 import random
 import re
 import shutil
@@ -16,13 +17,15 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from etcray.cli.cluster.drills import options_of_drill
 from etcray.config.option_table import LaunchOptions, options_from
 from etcray.errors import ClusterError, OptionsError
 from etcray.launching import deciding, launch, preflight, wording
 from etcray.launching.decisions import Refuse
 from etcray.launching.facts import Action
 from etcray.protocol.spec import BackupPlan, HistorySpec
-from etcray.runtime import ray_connection, ray_runtime, state_file
+from etcray.runtime import ray_connection, ray_runtime, run_file, state_file
+from etcray.support.processes import boot_id, process_started
 from etcray_storage.errors import OperatingError
 from tests.history.local_history import serving_history
 from tests.member.local_cluster import LocalCluster
@@ -176,6 +179,36 @@ def test_a_copy_beside_its_original_gets_the_backups_only_on_request(top: Path, 
     assert agreed(top, options_with(data_dir=tmp_path / "link")) is Action.REOPEN
     install(top, None)
     assert agreed(top, options_with(data_dir=copy)) is Action.REOPEN, "it was moved"
+
+
+def test_the_advice_for_a_copy_beside_its_running_original_opens_the_copy(top, tmp_path, monkeypatch) -> None:
+    install(top, "current")
+    copy = shutil.copytree(top / "data", tmp_path / "copy")
+    monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path / "run"))
+    original = run_file.RunRecord(
+        name="test",
+        data_directory=str(top / "data" / "test"),
+        process_id=os.getppid(),
+        process_started=process_started(os.getppid()),
+        is_command=True,
+        boot_id=boot_id(),
+    )
+    run_file.write(original)
+    refusal = agreed(top, options_with(data_dir=copy))
+    assert re.search(
+        "empty cluster, use another --name.* a copy.* --backup-dir off.* ETCRAY_RUN_DIR", refusal
+    )
+    monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path / "run-of-copy"))
+    assert agreed(top, options_with(data_dir=copy, backup_dir="off")) is Action.REOPEN
+
+
+def test_a_drill_on_a_busy_port_names_its_own_option(top: Path) -> None:
+    install(top, "current")
+    with socket.create_server(("127.0.0.1", 0)) as busy:
+        address = f"127.0.0.1:{busy.getsockname()[1]}"
+        refusal = agreed(top, options_of_drill(options_with(), address))
+    assert refusal == f"another process listens on {address}. Give --drill a free port"
+    assert agreed(top, options_of_drill(options_with(), "127.0.0.1:0")) is Action.RESTORE
 
 
 @pytest.mark.parametrize(("kind", "source"), [("backup", "b"), ("snapshot", "snapshot")])

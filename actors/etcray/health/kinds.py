@@ -63,7 +63,8 @@ SUPERSEDED: Final = Kind(
     "Superseded",
     CRITICAL,
     "the cluster refuses writes, because its backups are ahead of it or another cluster has taken them over",
-    "Stop this cluster, or run `etcray backup --take-over` if it is the one to keep",
+    "Stop this cluster. If it is the one to keep, stop the other instead, and run "
+    "`etcray backup --take-over`. The other refuses writes if it returns",
     (HEALING, BACKUPS),
     state="is superseded, and refuses writes",
 )

@@ -36,8 +36,6 @@ if TYPE_CHECKING:
 
 SILENT_SECONDS: Final = 15.0
 """A cluster counts as dead once it was seen to miss three heartbeats."""
-CLOCK_SKEW_MS: Final = 600_000
-"""A heartbeat that is older than this by the starting machine's clock is not watched."""
 
 
 def decide(facts: Facts) -> Decision:
@@ -335,7 +333,7 @@ def _unless_copied(facts: Facts, start: Start, backups: Overview) -> Decision:
 
 
 def _unless_owner_runs(facts: Facts, start: Start, backups: Overview) -> Decision:
-    is_recent = facts.has_seen_life or facts.now_ms < backups.written_ms + CLOCK_SKEW_MS
+    is_recent = facts.has_seen_life or backups.is_recent(facts.now_ms)
     if backups.has_stopped or not is_recent:
         return start
     if facts.options.take_over:

@@ -15,7 +15,7 @@ import msgspec
 from etcray.config import client_auth, client_tls, gateways, transports
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import in_force, notes, restore_source
-from etcray.config.restore_options import BackupMoment
+from etcray.config.restore_options import DRILLS, BackupMoment
 from etcray.config.settings import for_launch
 from etcray.errors import OptionsError, PortInUseError
 from etcray.launching import reasons, restoring
@@ -43,6 +43,9 @@ def completed(
                 source = BackupMoment(location_of(start.spec))
             start = start._replace(backup=restoring.check_source(source, start.options, downloads, report))
     except (OptionsError, PortInUseError, DataDirectoryError) as error:
+        is_drill = facts.directory.parent.name == DRILLS
+        if isinstance(error, PortInUseError) and is_drill and start.options.listen:
+            return Refuse(reasons.DrillPortInUse(start.options.listen))
         return Refuse(reasons.FailedCheck(error))
     return start.noting(*map(reasons.SettingLine, _warnings(start.spec, start.options)))
 

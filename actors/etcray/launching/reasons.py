@@ -56,7 +56,11 @@ class OwnerRuns(Struct, frozen=True):
     is_reconfiguration: bool
 
 
-InUse = LauncherRuns | RunsOutsideRay | SupervisorSilent | RunsInRay | OwnerRuns
+class DrillPortInUse(Struct, frozen=True):
+    address: str
+
+
+InUse = LauncherRuns | RunsOutsideRay | SupervisorSilent | RunsInRay | OwnerRuns | DrillPortInUse
 
 
 # --- refusals because of the disks ------------------------------------------------------------

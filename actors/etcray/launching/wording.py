@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, assert_never
 
 from etcray.config.option_table import LaunchOptions
-from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
+from etcray.errors import ClusterRunningError, NotReadyError, OptionsError, PortInUseError
 from etcray.launching import reasons
 from etcray.launching.decisions import Start
 from etcray.launching.facts import Neighbour
@@ -25,6 +25,13 @@ RESTART_RAY: Final = (
 _DRILL: Final = (
     "To try a restore beside it, add `--drill :PORT` to `etcray up`. For a copy that keeps its data, "
     'see "Restore drills" in the manual'
+)
+_COPY_BESIDE: Final = (
+    "To run a copy of its data directory beside it, keep the name, add --backup-dir off and another --listen "
+    "port, and set ETCRAY_RUN_DIR to a new directory in every command for the copy"
+)
+_COPY_IN_OTHER_RAY: Final = (
+    'A copy of its data directory needs another Ray: see "Copies of a data directory" in the manual'
 )
 _RESTORE: Final = (
     "To continue from the backups, give them as --backup-dir, with --auto-restore and another --data-dir"
@@ -48,7 +55,8 @@ def _in_use(reason: reasons.InUse) -> Exception:
     match reason:
         case reasons.LauncherRuns(options, record):
             where = f"launched by process {record.process_id}, with its data in {record.data_directory}"
-            return ClusterRunningError(f"{_runs(options.name)}, {where}. {_advice_if_running(options)}")
+            advice = _advice_if_running(options, is_in_ray=False)
+            return ClusterRunningError(f"{_runs(options.name)}, {where}. {advice}")
         case reasons.RunsOutsideRay(survivors):
             return ClusterRunningError(f"{survivors}. Restart {RESTART_RAY}")
         case reasons.SupervisorSilent(name):
@@ -58,21 +66,29 @@ def _in_use(reason: reasons.InUse) -> Exception:
         case reasons.RunsInRay(options, unmet):
             values = f", with other values of {_flags(unmet)}" if unmet else ""
             return ClusterRunningError(
-                f"{_runs(options.name)} in this Ray{values}. {_advice_if_running(options)}"
+                f"{_runs(options.name)} in this Ray{values}. {_advice_if_running(options, is_in_ray=True)}"
             )
         case reasons.OwnerRuns():
             return ClusterRunningError(_owner_runs(reason))
+        case reasons.DrillPortInUse(address):
+            return PortInUseError(f"another process listens on {address}. Give --drill a free port")
     assert_never(reason)
 
 
-def _advice_if_running(options: LaunchOptions) -> str:
-    if options.auto_restore:  # probably production's file, so the harmless advice comes first
-        return f"{_DRILL}. Otherwise use another --name, or stop it first"
-    return f"Use another --name, or `etcray down --name {options.name}` first"
+def _advice_if_running(options: LaunchOptions, *, is_in_ray: bool) -> str:
+    """The running cluster may be production, so each piece says what it is for, and stopping comes last."""
+    pieces = [_DRILL] if options.auto_restore else []
+    if options.has_past:
+        pieces.append("To restore beside it, use another --name")
+    else:
+        pieces.append("For a new, empty cluster, use another --name")
+        pieces.append(_COPY_IN_OTHER_RAY if is_in_ray else _COPY_BESIDE)
+    pieces.append(f"Only to replace the running cluster, stop it first: `etcray down --name {options.name}`")
+    return ". ".join(pieces)
 
 
 def _owner_runs(reason: reasons.OwnerRuns) -> str:
-    runs = f"{_owner(reason.backups)} still runs and writes to {reason.backups.name}"
+    runs = f"{reason.backups.owner} still runs and writes to {reason.backups.name}"
     if reason.is_reconfiguration:
         return (
             f"nothing was changed: {runs}, and would refuse writes. Give this cluster another backup-dir. "
@@ -81,7 +97,10 @@ def _owner_runs(reason: reasons.OwnerRuns) -> str:
     text = f"{runs}, and this start would make it refuse writes. To replace it, stop it first"
     if reason.is_recovery:
         return text
-    return f"{text}, or add --take-over. For a second cluster, use another --backup-dir. {_DRILL}"
+    return (
+        f"{text}, or add --take-over, after which it refuses writes. For a second cluster, use another "
+        f"--backup-dir. {_DRILL}"
+    )
 
 
 def _wrong_disks(reason: reasons.WrongDisks) -> Exception:
@@ -137,7 +156,7 @@ def _wrong_backups(reason: reasons.WrongBackups) -> Exception:
     match reason:
         case reasons.Outdated(lag):
             return OptionsError(
-                f"{_outdated(lag)}. The backups were last written by {_owner(lag.backups)}. There are two "
+                f"{_outdated(lag)}. The backups were last written by {lag.backups.owner}. There are two "
                 "possibilities, and neither choice deletes anything:\n"
                 f"  The backups are right, and these disks are old. {_RESTORE}, unless their cluster still "
                 "runs.\n"
@@ -175,11 +194,13 @@ def _copied(reason: reasons.CopiedData) -> str:
     if reason.is_reconfiguration:
         return (
             f"nothing was changed: {fact}. If the copy is for a trial, give it another backup-dir. If it "
-            "replaces the original, stop the copy, and start it with this --backup-dir and --take-over"
+            "replaces the original, stop the copy, and start it with this --backup-dir and --take-over. "
+            "The original then loses those backups, and refuses writes if it runs"
         )
     return (
         f"{fact}. If the copy is for a trial, start it with another --backup-dir. If it replaces the "
-        "original, add --take-over once, and do not start the original again"
+        "original, add --take-over once, and do not start the original again: it loses those backups, and "
+        "refuses writes if it runs"
     )
 
 
@@ -193,7 +214,7 @@ def of_delay(reason: reasons.Delay) -> str:
         case reasons.MissingNodes(count):
             return f"waiting for {count} more of the Ray nodes for members"
         case reasons.OwnerMayRun(backups, seconds):
-            return f"watching {backups.name} for {seconds:.0f} s, to see if {_owner(backups)} still runs"
+            return f"watching {backups.name} for {seconds:.0f} s, to see if {backups.owner} still runs"
     assert_never(reason)
 
 
@@ -269,14 +290,14 @@ def _backup_note(note: reasons.BackupNote) -> str:
             return f"warning: scheduled backups may fail: {backups.problem}"
         case reasons.BackupsWillFail(name, backups):
             return (
-                f"warning: scheduled backups will fail: {backups.name} has those of {_owner(backups)}. Use "
-                "another --backup-dir. If this cluster replaces that one, stop that one, which would "
-                f"otherwise refuse writes, and run `etcray backup --take-over --name {name}`"
+                f"warning: scheduled backups will fail: {backups.name} has those of {backups.owner}. Use "
+                "another --backup-dir. If this cluster replaces that one, stop that one, and run "
+                f"`etcray backup --take-over --name {name}`. That one refuses writes if it returns"
             )
         case reasons.SucceedsOwner(backups):
-            return f"this cluster takes over the backups in {backups.name} from {_owner(backups)}"
+            return f"this cluster takes over the backups in {backups.name} from {backups.owner}"
         case reasons.OverridesOwner(backups):
-            return f"warning: if {_owner(backups)} still runs, it will refuse writes, because of --take-over"
+            return f"warning: if {backups.owner} still runs, it will refuse writes, because of --take-over"
     assert_never(note)
 
 
@@ -297,15 +318,6 @@ def _selecting(name: str, directory: Path) -> str:
 
 def _how_to_serve(other: Neighbour) -> str:
     return f"To serve that data, use {_selecting(other.name, other.directory)}"
-
-
-def _owner(backups: Overview) -> str:
-    if backups.newest is None:
-        return "another cluster"
-    host = f" on {backups.heartbeat.host}" if backups.heartbeat else ""
-    if backups.heartbeat and backups.heartbeat.directory:
-        host += f" in {backups.heartbeat.directory}"
-    return f"cluster {backups.newest.cluster} ({backups.newest.cluster_id}){host}"
 
 
 def _end_of(backups: Overview) -> str:

@@ -30,6 +30,9 @@ from etcray_storage.backup.writing import Content, Written, add_backup, begin_ge
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, OperatingError
 from etcray_storage.object_store import ObjectStoreError
 
+TAKE_OVER_EFFECT: Final = "Any other owner must be stopped first, and refuses writes if it returns"
+"""It follows all advice to run `etcray backup --take-over`."""
+
 
 class LostError(DataDirectoryError):
     """The location has none of the backups that this cluster wrote there."""
@@ -86,7 +89,7 @@ class Location:
         else:  # the path may be meant to be on each machine's own disk, so the backups go on
             self.persistent_warning = (
                 f"{loss} from {receipt.host}. Use shared storage, or accept backups on several machines with "
-                "`etcray backup --take-over`"
+                f"`etcray backup --take-over`. {TAKE_OVER_EFFECT}"
             )
         return generations
 
@@ -218,6 +221,11 @@ class Location:
                     f"cluster {newest.cluster_id} had reached revision {newest.revision:,}, with changes "
                     f"that this one lacks. They stay in {generations.current.directory}. If it still runs, "
                     "it now refuses writes: stop it"
+                )
+            elif newest.cluster_id != self._cluster_id:
+                self.warnings.append(
+                    f"cluster {newest.cluster} ({newest.cluster_id}) no longer owns {self.root}. It refuses "
+                    "writes, and does not start, while that is its --backup-dir"
                 )
         self.persistent_warning = ""
         written = self._note(begin_generation(generations, content, own or 0))

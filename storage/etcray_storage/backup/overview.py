@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from etcray_storage import urls
 from etcray_storage.backup.directories import open_directory
@@ -12,6 +12,9 @@ from etcray_storage.backup.generations import Generations, SupersededError
 from etcray_storage.backup.heartbeat import Heartbeat, read_heartbeat
 from etcray_storage.backup.manifests import Backup, newest_part_number
 from etcray_storage.errors import DataDirectoryError
+
+RECENT_MS: Final = 600_000
+"""A heartbeat that is older than this by the reader's clock is not watched. It allows for clock skew."""
 
 
 class Overview(NamedTuple):
@@ -40,6 +43,30 @@ class Overview(NamedTuple):
         beat = self.heartbeat
         return beat is not None and beat.is_last and beat.time_ms == self.written_ms
 
+    def is_recent(self, now_ms: int) -> bool:
+        return now_ms < self.written_ms + RECENT_MS
+
+    @property
+    def owner(self) -> str:
+        """Names the owner in a message."""
+        if self.newest is None:
+            return "another cluster"
+        host = f" on {self.heartbeat.host}" if self.heartbeat else ""
+        if self.heartbeat and self.heartbeat.directory:
+            host += f" in {self.heartbeat.directory}"
+        return f"cluster {self.newest.cluster} ({self.newest.cluster_id}){host}"
+
+
+def overview_from(generations: Generations, name: str) -> Overview:
+    """Unlike `overview_of`, this raises DataDirectoryError."""
+    current, beat = generations.current, read_heartbeat(generations.root)
+    return Overview(
+        name,
+        has_manifests=current.has_manifests,
+        newest=current.backups[-1] if current.backups else None,
+        heartbeat=beat if beat is not None and beat.cluster_id in current.cluster_ids else None,
+    )
+
 
 def overview_of(location: str, cluster_id: str = "") -> Overview:
     """`cluster_id` is that of the stored cluster that is about to start, if there is one."""
@@ -50,19 +77,14 @@ def overview_of(location: str, cluster_id: str = "") -> Overview:
     try:
         with tempfile.TemporaryDirectory(prefix="etcray-backups-") as staging:
             generations = Generations(open_directory(location, Path(staging)))
-            current, beat = generations.current, read_heartbeat(generations.root)
-            if not current.has_manifests and any(
+            if not generations.current.has_manifests and any(
                 newest_part_number(one.directory) for one in generations.all
             ):
                 raise DataDirectoryError(
                     f"{found.name} has parts of a backup, but no manifest. Add the manifests, or use another "
                     "location"
                 )
-            found = found._replace(
-                has_manifests=current.has_manifests,
-                newest=current.backups[-1] if current.backups else None,
-                heartbeat=beat if beat is not None and beat.cluster_id in current.cluster_ids else None,
-            )
+            found = overview_from(generations, found.name)
             if cluster_id:
                 generations.check_not_superseded(cluster_id)
     except SupersededError as error:

@@ -31,7 +31,8 @@ def backup(
         typer.Option(
             "--take-over",
             help="Make this cluster the owner of DIR, even if it was superseded or the backups in DIR were "
-            "lost. Another cluster that uses DIR then refuses writes.",
+            "lost. It fails while another cluster runs and backs up to DIR. If that cluster returns, it "
+            "refuses writes.",
         ),
     ] = False,
     *,

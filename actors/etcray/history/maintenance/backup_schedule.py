@@ -17,7 +17,7 @@ from etcray.protocol.history import BackupStatus
 from etcray.protocol.spec import BackupPlan
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.backup.generations import Generations, SupersededError
-from etcray_storage.backup.location import Location, LostError, NotFoundError
+from etcray_storage.backup.location import TAKE_OVER_EFFECT, Location, LostError, NotFoundError
 from etcray_storage.backup.manifests import Backup, Checker, SizeChecker, incomplete_backups
 from etcray_storage.backup.writing import Content
 from etcray_storage.errors import DataDirectoryError
@@ -232,6 +232,9 @@ def advised(error: SupersededError | LostError) -> str:
     if isinstance(error, LostError):
         return (
             f"{error}, so nothing is written to it. If it is a share, mount it. If the backups are gone for "
-            f"good, {_TAKE_OVER} begins again there"
+            f"good, {_TAKE_OVER} begins again there. {TAKE_OVER_EFFECT}"
         )
-    return f"{error}. This cluster refuses writes: stop it, or run {_TAKE_OVER} if it is the one to keep"
+    return (
+        f"{error}. This cluster refuses writes: stop it, or run {_TAKE_OVER} if it is the one to keep. "
+        f"{TAKE_OVER_EFFECT}"
+    )

@@ -24,6 +24,7 @@ from etcray.history.active_role import NO_LEASE, ActiveRole
 from etcray.history.cluster_reads import ClusterReads
 from etcray.history.fetcher import Fetcher
 from etcray.history.links import NoAnswerError
+from etcray.history.maintenance.backup_owner import refuse_if_owner_runs
 from etcray.history.maintenance.backup_schedule import Schedule, advised
 from etcray.history.maintenance.control import ControlCache
 from etcray.history.maintenance.current_values import current_values
@@ -37,7 +38,7 @@ from etcray_storage import urls
 from etcray_storage.backup.directories import Directory, open_directory
 from etcray_storage.backup.generations import Generations, SupersededError
 from etcray_storage.backup.heartbeat import HEARTBEAT_SECONDS, Heartbeat, read_heartbeat, write_heartbeat
-from etcray_storage.backup.location import Location, LostError
+from etcray_storage.backup.location import TAKE_OVER_EFFECT, Location, LostError
 from etcray_storage.backup.manifests import Checker, Lease
 from etcray_storage.backup.receipts import Receipts, key_of
 from etcray_storage.backup.writing import Content, Origin, Written
@@ -117,6 +118,8 @@ class Backups:
         self._heartbeat_staging = self._new_staging()
         self._heartbeat_to: tuple[str, Directory] | None = None
         self._heartbeat_problem = ""
+        self._heartbeat_ms = 0
+        """The latest time in a heartbeat of this process."""
         self._is_finished = False
         self._has_sent_last = threading.Event()
         for left in store.directory.glob(f"{_STAGING}*"):  # after a crash; it may hold erased values
@@ -164,8 +167,8 @@ class Backups:
         a backup can take minutes."""
         plan, is_last, problem = self._plan, self._is_finished, ""
         if plan is not None and self.status.time_ms:
-            directory = str(self._store.directory.parent)
-            heartbeat = Heartbeat(self._cluster.id, os.uname().nodename, wall_ms(), is_last, directory)
+            heartbeat = self._heartbeat(wall_ms(), is_last)
+            self._heartbeat_ms = max(self._heartbeat_ms, heartbeat.time_ms)
             with suppress(OperatingError):  # without this copy, the next start only takes longer
                 write_heartbeat(Directory(self._store.directory), heartbeat)
             try:
@@ -183,6 +186,15 @@ class Backups:
         if is_last:
             self._has_sent_last.set()
         return None if is_last else HEARTBEAT_SECONDS
+
+    def _heartbeat(self, time_ms: int, is_last: bool) -> Heartbeat:
+        directory = str(self._store.directory.parent)
+        return Heartbeat(self._cluster.id, os.uname().nodename, time_ms, is_last, directory)
+
+    def _has_sent(self, beat: Heartbeat) -> bool:
+        """A clone of this machine has the same names, so the time is compared too."""
+        has_own_names = beat == self._heartbeat(beat.time_ms, beat.is_last)
+        return has_own_names and beat.time_ms <= self._heartbeat_ms
 
     def _make_last(self) -> str:
         if (plan := self._plan) is None or not plan.is_continuous:
@@ -238,12 +250,14 @@ class Backups:
 
     def make(self, name: str, keep: int | None = None, *, takes_over: bool = False) -> BackupReply:
         """Make a backup now. With `takes_over`, this cluster becomes the owner of the location, even if it
-        was superseded there or its backups there are lost. Errors are returned in the reply."""
+        was superseded there or its backups there are lost, but not while its owner runs. Errors are returned
+        in the reply."""
         plan, staging = self._plan, self._new_staging()
         is_planned = plan is not None and key_of(plan.directory) == key_of(name)
         try:
             location = self._location(name, staging)
             if takes_over:
+                refuse_if_owner_runs(name, self._cluster.id, self._has_sent)
                 return _reply(name, self._take_over(location, keep, is_planned or plan is None))
             return _reply(name, self._add(location, keep, is_planned))
         except _FAILURES as error:
@@ -281,7 +295,8 @@ class Backups:
         if is_copy_of(directory, Path(beat.directory), int(beat.cluster_id, 16)):
             raise DataDirectoryError(
                 f"{directory} is a copy of {beat.directory}, whose backups are in {location.root}. Use "
-                "another directory, or pass --take-over if the copy replaces the original"
+                f"another directory, or pass --take-over if the copy replaces the original. "
+                f"{TAKE_OVER_EFFECT}"
             )
 
     def _take_over(self, location: Location, keep: int | None, ends_alarm: bool) -> Written:
@@ -309,7 +324,7 @@ class Backups:
         if isinstance(error, EtcdError):
             return f"the redacted values cannot be read from the members: {error}"
         if isinstance(error, SupersededError):
-            return f"{error}. Use another directory, or pass --take-over"
+            return f"{error}. Use another directory, or pass --take-over. {TAKE_OVER_EFFECT}"
         if isinstance(error, StorageCorruptError):
             self._fetcher.suspect_damage()
             return f"{error}. The history fetches these revisions again: try again in a minute"

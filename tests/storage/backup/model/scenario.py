@@ -518,6 +518,8 @@ def run_seed(seed: int) -> Scenario:
             mock.patch.object(storage_restoring, "restore_backup", return_value=no_leases),
             mock.patch.object(writing, "INLINE_BYTES_MAX", scenario.rng.choice((0, 3_000, 64_000))),
             mock.patch.object(choosing, "_now_ms", time.wall_ms),
+            # These clusters send no heartbeats, so a take-over must be safe even if it misses a rival.
+            mock.patch.object(backups_module, "refuse_if_owner_runs"),
             mock.patch.object(os, "fsync", int),
             scenario.store.installed(),
         ):
