@@ -34,7 +34,7 @@ class Renewed:
         """Raises TlsFileError, as `make` does."""
         self._paths = [path for path in paths if path]
         self._make = make
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a signal handler may open a connection
         self._stamps = stamps_of(self._paths)
         self._context = make()
 

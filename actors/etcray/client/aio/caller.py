@@ -131,7 +131,10 @@ class AsyncCaller:
                 self._rotation.after_failure(error.code, endpoint)
                 decision = attempts.after_failure(error, time.monotonic())
                 if isinstance(decision, EtcrayError):
-                    raise decision from error
+                    try:
+                        raise decision from error
+                    finally:
+                        del decision  # a reference cycle would keep the locks of a task that fails
             await asyncio.sleep(decision)
 
     def __reduce__(self) -> tuple[object, ...]:

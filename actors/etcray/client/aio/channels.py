@@ -1,5 +1,5 @@
-"""The asyncio client's connections: one per endpoint and event loop, opened on first use, and shared through
-an `AsyncPool`. `sync.channels` is the blocking counterpart.
+"""The asyncio client's connections: one per endpoint, lane (`core.lanes`) and event loop, opened on first
+use, and shared through an `AsyncPool`. `sync.channels` is the blocking counterpart.
 
 They use no transport of asyncio, which belongs to one loop for good. A Ray task runs a loop of its own, and
 has to pass its connection on to the loop of the next task.
@@ -16,12 +16,13 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from typing import Final, Self
+from typing import Concatenate, Final, ParamSpec, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 from etcray.client.aio.loops import PerLoop, Tasks, call_in, running_loop
-from etcray.client.core import forks, sharing
+from etcray.client.core import forks, lanes, sharing
 from etcray.client.core.http2 import Call, Http2, Metadata, no_listener
+from etcray.client.core.lanes import Lane
 from etcray.client.core.sockets import (
     PENDING_READS_MAX,
     STREAM_CONNECT_SECONDS_MAX,
@@ -34,20 +35,41 @@ from etcray.client.core.sockets import (
     open_socket,
     scheme,
 )
+from etcray.client.core.threads import SLEEP_SECONDS_MAX
 from etcray.client.core.tls import WOULD_BLOCK, Tls, explain, reach_after, server_name
 from etcray.client.errors import CallError, Reach
 from etcray.protocol.http2_frames import Fault
 from etcray_storage.errors import Code
 from etcray_storage.limits import KIB
 
+P = ParamSpec("P")
+T = TypeVar("T")
+
 READ_BYTES: Final = 64 * KIB
+
+
+def _discards_if_interrupted(
+    method: Callable[Concatenate[Connection, P], T],
+) -> Callable[Concatenate[Connection, P], T]:
+    """Marks a method that an exception, such as that of Ctrl-C, would leave with a change unfinished."""
+
+    def guarded(self: Connection, /, *arguments: P.args, **options: P.kwargs) -> T:
+        try:
+            return method(self, *arguments, **options)
+        except CallError:
+            raise
+        except BaseException:
+            self._lose("a call on the connection was interrupted")
+            raise
+
+    return guarded
 
 
 class Connection:
     """One socket, shared by all tasks. The requests of one event loop iteration are sent in one write."""
 
     def __init__(self, endpoint: str, connected: socket.socket) -> None:
-        self.endpoint = endpoint
+        self.endpoint, self.lane = endpoint, lanes.OTHER
         self._socket = connected
         self._http2 = Http2(authority(endpoint), time.monotonic(), scheme(endpoint))
         self._opened: set[Connection] | None = None
@@ -65,6 +87,7 @@ class Connection:
         """`close_with` does nothing once the interpreter is exiting."""
         self._close_socket()
 
+    @_discards_if_interrupted
     def enter_loop(self, opened: set[Connection]) -> None:
         """Reads pending input first, to notice a connection that the server has closed."""
         self._loop, self._opened = asyncio.get_running_loop(), opened
@@ -85,7 +108,7 @@ class Connection:
         if self._loss:
             raise CallError(Code.UNAVAILABLE, self._loss, Reach.NOT_RECEIVED)
 
-    def is_usable(self, is_new_client: bool) -> bool:
+    def is_usable(self, is_new_client: bool, must_be_fresh: bool = False) -> bool:
         """Whether a call can begin here."""
         if is_new_client:
             for _ in range(PENDING_READS_MAX):  # the loop may not have run since the last client
@@ -93,12 +116,19 @@ class Connection:
                     break
             self._http2.admit_client(time.monotonic())
             self._flush()  # closes a connection that is out of use
+        elif must_be_fresh:
+            self._http2.retire_if_unused(time.monotonic())
+            if self._http2.is_done:
+                self._flush()
         return self._http2.is_usable
 
+    @_discards_if_interrupted
     def begin(self, call: Call, request: bytes | None = None) -> None:
         """Start a call. Pass `request` for a unary one. Raises `CallError`."""
         if not self._http2.is_usable or not self._is_in_this_loop():
             raise CallError(Code.UNAVAILABLE, self._loss or "the server is shutting down", Reach.NOT_RECEIVED)
+        if self._http2.is_idle:
+            self._is_flush_scheduled = False  # an interrupt of the loop may have dropped the callback
         self._http2.begin(call, time.monotonic())
         if request is not None:
             self._http2.send(call, request, is_last=True)
@@ -106,6 +136,7 @@ class Connection:
         if self._keepalive_timer is None:
             self._check_keepalive()
 
+    @_discards_if_interrupted
     def send(self, call: Call, request: bytes, *, is_last: bool) -> None:
         if not call.is_over:
             self._http2.send(call, request, is_last=is_last)
@@ -129,6 +160,7 @@ class Connection:
             raise call.failure
         return None
 
+    @_discards_if_interrupted
     def cancel(self, call: Call) -> None:
         """Cancel the call, and wake the task that waits for it."""
         if call.is_over:
@@ -177,6 +209,7 @@ class Connection:
     def _is_in_this_loop(self) -> bool:
         return self._opened is not None and self._loop is running_loop()
 
+    @_discards_if_interrupted
     def _read(self) -> bool:
         """Returns whether more input may be pending."""
         if self._loss:
@@ -202,6 +235,7 @@ class Connection:
             self._is_flush_scheduled = True
             self._loop.call_soon(self._flush)
 
+    @_discards_if_interrupted
     def _flush(self) -> None:
         if not self._is_in_this_loop():
             return
@@ -223,6 +257,7 @@ class Connection:
         if self._http2.is_done:
             self._lose("the server is shutting down")
 
+    @_discards_if_interrupted
     def _check_keepalive(self) -> None:
         self._keepalive_timer = None
         try:
@@ -232,13 +267,14 @@ class Connection:
             return
         self._flush()
         if not self._http2.is_idle:
+            if sharing.outlives_clients():  # a Ray worker, whose loop must wake to notice `ray.cancel`
+                seconds = min(seconds, SLEEP_SECONDS_MAX)
             self._keepalive_timer = self._loop.call_later(seconds, self._check_keepalive)
 
     def _lose(self, reason: str) -> None:
-        if not self._loss:
-            self._loss = reason
-            self._http2.lose(reason)
-            self._is_settled.set()
+        self._loss = self._loss or reason
+        self._http2.lose(self._loss)
+        self._is_settled.set()
         self._detach()
         self._close_socket()
 
@@ -343,26 +379,32 @@ async def _shake_hands(secure: ssl.SSLSocket) -> None:
 class _LoopConnections:
     """The connections of one pool in one event loop."""
 
-    def __init__(self, tls: Tls, spare: dict[str, Connection]) -> None:
+    def __init__(self, tls: Tls, spare: dict[tuple[str, Lane], Connection]) -> None:
         self._tls, self._spare = tls, spare
-        self._newest: dict[str, asyncio.Task[Connection | CallError]] = {}
-        """The latest connection attempt for each endpoint. Concurrent callers wait for the same attempt."""
+        self._newest: dict[tuple[str, Lane], asyncio.Task[Connection | CallError]] = {}
+        """The latest connection attempt for each endpoint and lane. Concurrent callers wait for it."""
         self._opened: set[Connection] = set()
         """Also those that still wait for the preface, or finish their calls after a GOAWAY."""
         self.login_lock = asyncio.Lock()
 
-    def attempt(self, endpoint: str, is_new_client: bool) -> asyncio.Task[Connection | CallError]:
-        newest = self._newest.get(endpoint)
-        if newest is None or (newest.done() and not _is_usable(newest, is_new_client)):
-            newest = self._newest[endpoint] = asyncio.create_task(self._open(endpoint), name="etcray-connect")
+    def attempt(
+        self, endpoint: str, lane: Lane, is_new_client: bool, must_be_fresh: bool
+    ) -> asyncio.Task[Connection | CallError]:
+        newest = self._newest.get((endpoint, lane))
+        if newest is None or (newest.done() and not _is_usable(newest, is_new_client, must_be_fresh)):
+            newest = asyncio.create_task(self._open(endpoint, lane), name="etcray-connect")
+            self._newest[endpoint, lane] = newest
         return newest
 
-    async def _open(self, endpoint: str) -> Connection | CallError:
-        if (spare := self._spare.pop(endpoint, None)) is not None:
+    async def _open(self, endpoint: str, lane: Lane) -> Connection | CallError:
+        if (spare := self._spare.pop((endpoint, lane), None)) is not None:
             spare.enter_loop(self._opened)
             if spare.is_usable(is_new_client=True):
                 return spare
-        return await _connect(endpoint, self._tls, self._opened)
+        found = await _connect(endpoint, self._tls, self._opened)
+        if isinstance(found, Connection):
+            found.lane = lane
+        return found
 
     def close(self) -> Tasks:
         made, self._newest = [*self._newest.values()], {}
@@ -371,7 +413,7 @@ class _LoopConnections:
         for connection in list(self._opened):
             connection.leave_loop()
             if sharing.outlives_clients() and connection.is_usable(is_new_client=False):
-                self._spare[connection.endpoint] = connection
+                self._spare[connection.endpoint, connection.lane] = connection
             else:
                 connection.close()
         return made
@@ -383,7 +425,7 @@ class AsyncPool:
     def __init__(self, tls: Tls) -> None:
         self.tls = tls
         self.loops = PerLoop(partial(_LoopConnections, tls, {}), _LoopConnections.close)
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a signal handler may run a loop of its own
         self._clients: WeakSet[AsyncChannels] = WeakSet()
 
     def join(self, client: AsyncChannels) -> None:
@@ -407,8 +449,8 @@ class AsyncChannels:
 
     def __init__(self, pool: AsyncPool) -> None:
         self.pool = pool
-        self._used: WeakKeyDictionary[asyncio.AbstractEventLoop, set[str]] = WeakKeyDictionary()
-        """The endpoints that this client has called in each loop."""
+        self._used: WeakKeyDictionary[asyncio.AbstractEventLoop, set[tuple[str, Lane]]] = WeakKeyDictionary()
+        """The endpoints and lanes that this client has used in each loop."""
         self._calls: WeakKeyDictionary[Call, Connection] = WeakKeyDictionary()
         self.on_new_loop: Callable[[], None] | None = None
         """Called in each event loop before this client's first call."""
@@ -423,7 +465,8 @@ class AsyncChannels:
         """Raises `CallError`."""
         until = time.monotonic() + seconds
         call = Call(path, metadata)
-        connection = self._calls[call] = await self._connection(endpoint, until)
+        lane = lanes.of_request(path, len(request))
+        connection = self._calls[call] = await self._connection(endpoint, lane, until)
         connection.begin(call, request)
         return await connection.answer(call, until)
 
@@ -434,7 +477,8 @@ class AsyncChannels:
         now = time.monotonic()
         call = Call(path, metadata)
         call.is_endless = seconds == math.inf
-        connection = await self._connection(endpoint, now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
+        lane = lanes.of_request(path, 0)
+        connection = await self._connection(endpoint, lane, now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
         connection.begin(call)
         self._calls[call] = connection
         return Stream(connection, call, now + seconds)
@@ -454,14 +498,15 @@ class AsyncChannels:
                 self._calls[call].abandon(call)
         await self.pool.leave(self)
 
-    async def _connection(self, endpoint: str, until: float) -> Connection:
+    async def _connection(self, endpoint: str, lane: Lane, until: float) -> Connection:
         used = self._used.setdefault(asyncio.get_running_loop(), set())
         if not used:
             self.pool.join(self)
             if self.on_new_loop is not None:
                 self.on_new_loop()
-        newest = self.pool.loops.current().attempt(endpoint, is_new_client=endpoint not in used)
-        used.add(endpoint)
+        is_new_client, must_be_fresh = (endpoint, lane) not in used, lanes.must_be_fresh(lane, len(used))
+        newest = self.pool.loops.current().attempt(endpoint, lane, is_new_client, must_be_fresh)
+        used.add((endpoint, lane))
         try:
             async with asyncio.timeout(until - time.monotonic()):
                 found = await asyncio.shield(newest)
@@ -474,6 +519,8 @@ class AsyncChannels:
         return found
 
 
-def _is_usable(attempt: asyncio.Task[Connection | CallError], is_new_client: bool) -> bool:
-    found = None if attempt.cancelled() else attempt.result()
-    return isinstance(found, Connection) and found.is_usable(is_new_client)
+def _is_usable(
+    attempt: asyncio.Task[Connection | CallError], is_new_client: bool, must_be_fresh: bool
+) -> bool:
+    found = None if attempt.cancelled() or attempt.exception() else attempt.result()
+    return isinstance(found, Connection) and found.is_usable(is_new_client, must_be_fresh)

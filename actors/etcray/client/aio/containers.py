@@ -6,7 +6,7 @@ import os
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, SupportsIndex, TypeVar
 
 from etcray.client.aio.cached_view import AsyncCachedView
 from etcray.client.aio.caller import AsyncCaller
@@ -234,7 +234,7 @@ class AsyncCounter(AsyncHandle):
         self.name = name
         self._prefix = steps.object_prefix("counters", name)
 
-    async def add(self, amount: int = 1) -> int:
+    async def add(self, amount: SupportsIndex = 1) -> int:
         """Returns the new value."""
         return await self._run(counters.add(self._context, self._prefix, amount))
 

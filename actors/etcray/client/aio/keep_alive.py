@@ -10,7 +10,7 @@ from typing import Literal
 
 from etcray.client.aio.channels import AsyncChannels, Stream
 from etcray.client.aio.loops import call_in
-from etcray.client.core import calls
+from etcray.client.core import calls, losses
 from etcray.client.core.forks import ProcessBound
 from etcray.client.core.leases import KeepAliveSchedule, OwnedLease
 from etcray.client.core.retry import EndpointRotation
@@ -47,10 +47,14 @@ class AsyncLeaseRenewer:
         own = renewers.get(asyncio.get_running_loop())
         task = None if own is None else own.task
         for loop, renewer in renewers.items():
-            if loop.is_closed():
-                renewer.schedule.clear()
-            else:
-                call_in(loop, renewer.stop)
+            for lease in renewer.schedule.clear():
+                if not lease._set_unrenewed():
+                    continue
+                if loop.is_running():
+                    call_in(loop, lease._run_callbacks)
+                else:
+                    lease._run_callbacks()
+            call_in(loop, renewer.stop)
         if task is not None:
             await asyncio.wait([task])
 
@@ -58,6 +62,7 @@ class AsyncLeaseRenewer:
         for loop in list(self._renewers):
             if loop.is_closed() and (renewer := self._renewers.pop(loop, None)) is not None:
                 for lease in renewer.schedule.leases():
+                    renewer.schedule.remove(lease)
                     if not lease.is_released:
                         self.add(lease)
 
@@ -77,13 +82,18 @@ class _LoopRenewer:
         self._changed.set()
         if self.task is None:
             self.task = asyncio.create_task(self._run(), name="etcray-keep-alive")
+            self.task.add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        if task is self.task:  # it was cancelled or interrupted, as at the end of `asyncio.run`
+            self.task = None
+            losses.report_on_expiry(self.schedule)
 
     def remove(self, lease: OwnedLease) -> None:
         self.schedule.remove(lease)
         self._changed.set()
 
     def stop(self) -> None:
-        self.schedule.clear()
         if self.task is not None:
             self.task.cancel()
 
@@ -125,8 +135,7 @@ class _LoopRenewer:
             if stream is not None:
                 stream.failed(error)
         for lease in self.schedule.answered(lease_ids, ttls, sent_at, time.monotonic()):
-            if not lease.is_released:  # another loop may have revoked it, and not yet have told this one
-                lease.set_lost()
+            lease.set_lost()
 
 
 class Loss(asyncio.Event):
@@ -135,12 +144,25 @@ class Loss(asyncio.Event):
     def __init__(self) -> None:
         super().__init__()
         self._origin = ProcessBound()
+        self._is_set = False
+        self._awaited_in: asyncio.AbstractEventLoop | None = None
 
     def is_set(self) -> bool:
-        return self._origin.is_inherited or super().is_set()
+        return self._origin.is_inherited or self._is_set
+
+    def set(self) -> None:
+        """Any thread may call this."""
+        self._is_set = True
+        if self._awaited_in is not None:
+            call_in(self._awaited_in, super().set)
+
+    def clear(self) -> None:
+        self._is_set = False
+        super().clear()
 
     async def wait(self) -> Literal[True]:
-        return True if self._origin.is_inherited else await super().wait()
+        self._awaited_in = asyncio.get_running_loop()
+        return True if self.is_set() else await super().wait()
 
 
 class Owner:
@@ -160,7 +182,8 @@ class Owner:
         call_in(self._task.get_loop(), self._cancel_in_loop)
 
     def _cancel_in_loop(self) -> None:
-        if not self._is_released:
+        is_closing_client = not self._lease._is_lost and asyncio.current_task() is self._task
+        if not self._is_released and not is_closing_client:
             self._has_cancelled = True
             self._task.cancel()
 

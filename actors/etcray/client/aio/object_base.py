@@ -50,9 +50,7 @@ async def _perform(client: AsyncCaller, step: calls.Call[Any] | Pause | Wait | K
             await lease.keep_alive()
             if step.has_standby:
                 access = client.endpoints, client.timeout, client._tls_options, client._identity
-                standby.guard(
-                    pickle.dumps(access), lease, lambda: not (lease.is_abandoned or lease.lost.is_set())
-                )
+                standby.guard(pickle.dumps(access), lease, lambda: not (lease.is_abandoned or lease._is_lost))
             return lease
 
 
@@ -74,7 +72,7 @@ async def _wait(client: AsyncCaller, step: Wait) -> list[WatchEvent]:
     except (CompactedError, UnavailableError):
         pass  # the protocol reads again, and that read reports a lasting outage
     except WatchCancelledError:
-        if step.lease is None or not step.lease.lost.is_set():
+        if step.lease is None or not step.lease._is_lost:
             raise
     return []
 

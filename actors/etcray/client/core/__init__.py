@@ -7,11 +7,12 @@
     identity          the client's user and token
     watching          watches that resume, all on one stream
     caching           a cached prefix at one revision; known_writes: tells it what this process knows
-    leases            when leases are renewed, and when they are lost
+    leases            when leases are renewed, and when they are lost; losses: reports that
     standby           renews queue leases from a second process, standby_program, while the GIL is held
     steps             protocols as generators, and transactions that apply exactly once
     recipes           locks and elections as such protocols
-    sharing           what the clients of one process share
+    sharing           what the clients of one process share; lanes: which connection a call takes
+    threads           background threads that need no lock of the program's threads
     task_ends         lets go of the leases and watches that a Ray task has left behind
     forks             separates a forked child from its parent's connections
 

@@ -44,6 +44,8 @@ _PREFIX_BYTES: Final = 5
 """The prefix of a gRPC message: the compression flag and the length."""
 _read_head: Final = struct.Struct(">HBBBI").unpack_from
 
+HTTP_STATUS: Final = "HTTP status"
+"""Begins the message of a call that was answered with an HTTP error, as by a proxy."""
 _CODES: Final = {int(code): code for code in Code}
 _RESET_CODES: Final = {
     frames.REFUSED_STREAM: Code.UNAVAILABLE,
@@ -174,7 +176,15 @@ class Http2:
         new connection fails before the write is sent."""
         may_be_lost = not self._calls and (self._was_given_up or now - self._silent_since > FRESH_SECONDS)
         if may_be_lost or (self._scheme == "https" and now - self._opened_at > HANDSHAKE_VALID_SECONDS):
-            self._leave(frames.STREAM_MAX, "the connection is being replaced")
+            self.retire()
+
+    def retire_if_unused(self, now: float) -> None:
+        if not self._calls and now - self._silent_since > PING_SECONDS:
+            self.retire()
+
+    def retire(self) -> None:
+        """Begin no more calls. Those that have a stream go on."""
+        self._leave(frames.STREAM_MAX, "the connection is being replaced")
 
     # --- calls ------------------------------------------------------------------------------------
 
@@ -209,11 +219,11 @@ class Http2:
             self._return_credit(call)
         return message
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: Call, code: Code = Code.CANCELED, reason: str = "the call was cancelled") -> None:
         """Cancel a call whose caller no longer waits."""
         if self._is_awaited and not call.is_over:
             self._was_given_up = True
-        self._reset(call, CallError(Code.CANCELED, "the call was cancelled", call.reach))
+        self._reset(call, CallError(code, reason, call.reach))
 
     def abandon(self, call: Call) -> None:
         """Fail a call whose client was closed."""
@@ -392,7 +402,7 @@ class Http2:
             call.headers |= fields
         elif not call.is_answered and fields.get(":status") != "200":
             code = _HTTP_CODES.get(fields.get(":status", ""), Code.UNKNOWN)
-            self._reset(call, CallError(code, f"HTTP status {fields.get(':status')}", Reach.UNKNOWN))
+            self._reset(call, CallError(code, f"{HTTP_STATUS} {fields.get(':status')}", Reach.UNKNOWN))
             return
         call.is_answered = True
         if flags & frames.END_STREAM:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 import weakref
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -38,13 +39,15 @@ class Flag(Protocol):
 
     def is_set(self) -> bool: ...
     def set(self) -> None: ...
+    def clear(self) -> None: ...
 
 
 class OwnedLease(ProcessBound):
     """A lease that was granted to this process, by either client."""
 
     lost: Flag
-    """Set when the lease is lost although it was being renewed."""
+    """Set when the lease is lost, or its renewals end although it was not released."""
+    renewal: Renewal | None = None
 
     def __init__(self, lease_id: int, ttl: int, deadline: float) -> None:
         super().__init__()
@@ -61,25 +64,35 @@ class OwnedLease(ProcessBound):
         """This process has begun to revoke the lease, so its end is not reported as a loss."""
         self.is_for_life = True
         """Whether it is renewed even if nothing refers to it. False in a Ray task; see `task_ends`."""
-        self.renewal: Renewal | None = None
+        self._is_unrenewed = False
+        """`lost` is set only because the client was closed. The lease is valid until its deadline."""
         self._on_lost: list[OnLost] = []
+
+    def __del__(self) -> None:
+        # The schedule cannot keep the callbacks instead, because they often refer to the lease.
+        if (renewal := self.renewal) is not None:
+            renewal.dropped = self
+
+    @property
+    def _is_lost(self) -> bool:
+        return self.is_inherited or (self.lost.is_set() and not self._is_unrenewed)
 
     def keep_for_life(self) -> None:
         self.is_for_life = True
-        if self.renewal is not None:
-            self.renewal.held = self
+        if (renewal := self.renewal) is not None:
+            renewal.held = self
 
     def _is_over(self) -> bool:
         return self.is_released or self.is_abandoned or self.lost.is_set()
 
     def has_ended(self, now: float) -> bool:
         """Whether it is lost or expired. `lost` alone can lag: the renewals may have had no chance to run."""
-        return self.lost.is_set() or (not self.is_released and not self.has_standby and now >= self.deadline)
+        return self._is_lost or (not self.is_released and not self.has_standby and now >= self.deadline)
 
     def tell_when_lost(self, on_lost: OnLost) -> None:
         """Register a callback for the loss. It is called at once if the lease is already lost."""
         self._on_lost.append(on_lost)
-        if self.lost.is_set():
+        if self._is_lost:
             on_lost()
 
     def do_not_tell(self, on_lost: OnLost) -> None:
@@ -88,15 +101,37 @@ class OwnedLease(ProcessBound):
 
     def set_lost(self) -> None:
         """Mark the lease as lost, and run the callbacks once."""
+        self._is_unrenewed = False
         if self.lost.is_set():
             return
         self.lost.set()
         logger.error("lease %x is lost: its keys are deleted, or will be soon", self.id)
-        for callback in tuple(self._on_lost):
-            try:
-                callback()
-            except Exception:
-                logger.exception("a callback for the loss of lease %x failed", self.id)
+        self._run_callbacks()
+
+    def _set_unrenewed(self) -> bool:
+        """Call this when the client is closed. Returns whether callbacks have to run."""
+        if self._is_over():
+            return False
+        self._is_unrenewed = True
+        self.lost.set()
+        return bool(self._on_lost)
+
+    def _resume(self) -> None:
+        """Call this when the renewals begin again."""
+        if self._is_unrenewed:
+            self.lost.clear()
+            self._is_unrenewed = False
+
+    def _run_callbacks(self) -> None:
+        with ExitStack() as callbacks:  # runs the others also after one has called `sys.exit`
+            for callback in self._on_lost[::-1]:
+                callbacks.callback(self._run_callback, callback)
+
+    def _run_callback(self, callback: OnLost) -> None:
+        try:
+            callback()
+        except Exception:
+            logger.exception("a callback for the loss of lease %x failed", self.id)
 
     def loss(self) -> LeaseLostError:
         """The error that reports the loss."""
@@ -131,6 +166,8 @@ class Renewal:
     ttl: float
     deadline: float
     next_renewal: float
+    dropped: OwnedLease | None = None
+    """The lease, once the program no longer refers to it. Its loss is still to be reported."""
 
     @property
     def lost_at(self) -> float:
@@ -138,7 +175,9 @@ class Renewal:
 
 
 class KeepAliveSchedule:
-    """The leases that are kept alive. Times are in seconds of the caller's clock."""
+    """The leases that are kept alive. Times are in seconds of the caller's clock.
+
+    Any thread may add and remove leases without a lock: changes are atomic, and loops run over copies."""
 
     def __init__(self) -> None:
         self._kept: dict[int, Renewal] = {}
@@ -147,7 +186,7 @@ class KeepAliveSchedule:
         return len(self._kept)
 
     def leases(self) -> list[OwnedLease]:
-        return [lease for kept in self._kept.values() if (lease := kept.lease())]
+        return [lease for kept in self._kept.copy().values() if (lease := kept.lease()) and not kept.dropped]
 
     def add(self, lease: OwnedLease, now: float) -> None:
         interval = lease.ttl / RENEWALS_PER_TTL
@@ -163,21 +202,26 @@ class KeepAliveSchedule:
         if kept is not None and kept.lease() is lease:
             self._drop(lease.id)
 
-    def _drop(self, lease_id: int) -> None:
-        if lease := self._kept.pop(lease_id).lease():
+    def _drop(self, lease_id: int) -> list[OwnedLease]:
+        """Returns the lease, unless the program has given it up, or another thread was faster."""
+        kept = self._kept.pop(lease_id, None)
+        if kept is None or (lease := kept.dropped or kept.lease()) is None:
+            return []
+        if lease.renewal is kept:
             lease.renewal = None  # ends the reference cycle
+        return [] if lease.is_abandoned or lease.is_released else [lease]
 
-    def clear(self) -> None:
+    def clear(self) -> list[OwnedLease]:
+        """Remove all leases. Returns those that the program still counts on."""
         for lease in self.leases():
             lease.is_abandoned |= lease.has_standby
-            self._drop(lease.id)
-        self._kept.clear()
+        return [lease for lease_id in self._kept.copy() for lease in self._drop(lease_id)]
 
     def due(self, now: float, most: int) -> list[int]:
         """The leases to renew now, the most urgent first."""
         due = [
             (kept.next_renewal, lease_id)
-            for lease_id, kept in self._kept.items()
+            for lease_id, kept in self._kept.copy().items()
             if kept.next_renewal - now <= kept.ttl / RENEWALS_PER_TTL * EARLY_SHARE
         ]
         if all(time > now for time, _ in due):
@@ -186,7 +230,7 @@ class KeepAliveSchedule:
 
     def attempt_seconds(self) -> float:
         """The timeout of a renewal. No other lease is renewed during it."""
-        shortest = min((kept.ttl for kept in self._kept.values()), default=0.0)
+        shortest = min((kept.ttl for kept in self._kept.copy().values()), default=0.0)
         return min(max(shortest / ATTEMPTS_PER_TTL, ATTEMPT_SECONDS_MIN), ATTEMPT_SECONDS_MAX)
 
     def answered(
@@ -197,14 +241,12 @@ class KeepAliveSchedule:
         lost = []
         for lease_id in due:
             kept, ttl = self._kept.get(lease_id), ttls.get(lease_id)
-            if kept is None or (lease := kept.lease()) is None:
+            if kept is None:
                 continue  # it was removed in the meantime
-            if ttl is None:
+            if ttl is None or (lease := kept.lease()) is None:
                 kept.next_renewal = now + RETRY_SECONDS
             elif ttl <= 0:
-                self._drop(lease_id)
-                if not lease.is_abandoned:
-                    lost.append(lease)
+                lost += self._drop(lease_id)
             else:
                 kept.ttl = ttl
                 kept.deadline = lease.deadline = sent_at + ttl
@@ -212,21 +254,23 @@ class KeepAliveSchedule:
         return lost
 
     def take_expired(self, now: float) -> list[OwnedLease]:
-        """Remove and return the expired leases."""
+        """Remove and return the leases that have expired, or that the program has dropped."""
         expired = []
-        for lease_id, kept in list(self._kept.items()):
-            if (lease := kept.lease()) is None or lease.is_abandoned:
-                self._drop(lease_id)
-            elif kept.lost_at <= now:
-                self._drop(lease_id)
-                expired.append(lease)
+        for lease_id, kept in self._kept.copy().items():
+            lease = kept.lease()
+            # The garbage collector clears the weak reference some time before it calls `__del__`.
+            is_over = kept.deadline <= now if lease is None else lease.is_abandoned
+            if is_over or kept.dropped or kept.lost_at <= now:
+                expired += self._drop(lease_id)
         return expired
+
+    def first_loss_at(self) -> float:
+        return min((kept.lost_at for kept in self._kept.copy().values()), default=float("inf"))
 
     def seconds_to_next(self, now: float) -> float | None:
         """The time until the next renewal or expiry; None without leases."""
-        if not self._kept:
-            return None
-        return max(0.0, min(min(k.next_renewal, k.lost_at) for k in self._kept.values()) - now)
+        times = [min(kept.next_renewal, kept.lost_at) for kept in self._kept.copy().values()]
+        return max(0.0, min(times) - now) if times else None
 
 
 def should_raise_loss(error: BaseException | None) -> bool:

@@ -207,7 +207,7 @@ def _await_turn(context: Context, place: Place, lease: OwnedLease, deadline: flo
             return None
         seconds = min(left, WATCH_SECONDS_MAX)
         yield Wait(older.kvs[0].key, None, older.revision, seconds, lambda event: event.is_delete, lease)
-        if lease.lost.is_set():
+        if lease._is_lost:
             raise lease.loss()
     own: RangeResult = yield calls.range(place.key, None, RangeOptions())
     if not own.kvs or own.kvs[0].create_revision != place.create_revision:

@@ -7,7 +7,6 @@ ones, because each of its tasks gets a new client.
 from __future__ import annotations
 
 import os
-import threading
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Any, Final, TypeVar
@@ -24,7 +23,6 @@ KEPT_MAX: Final = 192
 class _Registry:
     def __init__(self) -> None:
         self.process_id = os.getpid()
-        self.lock = threading.RLock()
         self.living: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
         self.kept: OrderedDict[Hashable, object] = OrderedDict()
 
@@ -37,16 +35,16 @@ def shared(key: Hashable, make: Callable[[], T]) -> T:
     global _registry
     if _registry.process_id != os.getpid():
         _registry = _Registry()
-    with _registry.lock:
-        found: T | None = _registry.living.get(key)
-        if found is None:
-            found = _registry.living[key] = make()
-        if outlives_clients():
-            _registry.kept[key] = found
-            _registry.kept.move_to_end(key)
-            if len(_registry.kept) > KEPT_MAX:
-                _registry.kept.popitem(last=False)
-        return found
+    # No lock, which a signal handler could keep from other threads. At worst, a race makes two objects.
+    found: T | None = _registry.living.get(key)
+    if found is None:
+        found = _registry.living.setdefault(key, make())
+    if outlives_clients():
+        _registry.kept.pop(key, None)
+        _registry.kept[key] = found
+        if len(_registry.kept) > KEPT_MAX:
+            _registry.kept.popitem(last=False)
+    return found
 
 
 def outlives_clients() -> bool:

@@ -190,7 +190,11 @@ def as_txn(result: OperationResult) -> TxnResult:
     return result
 
 
-def attempts(context: Context, call_for: Callable[[bool], calls.Call[T]]) -> Steps[tuple[T, bool]]:
+def attempts(
+    context: Context,
+    call_for: Callable[[bool], calls.Call[T]],
+    is_final: Callable[[EtcrayError], bool] = lambda _: False,
+) -> Steps[tuple[T, bool]]:
     """Send with retries. Returns the response, and whether an earlier copy of the request may have been
     applied; `call_for` gets that flag too. Once it is set, every failure becomes NotAnsweredError."""
     deadline = context.clock() + context.retry_seconds
@@ -205,7 +209,7 @@ def attempts(context: Context, call_for: Callable[[bool], calls.Call[T]]) -> Ste
                 error.code is Code.UNKNOWN and error.message.startswith("context ")
             )
             is_resent = is_resent or (is_open and call.writes)
-            if not (is_open or _is_temporary(error)) or context.clock() >= deadline:
+            if not (is_open or _is_temporary(error)) or is_final(error) or context.clock() >= deadline:
                 if is_resent and not isinstance(error, NotAnsweredError):
                     raise NotAnsweredError(error.code, error.message) from error
                 raise

@@ -3,25 +3,22 @@
 An object is held here until its task has ended, and also the thread that made it. From then on it lasts only
 while the program refers to it. Scripts and actors are no tasks: what they acquire lasts until they end.
 
-Neither a reference cycle nor a traceback counts as the program's reference. An idle worker collects no
-garbage, and a log handler or an error tracker may keep a task's traceback, with the locals of all its frames.
+An idle worker allocates nothing, so Python would never free a reference cycle there. Garbage is therefore
+collected here, but only between tasks.
 """
 
 from __future__ import annotations
 
 import gc
-import inspect
 import os
 import threading
 import time
-import traceback
 import weakref
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
-from types import CodeType, TracebackType
 from typing import Final, Protocol
 
+from etcray.client.core.threads import Background
 from etcray.runtime import ray_private
 
 ROUND_SECONDS: Final = 0.25
@@ -29,8 +26,6 @@ COLLECT_SECONDS: Final = 2.0
 """The least time between two collections, each of which pauses the process."""
 COLLECTIONS_MAX: Final = 2
 """An object that has survived this many collections is in use, and causes no more."""
-
-_RESUMABLE: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
 class Resource(Protocol):
@@ -45,52 +40,35 @@ class _Entry:
     on_dropped: Callable[[], None] | None
     task: object
     thread: threading.Thread
-    callers: list[CodeType]
-    """The functions that were running when it was made."""
     collections: int = 0
 
 
-class _Keeper:
-    """Its thread runs while there are entries."""
-
+class _Keeper(Background):
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        super().__init__("etcray-task-ends")
         self._entries: set[_Entry] = set()
-        self._is_running = False
         self._collect_at = 0.0
 
     def add(self, entry: _Entry) -> None:
-        with self._lock:
-            self._entries.add(entry)
-            if not self._is_running:
-                threading.Thread(target=self._run, name="etcray-task-ends", daemon=True).start()
-                self._is_running = True
+        self._entries.add(entry)
+        self.wake()
 
-    def _run(self) -> None:
-        while True:
-            time.sleep(ROUND_SECONDS)
-            with self._lock:
-                if not (entries := list(self._entries)):
-                    self._is_running = False
-                    return
-            self._do_round(entries)
-
-    def _do_round(self, entries: list[_Entry]) -> None:
+    def do_round(self) -> float | None:
+        time.sleep(ROUND_SECONDS)  # however many entries arrive
         left_behind = []
-        for entry in entries:
+        for entry in self._entries.copy():
             if _has_ended(entry):
                 entry.held = None
             if _finish(entry):
-                with self._lock:
-                    self._entries.discard(entry)
+                self._entries.discard(entry)
             elif entry.held is None and entry.collections < COLLECTIONS_MAX:
                 left_behind.append(entry)
-        if left_behind and time.monotonic() >= self._collect_at:
-            _clear_tracebacks({code for entry in left_behind for code in entry.callers})
+        if left_behind and time.monotonic() >= self._collect_at and ray_private.running_task() is None:
             gc.collect()
             self._collect_at = time.monotonic() + COLLECT_SECONDS
             for entry in left_behind:
                 entry.collections += 1
+        return 0.0 if self._entries else None
 
 
 def _has_ended(entry: _Entry) -> bool:
@@ -108,16 +86,6 @@ def _finish(entry: _Entry) -> bool:
     return True
 
 
-def _clear_tracebacks(callers: set[CodeType]) -> None:
-    """Drop the locals of the finished frames in tracebacks, from one of these functions inwards."""
-    for found in gc.get_objects():
-        if type(found) is TracebackType and found.tb_frame.f_code in callers:
-            for frame, _ in traceback.walk_tb(found):
-                if not frame.f_code.co_flags & _RESUMABLE:  # that would close a generator which is in use
-                    with suppress(RuntimeError):  # it is still running
-                        frame.clear()
-
-
 _keeper = _Keeper()
 _is_forked = False
 
@@ -128,10 +96,7 @@ def hold(resource: Resource, on_dropped: Callable[[], None] | None = None) -> bo
     `on_dropped` is called in another thread, some time after the resource was garbage-collected."""
     if _is_forked or (task := ray_private.running_task()) is None:
         return False
-    callers = [frame.f_code for frame, _ in traceback.walk_stack(inspect.currentframe())]
-    _keeper.add(
-        _Entry(resource, weakref.ref(resource), on_dropped, task, threading.current_thread(), callers)
-    )
+    _keeper.add(_Entry(resource, weakref.ref(resource), on_dropped, task, threading.current_thread()))
     return True
 
 

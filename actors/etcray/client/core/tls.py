@@ -40,7 +40,7 @@ class Tls:
 
     def __init__(self, options: TlsOptions) -> None:
         self._options = options
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a signal handler may create a client
         self._contexts: dict[str, Renewed] = {}
         """The contexts, by ALPN protocol."""
 

@@ -24,6 +24,7 @@ import random
 import re
 from collections import deque
 from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass
 from typing import Final, TypedDict
 
@@ -203,7 +204,7 @@ class WatchState:
             assert self._events_pending >= 0, f"{self._events_pending} events are pending"
             return batch
         if self.error is not None:
-            raise self.error
+            raise copy(self.error)  # the original would form a reference cycle with its traceback
         return None
 
     @property

@@ -283,7 +283,8 @@ class Client(Caller):
 
     def close(self) -> None:
         """End this client's pending calls, watches and keep-alives. It can be used again. Its connections are
-        closed too, unless another client uses them, or this process is a Ray worker."""
+        closed too, unless another client uses them, or this process is a Ray worker. Leases that were
+        kept alive set `lost`, call `on_lost`, and expire."""
         self._watches.close()
         self._renewer.close()
         self._channels.close()

@@ -7,7 +7,7 @@ import os
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, SupportsIndex, TypeVar
 
 from etcray.client.compare import Condition, ModRevision
 from etcray.client.core import steps
@@ -231,7 +231,7 @@ class Counter(Handle):
         self.name = name
         self._prefix = steps.object_prefix("counters", name)
 
-    def add(self, amount: int = 1) -> int:
+    def add(self, amount: SupportsIndex = 1) -> int:
         """Returns the new value."""
         return self._run(counters.add(self._context, self._prefix, amount))
 

@@ -56,19 +56,20 @@ class GrantedLease(OwnedLease):
         renewals also end once the task has ended and nothing refers to the lease, unless it was pickled.
 
         If it is lost, `lost` is set, an error is logged, and a thread of the client calls `on_lost`, which
-        must not block.
+        must not block. `lost` and `on_lost` also report that the renewals have ended without `revoke`.
         """
         self.check_process()
         if self._is_copy:
             self.keep_alive_once()
         if on_lost is not None:
             self.tell_when_lost(on_lost)
+        self._resume()
         self.is_for_life = self._has_copies or not task_ends.hold(self)
         self._client._renewer.add(self)
 
     def check(self) -> None:
         """Raises LeaseLostError if the lease is lost, or has expired by this process's clock."""
-        if self.lost.is_set():
+        if self._is_lost:
             raise self.loss()
         if time.monotonic() >= self.deadline:
             advice = f"lease {self.id:x} may have expired since it was copied: time_to_live() asks the server"
@@ -104,7 +105,7 @@ class GrantedLease(OwnedLease):
         self.keep_for_life()  # it is unknown for how long the copy is used
         # Machines do not share a monotonic clock.
         expiry = time.time() + self.deadline - time.monotonic()
-        is_lost = self.lost.is_set() and not self.is_inherited
+        is_lost = self._is_lost and not self.is_inherited
         return type(self), (self._client, self.id, self.ttl, 0.0), (expiry, is_lost)
 
     def __setstate__(self, state: tuple[float, bool] | dict[str, Any]) -> None:
@@ -217,15 +218,16 @@ def leave_block(
     """
     if owner is not None:
         owner.release()
-    if lease is not None and lease.has_ended(time.monotonic()):
+    was_interrupted = owner is not None and owner.was_interrupted(error)
+    if lease is not None and (was_interrupted or lease.has_ended(time.monotonic())):
         lease.set_lost()
     try:
         release()
     except EtcrayError as failure:
-        if error is None and not (lease is not None and lease.lost.is_set()):
+        if error is None and not (lease is not None and lease._is_lost):
             raise
         if not isinstance(failure, LeaseLostError):
             logger.warning("could not release; it expires with its lease: %s", failure)
-    should_raise = should_raise_loss(error) or (owner is not None and owner.was_interrupted(error))
-    if should_raise and lease is not None and lease.lost.is_set():
+    should_raise = should_raise_loss(error) or was_interrupted
+    if should_raise and lease is not None and lease._is_lost:
         raise (loss or lease.loss)() from error

@@ -124,7 +124,7 @@ class Lock(_Contender):
         try:
             if self._given is None:
                 session.close()
-                self._was_lost = session.lost.is_set()
+                self._was_lost = session.lease._is_lost
             elif answer := call_once(self._client, recipes.leave(self.name, session.lease.id)):
                 self._was_lost |= not answer.deleted and not session.lease.is_released
         finally:

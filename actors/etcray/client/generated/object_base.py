@@ -50,9 +50,7 @@ def _perform(client: Caller, step: calls.Call[Any] | Pause | Wait | Keep) -> Any
             lease.keep_alive()
             if step.has_standby:
                 access = client.endpoints, client.timeout, client._tls_options, client._identity
-                standby.guard(
-                    pickle.dumps(access), lease, lambda: not (lease.is_abandoned or lease.lost.is_set())
-                )
+                standby.guard(pickle.dumps(access), lease, lambda: not (lease.is_abandoned or lease._is_lost))
             return lease
 
 
@@ -72,7 +70,7 @@ def _wait(client: Caller, step: Wait) -> list[WatchEvent]:
     except (CompactedError, UnavailableError):
         pass  # the protocol reads again, and that read reports a lasting outage
     except WatchCancelledError:
-        if step.lease is None or not step.lease.lost.is_set():
+        if step.lease is None or not step.lease._is_lost:
             raise
     return []
 

@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
+import operator
 from functools import partial
-from typing import Final
+from typing import Final, SupportsIndex
 
 from etcray.client.compare import Value
-from etcray.client.core import calls, steps
+from etcray.client.core import calls, http2, steps
 from etcray.client.core.requests import Put, Range
 from etcray.client.core.steps import Context, Receipt, Steps, as_range, when
 from etcray.client.errors import EtcrayError, NotAnsweredError
@@ -36,34 +37,41 @@ def count_in(pair: KeyValue | None) -> int:
         raise CodecError(Code.INVALID_ARGUMENT, message) from None
 
 
-def add(context: Context, prefix: bytes, amount: int) -> Steps[int]:
-    if not isinstance(amount, int):
+def add(context: Context, prefix: bytes, amount: SupportsIndex) -> Steps[int]:
+    if not hasattr(amount, "__index__"):
         raise TypeError(f"a counter adds integers, not {type(amount).__name__}")
-    key = prefix + b"value"
-    if abs(amount) <= AMOUNT_MAX and context.clock() >= context.receipts.lacks_add_until:
-        total = yield from steps.with_receipt(context, prefix, partial(_add, context, key, int(amount)))
+    key, number = prefix + b"value", operator.index(amount)
+    if abs(number) <= AMOUNT_MAX and context.clock() >= context.receipts.lacks_add_until:
+        total = yield from steps.with_receipt(context, prefix, partial(_add, context, key, number))
         if total is not None:
             return total
     before = yield from updates.update(
-        context, prefix, key, lambda pair: Put(key, b"%d" % (count_in(pair) + amount))
+        context, prefix, key, lambda pair: Put(key, b"%d" % (count_in(pair) + number))
     )
-    return count_in(before) + amount
+    return count_in(before) + number
 
 
 def _add(context: Context, key: bytes, amount: int, receipt: Receipt) -> Steps[int | None]:
     """Returns the sum; or None if the store has not added, and no late copy of the request can."""
     call = calls.add(key, amount, receipt.key, receipt.sequence, receipt.lease)
     try:
-        outcome, is_resent = yield from steps.attempts(context, lambda _: call)
+        outcome, is_resent = yield from steps.attempts(context, lambda _: call, is_final=_lacks_add)
     except EtcrayError as error:
-        if error.code is not Code.UNIMPLEMENTED and error.message not in _BELOW_ITS_VERSION:
+        if not _lacks_add(error):
             raise
-        context.receipts.lacks_add_until = context.clock() + WITHOUT_ADD_SECONDS
+        if error.code is not Code.UNAVAILABLE or error.message in _BELOW_ITS_VERSION:  # else it may be brief
+            context.receipts.lacks_add_until = context.clock() + WITHOUT_ADD_SECONDS
         outcome, is_resent = b"", isinstance(error, NotAnsweredError)
     if is_resent and not outcome:
         outcome = yield from _cancel(context, receipt)
     total = outcome.partition(b"=")[2]
     return int(total) if total else None
+
+
+def _lacks_add(error: EtcrayError) -> bool:
+    """A proxy that routes only etcd's services may answer with any HTTP error."""
+    is_of_proxy = error.message.startswith(http2.HTTP_STATUS)
+    return is_of_proxy or error.code is Code.UNIMPLEMENTED or error.message in _BELOW_ITS_VERSION
 
 
 def _cancel(context: Context, receipt: Receipt) -> Steps[bytes]:

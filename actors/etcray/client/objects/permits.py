@@ -55,7 +55,7 @@ def acquire(context: Context, prefix: bytes, permits: int, lease: OwnedLease, de
             Range((before or me).key),
             Range(holders, prefix=True),
         )
-        if lease.lost.is_set() or not own.kvs:
+        if lease._is_lost or not own.kvs:
             raise lease.loss()
         for pair in held:
             if pair.lease == lease.id:  # the answer to `_take` was lost

@@ -6,13 +6,14 @@ import threading
 import time
 from itertools import chain
 
-from etcray.client.core import calls, sharing
+from etcray.client.core import calls, lanes, sharing
 from etcray.client.core.forks import ProcessBound
-from etcray.client.core.leases import KeepAliveSchedule, OwnedLease
+from etcray.client.core.leases import KeepAliveSchedule, OwnedLease, logger
+from etcray.client.core.losses import LossReporter
 from etcray.client.core.retry import EndpointRotation
+from etcray.client.core.threads import Background, wait_interruptibly
 from etcray.client.errors import CallError
 from etcray.client.sync.channels import Channels, Stream
-from etcray.support import timers
 from etcray_storage.limits import KEEP_ALIVE_LEASES_MAX
 
 
@@ -23,85 +24,63 @@ class LeaseRenewer:
         self.channels = channels
         self.endpoints = endpoints
         self.schedule = KeepAliveSchedule()
+        self.losses = LossReporter()
         self._thread = sharing.shared((_RenewalThread, channels.pool), _RenewalThread)
 
     def add(self, lease: OwnedLease) -> None:
-        with self._thread.changed:
-            self.schedule.add(lease, time.monotonic())
-            self._thread.serve(self)
+        self.schedule.add(lease, time.monotonic())
+        self._thread.clients.add(self)
+        self._thread.wake()
 
     def remove(self, lease: OwnedLease) -> None:
-        with self._thread.changed:
-            self.schedule.remove(lease)
-            self._thread.changed.notify()
+        self.schedule.remove(lease)
+        if not self.schedule:
+            self._thread.hurry()
 
     def close(self) -> None:
-        """Stop renewing. The leases then expire."""
-        with self._thread.changed:
-            self.schedule.clear()
-        self._thread.leave(self)
+        """Stop renewing. The leases then expire. The last client waits until the thread has ended."""
+        leases = self.schedule.clear()
+        self._thread.forget_if_idle(self)
+        self._thread.hurry()
+        self.losses.report_closed(leases)
+        self._thread.join(unless=lambda: self._thread.clients)
 
 
 _Due = dict[LeaseRenewer, list[int]]
 
 
-class _RenewalThread:
-    """Runs while any of its clients has a lease. `changed` also guards their schedules."""
+class _RenewalThread(Background):
+    """Runs while any of its clients has a lease."""
 
     def __init__(self) -> None:
-        self.changed = timers.Condition()
-        self._clients: set[LeaseRenewer] = set()
-        self._thread: threading.Thread | None = None
+        super().__init__("etcray-keep-alive")
+        self.clients: set[LeaseRenewer] = set()
 
-    def serve(self, client: LeaseRenewer) -> None:
-        self._clients.add(client)
-        self.changed.notify()
-        if self._thread is None:
-            thread = threading.Thread(target=self._run, name="etcray-keep-alive", daemon=True)
-            thread.start()
-            self._thread = thread  # not before: Ctrl-C may come while it starts, and `leave` joins it
+    def forget_if_idle(self, client: LeaseRenewer) -> None:
+        if not client.schedule:
+            self.clients.discard(client)
+            if client.schedule:  # another thread has just added a lease
+                self.clients.add(client)
+                self.wake()
 
-    def leave(self, client: LeaseRenewer) -> None:
-        """The last client waits until the thread has ended."""
-        with self.changed:
-            self._clients.discard(client)
-            if self._clients:
-                return
-            thread, self._thread = self._thread, None
-            self.changed.notify_all()
-        if thread is not None and thread is not threading.current_thread():
-            thread.join()
-
-    def _run(self) -> None:
-        while self._do_round():
-            pass
-
-    def _do_round(self) -> bool:
-        with self.changed:
-            if self._thread is not threading.current_thread():
-                return False
-            now = time.monotonic()
-            lost = [lease for client in self._clients for lease in client.schedule.take_expired(now)]
-            self._clients = {client for client in self._clients if client.schedule}
-            if not self._clients and not lost:
-                self._thread = None
-                return False
-            due = self._due(now)
-            if not lost and not due:
-                self.changed.wait(min(one.schedule.seconds_to_next(now) or 0.0 for one in self._clients))
-                return True
-            timeout = min((client.schedule.attempt_seconds() for client in self._clients), default=0.0)
-        for lease in lost:
-            lease.set_lost()
-        if due:
-            self._renew(due, timeout)
-        return True
+    def do_round(self) -> float | None:
+        lanes.this_thread.renews = True
+        now = time.monotonic()
+        for client in self.clients.copy():
+            client.losses.report(client.schedule.take_expired(now))
+            self.forget_if_idle(client)
+        if not (schedules := [client.schedule for client in self.clients.copy()]):
+            return None
+        if due := self._due(now):
+            self._renew(due, min(schedule.attempt_seconds() for schedule in schedules))
+            return 0.0
+        return min(schedule.seconds_to_next(now) or 0.0 for schedule in schedules)
 
     def _due(self, now: float) -> _Due:
         """The leases for one stream. A client that has changed its password gets a stream of its own."""
         due: _Due = {}
         room = KEEP_ALIVE_LEASES_MAX
-        for client in self._clients:
+        for client in self.clients.copy():
             has_same_login = next(iter(due), client).channels.login is client.channels.login
             if has_same_login and (lease_ids := client.schedule.due(now, room)):
                 due[client] = lease_ids
@@ -122,17 +101,14 @@ class _RenewalThread:
                 stream.send(calls.keep_alive_message(lease_id), is_last=number == len(lease_ids))
             ttls.update(map(calls.keep_alive_answer, stream))
         except CallError as error:
-            with self.changed:
-                for client in self._clients if sender in self._clients else ():  # else it was closed
-                    client.endpoints.after_failure(error.code, endpoint)
+            for client in self.clients.copy() if sender in self.clients else ():  # else it was closed
+                client.endpoints.after_failure(error.code, endpoint)
             if stream is not None:
                 stream.failed(error)
-        lost = []
-        with self.changed:
-            for client, its_ids in due.items():
-                lost += client.schedule.answered(its_ids, ttls, sent_at, time.monotonic())
-        for lease in lost:
-            lease.set_lost()
+        except Exception:  # the thread must go on, if only to report the losses
+            logger.exception("a renewal of leases has failed")
+        for client, its_ids in due.items():
+            client.losses.report(client.schedule.answered(its_ids, ttls, sent_at, time.monotonic()))
 
 
 class Loss(threading.Event):
@@ -146,7 +122,7 @@ class Loss(threading.Event):
         return self._origin.is_inherited or super().is_set()
 
     def wait(self, timeout: float | None = None) -> bool:
-        return self._origin.is_inherited or super().wait(timeout)
+        return self._origin.is_inherited or wait_interruptibly(super().wait, timeout)
 
 
 class Owner:

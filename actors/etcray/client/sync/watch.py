@@ -10,12 +10,14 @@ import random
 import threading
 import time
 from collections.abc import Iterator
+from copy import copy
 from functools import partial
 from typing import Self, Unpack
 
-from etcray.client.core import known_writes, task_ends, watching
+from etcray.client.core import known_writes, lanes, task_ends, watching
 from etcray.client.core.forks import PARENT, ProcessBound
 from etcray.client.core.retry import EndpointRotation
+from etcray.client.core.threads import next_sleep, wait_interruptibly
 from etcray.client.core.watching import ClientWatches, WatchBatch, WatchEvent, WatchOptions, WatchState
 from etcray.client.errors import CallError, InvalidRequestError, Reach, UnavailableError, WatchCancelledError
 from etcray.client.sync.channels import Channels, Stream
@@ -76,7 +78,8 @@ class WatchStream:
         with self.lock:
             self.cancel_all()
             thread = self._thread
-        if thread is not None and thread is not threading.current_thread():
+        # The thread may need the connection that a finalizer has interrupted.
+        if thread is not None and thread is not threading.current_thread() and not lanes.this_thread.depth:
             thread.join()
 
     def _run(self) -> None:
@@ -154,10 +157,11 @@ class Watch(ProcessBound):
             with self._stream.lock:
                 state = self._state
                 self._stream.add(state)
-                self._changed.wait_for(lambda: state.was_created or state.error is not None, timeout)
+                wait = partial(self._changed.wait_for, lambda: state.was_created or state.error is not None)
+                wait_interruptibly(wait, timeout)
                 failure = self._stream.hub.last_failure
                 if not state.was_created:
-                    raise state.error or UnavailableError(*failure)
+                    raise copy(state.error) or UnavailableError(*failure)
         except BaseException:
             self.cancel()
             raise
@@ -185,7 +189,7 @@ class Watch(ProcessBound):
                 left = None if deadline is None else deadline - time.monotonic()
                 if left is not None and left <= 0:
                     return None
-                self._changed.wait(left)
+                self._changed.wait(next_sleep(left))
 
     def cancel(self) -> None:
         """Stop the watch, and wake any thread that waits for an event. Any thread may call it."""
