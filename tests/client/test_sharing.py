@@ -4,6 +4,8 @@ import asyncio
 import pickle
 import select
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from types import SimpleNamespace
 
@@ -11,10 +13,10 @@ import pytest
 
 from etcray.client import AccessDeniedError, AsyncClient, Client
 from etcray.client.aio import channels as async_channels
-from etcray.client.core import http2, sharing
+from etcray.client.core import http2, lanes, sharing
 from etcray.client.core.identity import Identity
 from etcray.client.core.steps import RECEIPTS, object_prefix
-from etcray.client.sync import channels
+from etcray.client.sync import channels, connection
 from etcray.runtime import ray_private
 from etcray.testing import LocalServer
 from tests.client.conftest import bare
@@ -58,8 +60,9 @@ def test_only_the_last_close_ends_the_connection(endpoint, make_client, sockets)
         renewed = session.lease.deadline
         wait_for(lambda: session.lease.deadline > renewed, "a renewal")
         assert bare(lease).renewal is None
+    assert all(one.fileno() >= 0 for one in sockets)
     second.close()
-    assert [one.fileno() for one in sockets] == [-1]
+    assert [one.fileno() for one in sockets] == [-1] * (3 if isinstance(second, Client) else 2)
 
 
 @pytest.mark.parametrize("closes", [False, True])
@@ -94,10 +97,9 @@ def test_a_new_client_does_not_write_into_a_connection_that_was_silent(
 def test_watches_of_many_clients_leave_room_for_calls(endpoint, sockets):
     with ExitStack() as stack:
         kv = stack.enter_context(Client(endpoint))
-        kv.get("key")
-        kv._channels._connection(kv.endpoints[0], 0)._http2._calls_max = 4
+        kv._channels._connection(kv.endpoints[0], lanes.OTHER, time.monotonic() + 60)._http2._calls_max = 4
         watches = [stack.enter_context(Client(endpoint)).watch("crowded") for _ in range(6)]
-        kv.put("crowded", "value")
+        stack.enter_context(ThreadPoolExecutor()).submit(kv.put, "crowded", "value").result()
         assert [next(watch).value for watch in watches] == [b"value"] * 6
     assert len(sockets) == 2
 
@@ -174,8 +176,9 @@ def test_a_write_avoids_a_closed_connection_that_the_watch_of_another_client_pol
         return LatePoll() if is_late else select.poll()
 
     writer = threading.current_thread()
+    monkeypatch.setattr(lanes, "MAIN", lanes.OTHER)
     with LocalServer() as server, server.client() as kv, server.client().watch("/k") as events:
-        monkeypatch.setattr(channels, "select", SimpleNamespace(**vars(select) | {"poll": poll}))
+        monkeypatch.setattr(connection, "select", SimpleNamespace(**vars(select) | {"poll": poll}))
         try:
             with Client(server.endpoint.replace("127.0.0.1", "localhost")) as unshared:
                 wait_for(lambda: unshared.put("/k", "old") and is_polling.is_set(), "the watch to poll")
@@ -204,3 +207,41 @@ def test_a_ray_that_does_not_name_its_task_causes_a_warning(monkeypatch):
     monkeypatch.delattr(ray._raylet, "current_task_id")
     with pytest.warns(RuntimeWarning, match="release the locks of a task"):
         assert ray_private.running_task() is None
+
+
+@pytest.mark.parametrize("size", [1, lanes.LARGE_BYTES])
+def test_a_stuck_write_delays_no_renewal_and_a_large_one_no_other_call(
+    endpoint, make_client, monkeypatch, size
+):
+    def send_unless_stuck(self, call):
+        if call.path.endswith("/Put"):
+            stuck.add(self)
+        if self not in stuck:
+            send(self, call)
+
+    stuck, send = set(), http2.Http2._send_unsent
+    monkeypatch.setattr(http2.Http2, "_send_unsent", send_unless_stuck)
+    monkeypatch.setattr("etcray.client.core.leases.RENEWALS_PER_TTL", 1200)
+    kv, writer = make_client(endpoint, 30), make_client(endpoint, 90)
+    with ThreadPoolExecutor(2) as pool, kv.session(60) as session:
+        pool.submit(writer.put, "stuck", bytes(size))
+        wait_for(lambda: stuck)
+        for _ in range(2):
+            wait_for(lambda before=session.lease.deadline: session.lease.deadline > before, "a renewal")
+        if size > 1:
+            assert pool.submit(kv.status).result()
+        monkeypatch.setattr(http2.Http2, "_send_unsent", send)
+        writer.close()
+
+
+def test_a_client_that_has_only_renewed_for_long_writes_into_a_new_connection(
+    endpoint, make_client, sockets, monkeypatch
+):
+    monkeypatch.setattr("etcray.client.core.leases.RENEWALS_PER_TTL", 1200)
+    kv = make_client(endpoint, 30)
+    with kv.session(60) as session:
+        monkeypatch.setattr(http2, "PING_SECONDS", 0.2)
+        before = time.monotonic()
+        wait_for(lambda: session.lease.deadline > before + 60.3, "renewals")
+        kv.put("key", "value")
+        assert sockets[0].fileno() == -1

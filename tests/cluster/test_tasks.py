@@ -69,7 +69,7 @@ def test_a_task_keeps_only_what_something_still_refers_to(kv, prefix):
                 except ValueError as error:
                     saved = error
                 if ending == "traceback":
-                    sys.last_value = saved
+                    sys.saved_by_a_test = saved
             case "global":
                 sys.held_by_a_test = take_everything(kv, name)
             case "thread":
@@ -96,10 +96,10 @@ def test_a_task_keeps_only_what_something_still_refers_to(kv, prefix):
         ray.wait([task.remote(kv, ending)])
     taken = leases.snapshot()
     kept = {taken["copied"][3]}.union(
-        *(taken[name] for name in ("running", "actor", "script", "global", "thread"))
+        *(taken[name] for name in ("running", "actor", "script", "global", "thread", "traceback"))
     )
     released = set().union(*taken.values()) - kept
-    assert (len(kept), len(released)) == (31, 29)
+    assert (len(kept), len(released)) == (37, 23)
     wait_for(lambda: not released & {*kv.leases()}, lambda: f"{taken} and {kv.leases()}")
     assert kept <= {*kv.leases()}
     kv.put(f"{prefix}enough", "")

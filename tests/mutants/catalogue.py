@@ -7,6 +7,7 @@ from typing import Final
 
 from tests.mutants import (
     auth,
+    client,
     gateway,
     history,
     leases_and_members,
@@ -33,6 +34,7 @@ AREAS: Final[dict[str, Sequence[Mutant]]] = {
     "leases_and_members": leases_and_members.MUTANTS,
     "member": member.MUTANTS,
     "watch": watch.MUTANTS,
+    "client": client.MUTANTS,
     "gateway": gateway.MUTANTS,
     "supervisor": supervisor.MUTANTS,
     "snapshots": snapshots.MUTANTS,
@@ -158,6 +160,9 @@ ROWS: Final = {
     "B7": "a member comes back without its disk",
     "B8": "a member is moved without its disk",
     "B9": "a change of members is cut off the log",
+    "C1": "the client disturbs the program that uses it",
+    "C2": "a lease's holder is not told of its loss, or is told wrongly",
+    "C3": "one client of a process harms another",
     "G1": "two processes are one member",
     "G3": "applied twice, or a refusal of what was applied",
     "G4": "an error says something else than what happened",

@@ -5,7 +5,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from etcray.client import AccessDeniedError, Client, CodecError, InvalidRequestError
-from etcray.client.core import calls
+from etcray.client.core import calls, http2
 from etcray.client.objects import counters
 from etcray.testing import LocalServer
 from etcray_storage.errors import Code
@@ -100,3 +100,30 @@ def test_an_addition_needs_to_read_and_write_both_keys():
                     with pytest.raises(AccessDeniedError):
                         user._call(calls.add(key, 1, receipt, b"1", 0))
             assert user._call(calls.add(b"readwrite/k", 7, b"readwrite/r", b"1", 0)) == b"1=7"
+
+
+@pytest.mark.parametrize("status", ["400", "403", "404", "405", "502", "503"])
+def test_an_http_error_of_a_proxy_ends_the_attempts_to_add_and_the_sum_is_exact(local, monkeypatch, status):
+    def behind_proxy(self, block):
+        fields = decode(self, block)
+        is_addition = any(call.path.endswith("/Add") for call in self._calls.values())
+        refused.extend([status] * is_addition)
+        return {":status": status} if is_addition else fields
+
+    refused, decode = [], http2.Http2._decode
+    monkeypatch.setattr(http2.Http2, "_decode", behind_proxy)
+    monkeypatch.setattr(local._objects.receipts, "lacks_add_until", 0.0)
+    assert local.counter("c").add() == local.counter("c").get() == 1
+    assert refused == [status]
+
+
+def test_any_type_of_integer_can_be_added(local):
+    class Int64:
+        """As NumPy's integers, it is no `int`."""
+
+        def __index__(self):
+            return 3
+
+    assert local.counter("c").add(Int64()) == 3
+    with pytest.raises(TypeError, match="not float"):
+        local.counter("c").add(1.5)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import socket
 import weakref
 from collections.abc import Callable
@@ -9,6 +10,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from etcray.client.core import forks
+
+# Else the first call imports it, and a signal handler that interrupts that import cannot connect.
+codecs.lookup("idna")
 
 Address = tuple[Any, ...]
 """An entry of `socket.getaddrinfo`."""
