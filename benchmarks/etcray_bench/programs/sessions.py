@@ -20,7 +20,7 @@ from typing import Final
 
 from etcray import AsyncClient, Cluster
 from etcray.client import AsyncGrantedLease, EtcrayError
-from etcray.client.core import watching
+from etcray.client.core import lanes, watching
 from etcray.client.errors import CallError
 from etcray.support.processes import descendants
 from etcray_bench import failures
@@ -83,9 +83,13 @@ class Audit:
 
 
 class _SeparateClient(AsyncClient):
-    """Has its own connection, like a client in another process."""
+    """Has one connection of its own, also for its renewals, like etcd's Go client in another process."""
 
     _shares_connections = False
+
+    def _reset_state(self) -> None:
+        super()._reset_state()
+        self._channels.lane_of = lambda _path, _size: lanes.OTHER
 
 
 class _Session:

@@ -449,6 +449,7 @@ class AsyncChannels:
 
     def __init__(self, pool: AsyncPool) -> None:
         self.pool = pool
+        self.lane_of: Callable[[str, int], Lane] = lanes.of_request
         self._used: WeakKeyDictionary[asyncio.AbstractEventLoop, set[tuple[str, Lane]]] = WeakKeyDictionary()
         """The endpoints and lanes that this client has used in each loop."""
         self._calls: WeakKeyDictionary[Call, Connection] = WeakKeyDictionary()
@@ -465,7 +466,7 @@ class AsyncChannels:
         """Raises `CallError`."""
         until = time.monotonic() + seconds
         call = Call(path, metadata)
-        lane = lanes.of_request(path, len(request))
+        lane = self.lane_of(path, len(request))
         connection = self._calls[call] = await self._connection(endpoint, lane, until)
         connection.begin(call, request)
         return await connection.answer(call, until)
@@ -477,7 +478,7 @@ class AsyncChannels:
         now = time.monotonic()
         call = Call(path, metadata)
         call.is_endless = seconds == math.inf
-        lane = lanes.of_request(path, 0)
+        lane = self.lane_of(path, 0)
         connection = await self._connection(endpoint, lane, now + min(seconds, STREAM_CONNECT_SECONDS_MAX))
         connection.begin(call)
         self._calls[call] = connection
