@@ -17,7 +17,7 @@ import numpy
 import pandas
 import pyarrow
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from pyarrow import parquet
 
@@ -58,6 +58,39 @@ def test_duckdb_and_pandas_find_what_the_function_returned(jobs, tmp_path, monke
         assert len(pandas.read_parquet(tmp_path / "j")) == len(results)
         rows = duckdb.read_parquet(f"{tmp_path}/j/*.parquet").to_arrow_table().to_pylist()
         assert found_in(rows, results) == [as_data(one, lacks_durations=True) for one in results]
+
+    check()
+
+
+@pytest.mark.filterwarnings("ignore:.*(as JSON text|cannot all be columns):RuntimeWarning")
+@pytest.mark.parametrize("codec", ["json", "pickle"])
+def test_a_pruned_table_has_the_types_of_one_that_never_had_those_rows(
+    jobs, tmp_path, monkeypatch, is_long, codec
+):
+    monkeypatch.setattr(writer, "FILE_BYTES", 1)
+    options = {
+        "version": 1,
+        "key": int,
+        "storage": tmp_path,
+        "codec": codec,
+        "prune": True,
+        "progress": False,
+    }
+
+    @settings(max_examples=500 if is_long else 8, deadline=None)
+    @given(tables.JOBS.filter(len), tables.JOBS)
+    @example([{"answer": "yes"}] * 3, [{"answer": 42}])
+    @example([{"n": 1, "box": {"x": 1}}], [{"n": 0.5, "box": {"y": 1}, "error": "none"}])
+    def check(kept, pruned):
+        results = kept + pruned
+        jobs.map(results.__getitem__, range(len(results)), name="j", **options)
+        found = {}
+        for name in ("j", "fresh"):
+            jobs.map(results.__getitem__, range(len(kept)), name=name, **options)
+            columns = {parquet.read_schema(path) for path in jobs.map_files(name)}
+            found[name] = columns, [described(one) for one in jobs.map_results(name, codec=codec)]
+            jobs.delete_map(name)
+        assert found["j"] == found["fresh"]
 
     check()
 

@@ -113,6 +113,13 @@ def described(folder: str, name: str, source: Any) -> File:
     return File(name, head, own[0].combine_chunks(), own[2].combine_chunks(), lambda: decoded(read()))
 
 
+def types_in(folder: str, name: str) -> Iterator[Type]:
+    """The types that the results in a file have. Reads only the file's end. Raises LostFileError."""
+    _, own = folders.parsed(folder, name, partial(_block, damaged=folders.damaged(folder, name)))
+    used = own[1].combine_chunks().unique().dictionary_decode()
+    return (msgspec.msgpack.decode(one.as_py(), type=Type) for one in used)
+
+
 class Listing(NamedTuple):
     files: list[File]
     """The files, in descending order of their names."""
@@ -182,6 +189,9 @@ class Catalog:
         place = self._index[1][at]
         number = bisect_right(self._starts, place) - 1
         return number, place - self._starts[number]
+
+    def count_from(self, index: int) -> int:
+        return len(self) - bisect_left(self._index[0], index)
 
     def digests(self, start: int, end: int) -> Iterator[tuple[int, bytes]]:
         """The indexes in this range that have a result, each with the hash of its item."""

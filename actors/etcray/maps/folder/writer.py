@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from pyarrow import compute
 from zlib_ng import zlib_ng
 
+from etcray.client import CodecError
 from etcray.maps import records
 from etcray.maps.errors import MapError, warn
 from etcray.maps.folder import files, folders
@@ -56,6 +57,7 @@ class Writer:
         """The files as they were at the last listing."""
         self.files = {file.name: file for file in self.catalog.files}
         self.schema = schemas.NULL
+        self._may_narrow = False
         self._small: dict[str, Rows | None] = {}
         """The small files that were written since that listing, with their rows if those fit the cache."""
 
@@ -205,8 +207,25 @@ class Writer:
         pa.default_memory_pool().release_unused()  # its allocator keeps the merged rows' memory otherwise
 
     def finish(self) -> None:
-        """Merge all small files, and give every file the job's schema."""
+        """Merge all small files, and give every file the schema that the present results need."""
+        self._may_narrow = True
         self.settle(change=partial(self._unify, len(Catalog(self.files.values()))))
+
+    def _narrow(self) -> bool:
+        """Rewrite the files if results that are gone have widened the schema. Raises LostFileError."""
+        old = sorted(self.files.values(), key=lambda file: file.name)
+        types = (kind for file in old for kind in files.types_in(self.folder, file.name))
+        before, self.schema = self.schema, schemas.narrowed(self.schema, types)
+        codec: Any = self._definition.codec
+        is_narrower = self.schema != before
+        try:
+            for file in old if is_narrower else ():
+                if schemas.stored_as(file.head.schema) != schemas.stored_as(self.schema):
+                    self.commit(list(columns.Builder(codec, {}, self.schema).rebuilt(file.load())), [file])
+        except CodecError as error:
+            warn(f"the columns of the job {self._name!r} stay wider than its results need: {error}")
+        self._may_narrow = False
+        return is_narrower
 
     def _require(self, expected: int) -> None:
         if len(self.catalog) < expected:
@@ -216,6 +235,8 @@ class Writer:
 
     def _unify(self, expected: int) -> bool:
         self._require(expected)
+        if self._may_narrow and self._narrow():
+            return True
         by_size, wanted = sorted(self.files.values(), key=_size), schemas.stored_as(self.schema)
         small = [file for file in by_size if _size(file) < FILE_BYTES]
         old = small if len(small) > 1 else []

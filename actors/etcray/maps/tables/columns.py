@@ -123,9 +123,25 @@ class Builder:
         return [self._fitted(own, item, one) for own, one in kind.with_types(plain)]
 
     def _pickled(self, kind: Type, plain: Any) -> Encoded:
+        return Encoded(encoding.encode(self._restored(kind, plain), "pickle", self._classes))
+
+    def _restored(self, kind: Type, plain: Any) -> Any:
         loads = pickling.Loader(self._classes.__getitem__).loads
-        value = values.restored(kind, plain, lambda data: codecs.decode(data, self._codec, b"result", loads))
-        return Encoded(encoding.encode(value, "pickle", self._classes))
+        return values.restored(kind, plain, lambda data: codecs.decode(data, self._codec, b"result", loads))
+
+    def rebuilt(self, rows: Rows) -> Iterator[Rows]:
+        """Convert rows whose columns are wider than `schema`. Raises CodecError."""
+        self._classes.update(rows.classes)
+        # A result from before a change of the codec must not become a pickle.
+        converters = values.Converter("json", self._classes), self._converter
+        for batch, kinds, plains in _batches(rows):
+            digests = batch.columns[-1].to_pylist()
+            for item_id, digest, kind, plain in zip(ids_of(batch[0]), digests, kinds, plains, strict=True):
+                self._converter = converters[schemas.has_pickle(kind)]
+                self.add(item_id, digest, self._restored(kind, plain))
+            self._converter = converters[1]
+            if taken := self.take():
+                yield taken
 
     def _table(self, ids: Any, kinds: Iterable[Type], plains: Iterable[Any], last: Sequence[Any]) -> Any:
         schema = self.schema

@@ -2,7 +2,7 @@
 """The types of results in files, and the rule by which a job's schema widens. Part of format 5 of jobs.
 
 Each result has its own `Type`, which says exactly how it reads back. The schema is the `common` type of all
-results, and decides the columns. A job's schema only widens, and a wider one holds every value of a narrower.
+results, and decides the columns. In a run it only widens, and a wider one holds every value of a narrower.
 Any two types have a common one, because JSON text holds all values but pickles.
 """
 
@@ -85,8 +85,8 @@ def _levels(kind: Type) -> int:
     return 1 + _levels(kind.items[0]) if kind.kind == "list" else 0
 
 
-def _has_pickle(kind: Type) -> bool:
-    return kind.kind == "pickle" or any(map(_has_pickle, kind.items))
+def has_pickle(kind: Type) -> bool:
+    return kind.kind == "pickle" or any(map(has_pickle, kind.items))
 
 
 def json_fields(kind: Type, path: str = "") -> set[str]:
@@ -182,7 +182,7 @@ def common(one: Type, other: Type) -> Type:
 def _of_unrelated(one: Type, other: Type) -> Type:
     if one.is_missing or other.is_missing:
         return one if other.is_missing else other
-    return PICKLE if _has_pickle(one) or _has_pickle(other) else JSON
+    return PICKLE if has_pickle(one) or has_pickle(other) else JSON
 
 
 def _of_related(one: Type, other: Type, unit: str) -> Type:
@@ -212,6 +212,30 @@ def _common_unit(one: Type, other: Type) -> str | None:
     if any("f" in unit for unit in units):
         return None if flags & NO_FLOAT else "<f4" if units == {"<f2", "<f4"} else "<f8"
     return "<i8" if "<u8" not in units else None if flags & NEGATIVE else "<u8"
+
+
+def narrowed(schema: Type, types: Iterable[Type]) -> Type:
+    """The schema that results of these types need. It is `schema` itself unless its columns are too wide."""
+    needed, columns = NULL, stored_as(schema)
+    for kind in types:
+        before, needed = needed, widened(needed, as_column(kind))
+        if needed != before and stored_as(_in_order_of(schema, needed)) == columns:
+            return schema
+    # Whether keys make a map depends on the order of the results, so `needed` can also be wider.
+    is_narrower = stored_as(needed) != columns == stored_as(widened(schema, needed))
+    return _in_order_of(schema, needed) if is_narrower else schema
+
+
+def _in_order_of(model: Type, kind: Type) -> Type:
+    if model.kind != kind.kind or not kind.items:
+        return kind
+    if not kind.names:
+        return kind._replace(items=(_in_order_of(model.items[0], kind.items[0]),))
+    own, others = kind.fields, model.fields
+    fields = {
+        name: _in_order_of(one, own[name]) for name, one in (others | own | others).items() if name in own
+    }
+    return kind._replace(names=tuple(fields), items=tuple(fields.values()))
 
 
 def widened(schema: Type, other: Type) -> Type:
