@@ -14,7 +14,8 @@ import ray
 
 from etcray import client
 from etcray.maps.identity import fingerprints as hashing
-from etcray.maps.identity import format1
+from etcray.maps.identity import format1, format2
+from etcray.maps.identity.code import of_code
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +26,7 @@ from random import uniform
 from numpy.random import rand
 import contextlib, numpy, helpers, ray, space.inner
 from etcray import Client
-from etcray.maps.identity.fingerprints import of_code
+from etcray.maps.identity.code import of_code
 
 LIMIT, WORDS, PATTERN = 10, {"a", "b", "c", "d"}, re.compile("x+")
 WEIGHTS, lock, log = numpy.arange(3), threading.Lock(), logging.getLogger("job")
@@ -71,7 +72,7 @@ def make(offset):
     return work
 
 code = of_code(functools.partial(make(7), scale=3))
-print(code.digest + code.declarations)
+print(code.digest)
 """
 HELPERS = (
     "def shift(w): return len(w)\ndef unused(): return 1\ndef scale(n): return 110\ndef deep(): return 120"
@@ -131,7 +132,7 @@ def test_a_function_has_one_fingerprint_in_all_processes_until_it_is_edited():
 DECLARED = """
 import dataclasses, enum, pickle, typing, pydantic
 from typing import Annotated, Literal
-from etcray.maps.identity.fingerprints import of_code
+from etcray.maps.identity.code import of_code
 
 Label = Literal["good", "WORD"]
 Name = typing.NewType("Name", Literal["WORD"])
@@ -150,7 +151,7 @@ def ask(text: Annotated[str, "WORD"]) -> Inner:
 
 def shown():
     code = of_code(ask)
-    return code.digest + code.declarations
+    return code.digest
 
 before = shown()
 typing.get_type_hints(Answer), Inner.model_json_schema(), pickle.dumps(Inner())
@@ -309,7 +310,7 @@ def test_a_module_that_is_imported_inside_the_function_counts_with_its_imports(t
     digests = []
     for text in ("X = 1", "X = 1  # a comment", "X = 2"):
         (folder / "second.py").write_text(text)
-        digests.append(hashing.of_code(work).digest)
+        digests.append(of_code(work).digest)
     assert digests[0] == digests[1] != digests[2]
     assert "lazy_folder" not in sys.modules
 
@@ -326,4 +327,7 @@ def test_a_class_of_etcray_keeps_its_hash_when_its_module_moves(name, former_mod
     """Otherwise a stored job whose function uses the class would count as changed after an upgrade."""
     kind = getattr(client, name)
     assert format1.fingerprint(kind) == released_hash
-    assert hashing.of_code(kind).digest == hashing.hash_of(hashing._Hasher()._all(former_module, name)).hex()
+    assert (
+        format2.of_code(kind, has_declarations=False)[0]
+        == hashing.hash_of(hashing.Hasher()._all(former_module, name)).hex()
+    )

@@ -31,7 +31,7 @@ from etcray.config.option_table import LaunchOptions
 from etcray.launching.claiming import claim_name
 from etcray.launching.launch import first_facts
 from etcray.maps import MapChangedError, MapError, space
-from etcray.maps.identity import format1
+from etcray.maps.identity import format1, format2
 from etcray.maps.running import draining, driver
 from etcray.runtime import run_file
 from tests.client.objects.inline import InlinePool, InlinePrograms
@@ -135,19 +135,35 @@ def test_an_error_names_the_code_that_changed_and_a_version_replaces_the_hash(jo
 
 @pytest.mark.parametrize("place", ["function", "instance in the items", "class in the items"])
 def test_a_changed_prompt_is_noticed_also_in_a_job_of_an_earlier_release(jobs, local, place):
-    def ask(prompt):
+    def program(prompt):
         kind = type("Answer", (), {"__doc__": prompt})
         if place == "function":
-            return jobs.map(lambda _: kind.__doc__, [1], name="j")
-        return jobs.map(lambda item: item.__doc__, [kind() if "instance" in place else kind], name="j")
+            return lambda _: kind.__doc__, [1]
+        return lambda item: item.__doc__, [kind() if "instance" in place else kind]
+
+    def ask(prompt):
+        return jobs.map(*program(prompt), name="j")
 
     assert ask("persons") == ["persons"]
     older = json.loads(local.get("/etcray/maps/j/job").value) | {"item_classes": {}}
-    del older["declarations_hash"]
+    older["function_hash"] = format2.of_code(program("persons")[0], has_declarations=False)[0]
+    del older["hash_format"]
     local.put("/etcray/maps/j/job", json.dumps(older))
     assert ask("persons") == ["persons"]
-    with pytest.raises(MapChangedError, match=r"docstring.* Answer|Answer .*docstring"):
+    with pytest.raises(MapChangedError, match=r"docstring.* Answer|the items' class Answer"):
         ask("places")
+
+
+@pytest.mark.parametrize("has_storage", [False, True])
+def test_a_restart_says_how_many_results_it_discards_and_why(jobs, tmp_path, capsys, has_storage):
+    def printed(items, version):
+        options = {"storage": tmp_path if has_storage else None, "on_change": "restart", "progress": False}
+        list(jobs.imap(abs, items, name="j", version=version, **options))
+        return capsys.readouterr().err
+
+    assert printed(range(120), 1) == printed(range(120), 1) == ""
+    assert re.search("discards 120 results, because .* version='1' then, '2' now", printed(range(120), 2))
+    assert re.search("discards 10 results, because .*item 110 differs", printed([*range(110), -1], 2))
 
 
 def test_failing_items_are_retried_with_growing_pauses_or_collected_and_run_again(jobs, local):

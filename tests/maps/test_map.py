@@ -216,6 +216,52 @@ def test_workers_run_the_code_that_the_driver_has_or_the_job_stops(cluster, tmp_
     assert "workers import pricing.FACTOR" in lines[4]
 
 
+TAGGING = """
+import os, types
+MODEL, settings, SEEN = os.environ.get("TAGGING_MODEL", "small"), types.SimpleNamespace(model="small"), []
+def by_environment(_): return MODEL
+def by_settings(_): return settings.model
+def noting(item):
+    alias = SEEN
+    alias.append(item)
+    return item
+"""
+FILLS_IN_SETTINGS = """
+import os, sys
+from etcray import Cluster
+from etcray.maps import MapError
+
+def run(function, **options):
+    try:
+        print(cluster.map(function, [1], name="tagging", **options))
+    except MapError as error:
+        print(error, list(cluster.map_results("tagging")))
+    cluster.delete_map("tagging")
+
+with Cluster.connect(sys.argv[1]) as cluster:
+    os.environ["TAGGING_MODEL"] = "large"
+    import tagging
+    tagging.settings.model = "large"
+    run(tagging.by_environment)
+    run(tagging.by_settings)
+    settings = tagging.settings
+    run(lambda _: settings.model)
+    for _ in range(3):  # a worker that is used again has changed its list
+        run(tagging.noting)
+"""
+
+
+def test_workers_have_the_values_that_the_driver_has_hashed_or_the_job_stops(cluster, tmp_path):
+    (tmp_path / "tagging.py").write_text(TAGGING)
+    (tmp_path / "job.py").write_text(FILLS_IN_SETTINGS)
+    lines = subprocess.check_output(
+        [sys.executable, tmp_path / "job.py", cluster.name], text=True
+    ).splitlines()
+    assert re.fullmatch(r"workers import tagging.MODEL, .* \[\]", lines[0])
+    assert re.fullmatch(r"workers import tagging.settings, .* \[\]", lines[1])
+    assert lines[2:] == ["['large']", "[1]", "[1]", "[1]"]
+
+
 def test_map_equals_plain_ray_tasks_also_after_a_resume_in_a_new_process(cluster, tmp_path):
     program = Path(__file__).with_name("differential_program.py")
     for _ in range(2):

@@ -33,7 +33,7 @@ Failure classes
 ---------------
 Each mutant names its class of failure by a letter and a number. R: consensus, S: storage, M: keys and
 revisions, W: watches, L: leases, A: ranges and permissions, B: membership, G: gateways and processes,
-C: the Python client, F: input. `catalogue.ROWS` describes each class.
+C: the Python client, J: jobs of `map`, F: input. `catalogue.ROWS` describes each class.
 
 Out of scope
 ------------

@@ -13,6 +13,7 @@ from tests.mutants import (
     leases_and_members,
     log,
     machine,
+    maps,
     member,
     mvcc,
     raft,
@@ -39,6 +40,7 @@ AREAS: Final[dict[str, Sequence[Mutant]]] = {
     "supervisor": supervisor.MUTANTS,
     "snapshots": snapshots.MUTANTS,
     "history": history.MUTANTS,
+    "maps": maps.MUTANTS,
 }
 MUTANTS: Final = tuple(mutant for mutants in AREAS.values() for mutant in mutants)
 
@@ -172,6 +174,10 @@ ROWS: Final = {
     "G15": "requests over the limits",
     "G17": "a leader of yesterday",
     "G19": "health is green while nothing works",
+    "J1": "an unchanged job does not run or resume",
+    "J2": "a job has results of other code, values or items",
+    "J3": "a job discards or ignores something without a word",
+    "J4": "a job's table has other types than its rows need",
     "F2": "unknown enums",
     "F9": "an entry that stops everybody who applies it",
 }

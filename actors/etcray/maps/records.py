@@ -46,6 +46,7 @@ OLDER_FILES_FORMAT: Final = 3
 FOLDER_FORMAT: Final = 4
 """From this format on, the folder is the record of a job."""
 FILES_FORMAT: Final = 5
+HASH_FORMAT: Final = 3
 FORMER_FOLDERS: Final = b"former/"
 CURRENT_FOLDER: Final = b"folders/current"
 CHUNK_ITEMS: Final = 100
@@ -65,7 +66,9 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     function_hash: str = ""
     """The hash is empty if the job has a version."""
     declarations_hash: str = ""
-    """See `identity.declarations`. Releases up to 6bae7a63 stored none."""
+    """Only release 3668e8d9 stored this."""
+    hash_format: int = 2
+    """The rules by which the code was hashed. A job of format 1 has rules of its own."""
     version: str | None = None
     codec: str
     has_keys: bool = False

@@ -1,4 +1,4 @@
-"""Hashes of functions and items that are the same in every process. In doubt, they differ.
+"""Hashes of items that are the same in every process. In doubt, they differ.
 
 A pickle will not do: it changes with the order of sets, with which equal strings are one object, and with
 file names and line numbers, and it holds only the name of an imported function.
@@ -6,6 +6,7 @@ file names and line numbers, and it holds only the name of an imported function.
 The user's own functions and classes count by their bytecode and by all that they refer to. What an installed
 module exports counts by name. Arrays count by type, shape and values, handles by their name, and other
 objects by what pickle would store. The hashes are stored, so a change of these rules is a new format.
+Format 2 hashed a job's function in the same way. `code` refines these rules for that.
 """
 
 from __future__ import annotations
@@ -18,7 +19,6 @@ import sys
 import weakref
 from collections.abc import ItemsView, Iterable, Iterator, KeysView, ValuesView
 from contextlib import suppress
-from dataclasses import dataclass
 from enum import Enum
 from functools import lru_cache, reduce
 from importlib.machinery import ModuleSpec, PathFinder
@@ -28,7 +28,7 @@ from pickle import PickleBuffer
 from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final
 
-from etcray.maps.identity import declarations, sources
+from etcray.maps.identity import sources
 from etcray.moved import former_name
 from etcray.runtime import ray_private
 
@@ -42,35 +42,11 @@ REMEMBERED_COST_MAX: Final = 1 << 20
 SHORT_BYTES_MAX: Final = REMEMBERED_COST_MIN * BYTES_PER_COST
 FUNCTIONS_MAX: Final = 1_024
 """Functions whose disassembly is cached."""
+MODULES_MAX: Final = 256
+"""Modules whose syntax is cached."""
+SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 _HEAP_TYPE: Final = 1 << 9
 """A flag of all classes but the interpreter's own."""
-
-
-@dataclass(frozen=True, slots=True)
-class Code:
-    """The fingerprint of a function or class."""
-
-    digest: str
-    declarations: str
-    """The hash of what `declarations` finds. It is separate, because jobs of earlier releases lack it."""
-    parts: dict[str, str]
-    """Hashes of the functions and values in it, by name, to tell the user what has changed."""
-    imported: dict[str, set[str]]
-    """The globals that it uses and that a worker imports itself, by module."""
-
-
-def of_code(thing: Any) -> Code:
-    hasher = _Hasher()
-    try:
-        digest = hasher.digest(thing)
-        imported, hasher.imported = hasher.imported, {}
-        declared = hasher.declarations()
-    except RecursionError:
-        raise ValueError(
-            "the function uses a value that is nested too deeply to hash: pass version="
-        ) from None
-    parts = {name: part[:4].hex() for name, part in hasher.parts.items()}
-    return Code(digest.hex(), declared.hex(), parts, imported)
 
 
 class Items:
@@ -82,7 +58,7 @@ class Items:
         self.classes: set[type] = set()
         """The user's classes that occur in the items. They count by name here, and as code elsewhere."""
         self._is_stream = is_stream
-        self._hasher = _Hasher(self.classes)
+        self._hasher = Hasher(self.classes)
         self._largest = 0
 
     def digest(self, item: Any) -> bytes:
@@ -96,20 +72,24 @@ class Items:
             hasher.forget_mutable()
         self._largest = max(self._largest, hasher.cost - before)
         if self._is_stream and hasher.cost > max(REMEMBERED_COST_MAX, 4 * self._largest):
-            self._hasher = _Hasher(self.classes)
+            self._hasher = Hasher(self.classes)
         return digest[:ITEM_DIGEST_BYTES]
 
 
 def is_users_class(kind: type) -> bool:
-    is_made_at_run_time = bool(kind.__flags__ & _HEAP_TYPE) and not _is_exported(kind)
+    is_made_at_run_time = bool(kind.__flags__ & _HEAP_TYPE) and not is_exported(kind)
     return is_made_at_run_time or sources.is_users(sys.modules.get(kind.__module__))
 
 
-def _is_exported(thing: Any, module: str | None = None) -> bool:
+def is_exported(thing: Any, module: str | None = None) -> bool:
     """Whether its module has it under its name, so that pickle stores only that name."""
     owner = sys.modules.get(module or getattr(thing, "__module__", None) or "")
     name = thing.__name__ if module else thing.__qualname__
     return reduce(lambda found, part: getattr(found, part, None), name.split("."), owner) is thing
+
+
+def is_special(name: str) -> bool:
+    return name.startswith("__") and name.endswith("__")
 
 
 def hash_of(parts: Iterable[Any]) -> bytes:
@@ -120,15 +100,14 @@ def hash_of(parts: Iterable[Any]) -> bytes:
     return total.digest()
 
 
-class _Hasher:
+class Hasher:
     """Hashes an object graph, visiting each object once. Cycles are found as in Tarjan's algorithm, and the
     hash of each object in a cycle covers them all."""
 
     def __init__(self, named_classes: set[type] | None = None) -> None:
         self.cost = 0
         self.parts: dict[str, bytes] = {}
-        self.imported: dict[str, set[str]] = {}
-        self._users_code: dict[int, FunctionType | type] = {}
+        self.users_code: dict[int, FunctionType | type] = {}
         self._named_classes = named_classes
         self._is_in_code = named_classes is None
         self._known: dict[int, tuple[Any, bytes]] = {}
@@ -170,20 +149,6 @@ class _Hasher:
             del self._stack[position:]
         self._lowest = min(self._lowest, outer)
         return digest
-
-    def declarations(self) -> bytes:
-        """Hash the declarations of the user's code that was hashed so far, and of the code that they name."""
-        digests: dict[int, bytes] = {}
-        while new := [one for key, one in self._users_code.items() if key not in digests]:
-            for one in sorted(new, key=lambda one: one.__qualname__):
-                if isinstance(one, type):
-                    found = declarations.of_class(one, is_users_class)
-                else:
-                    found = declarations.of_function(one)
-                digests[id(one)] = self._named(
-                    f"the docstring, annotations or options of {one.__qualname__}", found
-                )
-        return hash_of(sorted(set(digests.values())))
 
     def forget_mutable(self) -> None:
         while self._mutable:
@@ -234,13 +199,17 @@ class _Hasher:
 
     def _function(self, function: FunctionType) -> list[bytes]:
         code, module = function.__code__, function.__globals__.get("__name__", "")
-        is_exported, is_installed = _is_exported(function), sources.is_installed(code.co_filename)
-        if is_installed and is_exported and not sources.is_users(sys.modules.get(function.__module__)):
+        is_installed = sources.is_installed(code.co_filename)
+        if (
+            is_installed
+            and is_exported(function)
+            and not sources.is_users(sys.modules.get(function.__module__))
+        ):
             return self._all(former_name(function.__module__), function.__qualname__)
         if is_installed:  # made by a library, for example by a decorator around the user's function
             parts = self._all(module, code.co_qualname, function.__defaults__, function.__kwdefaults__)
         else:
-            self._users_code[id(function)] = function
+            self.users_code[id(function)] = function
             own = (code, function.__defaults__, function.__kwdefaults__)
             parts = [self._named(f"function {code.co_qualname}", own)]
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
@@ -252,14 +221,11 @@ class _Hasher:
         parts.append(self.digest(vars(function)))
         if is_installed:
             return parts
-        chains, imports = _references(code)
+        chains, imports = references(code)
         for first, *attributes in chains:
             if first in function.__globals__:
                 name, value = first, function.__globals__[first]
-                if is_exported:
-                    self.imported.setdefault(module, set()).add(name)
                 while attributes and sources.is_users(value) and attributes[0] in vars(value):
-                    self.imported.setdefault(value.__name__, set()).add(attributes[0])
                     name, value = f"{name}.{attributes[0]}", vars(value)[attributes.pop(0)]
                 parts.append(self._named(name, value))
         for name in imports:
@@ -270,14 +236,14 @@ class _Hasher:
     def _class(self, kind: type) -> list[bytes]:
         if not is_users_class(kind):
             return self._all(former_name(kind.__module__), kind.__qualname__)
-        self._users_code[id(kind)] = kind
+        self.users_code[id(kind)] = kind
         if self._named_classes is not None:  # the hash of an item lacks the declarations
             self._named_classes.add(kind)
         parts = self._all(kind.__name__, kind.__bases__, list(vars(kind).get("__annotations__", ())))
         for name, member in sorted(vars(kind).items()):
             # Python and libraries keep caches and addresses in special attributes that hold data.
-            is_special = declarations.is_special(name) and not name.endswith("fields__")
-            if name in ("__dict__", "__weakref__", "_abc_impl") or (is_special and not _is_method(member)):
+            is_reserved = is_special(name) and not name.endswith("fields__")
+            if name in ("__dict__", "__weakref__", "_abc_impl") or (is_reserved and not _is_method(member)):
                 continue
             parts += self.digest(name), self._named(f"{kind.__name__}.{name}", member)
         return parts
@@ -296,7 +262,7 @@ class _Hasher:
         if callable(thing) and hasattr(kind, "__self__") and hasattr(thing, "__name__"):
             # Such as `random.uniform`, a method of a generator whose state differs in each process.
             for module in (getattr(thing, "__module__", None), type(thing.__self__).__module__):
-                if module and not sources.is_users(sys.modules.get(module)) and _is_exported(thing, module):
+                if module and not sources.is_users(sys.modules.get(module)) and is_exported(thing, module):
                     return self._all(module, thing.__name__)
         if kind is MethodType:
             return self._all(thing.__func__, thing.__self__)
@@ -318,18 +284,34 @@ class _Hasher:
         except RecursionError:
             raise
         except Exception as error:
-            if not self._is_in_code:
-                raise TypeError(f"cannot hash a {kind.__name__} in an item ({error}): pass key=") from error
-            # A lock or a connection in an imported module, which Ray does not have to pickle either.
-            return self._all(kind, getattr(thing, "__dict__", None))
+            return self._unpicklable(thing, error)
         if isinstance(reduced, str):  # a global, such as a function below `functools.cache`
             return [self._kind(kind), *self._all(reduced, getattr(thing, "__wrapped__", None))]
         make, arguments, *state = reduced
+        state[:1] = [self._attributes(kind, one) for one in state[:1]]
         return [
             self._kind(kind),
             *(self._kind(kind) if one is kind else self.digest(one) for one in (make, *arguments)),
             *self._all(len(arguments), *(list(one) if isinstance(one, Iterator) else one for one in state)),
         ]
+
+    def _attributes(self, kind: type, found: Any) -> Any:
+        """Those attributes of a class or its instance that count."""
+        return found
+
+    def _unpicklable(self, thing: Any, error: Exception) -> list[bytes]:
+        if not self._is_in_code:
+            raise TypeError(
+                f"cannot hash a {type(thing).__name__} in an item ({error}): pass key="
+            ) from error
+        # A lock or a connection in an imported module, which Ray does not have to pickle either.
+        return self._all(type(thing), getattr(thing, "__dict__", None))
+
+    def _fetched(self, value: Any) -> bytes:
+        inner = Hasher(self._named_classes)
+        digest = inner.digest(value)
+        self.cost += 0 if self._is_in_code else inner.cost  # so that items that share it fetch it once
+        return digest
 
     def _handle(self, thing: Any) -> list[bytes] | None:
         """Objects of Ray and etcray that hold ids and addresses, which differ from run to run."""
@@ -341,10 +323,7 @@ class _Hasher:
         if ray is None:
             return None
         if isinstance(thing, ray.ObjectRef):
-            inner = _Hasher(self._named_classes)
-            digest = inner.digest(ray.get(thing))
-            self.cost += 0 if self._is_in_code else inner.cost  # so that items that share it fetch it once
-            return [digest]
+            return [self._fetched(ray.get(thing))]
         if (code := ray_private.undecorated(thing)) is not None:
             return self._all(code)
         if ray_private.is_actor_handle(thing):
@@ -384,7 +363,7 @@ def _is_method(member: object) -> bool:
 
 
 @lru_cache(FUNCTIONS_MAX)
-def _references(code: CodeType) -> tuple[list[tuple[str, ...]], list[str]]:
+def references(code: CodeType) -> tuple[list[tuple[str, ...]], list[str]]:
     """The globals that the code reads, each with the attributes that follow; the modules that it imports."""
     chains: list[list[str]] = []
     imports = set()
@@ -421,15 +400,21 @@ def _source_of(name: str) -> list[tuple[str, str]]:
         if spec is None or not (spec.origin or "").endswith(".py") or sources.is_installed(spec.origin or ""):
             continue
         with suppress(OSError, SyntaxError, ImportError):
-            tree = ast.parse(Path(spec.origin or "").read_bytes())
-            found[current] = ast.dump(tree)
-            for node in ast.walk(tree):
-                if isinstance(node, ast.Import):
-                    waiting += (alias.name for alias in node.names)
-                elif isinstance(node, ast.ImportFrom):
-                    names = _imported(node.level, node.module or "", (alias.name for alias in node.names))
-                    waiting += (resolve_name(one, spec.parent) for one in names)
+            found[current], imports = _syntax(Path(spec.origin or "").read_bytes())
+            waiting += (resolve_name(one, spec.parent) for one in imports)
     return sorted(found.items())
+
+
+@lru_cache(MODULES_MAX)
+def _syntax(source: bytes) -> tuple[str, list[str]]:
+    """A module's syntax tree as text, and the modules that it may import."""
+    tree, imports = ast.parse(source), list[str]()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            imports += (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            imports += _imported(node.level, node.module or "", (alias.name for alias in node.names))
+    return ast.dump(tree), imports
 
 
 def _find(name: str) -> ModuleSpec | None:

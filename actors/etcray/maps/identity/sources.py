@@ -16,7 +16,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from importlib import invalidate_caches
 from importlib.machinery import SourceFileLoader
 from types import CodeType, FunctionType, ModuleType
@@ -28,6 +28,8 @@ from etcray.support.processes import process_started
 
 NOT_RELOADED: Final = "not reloaded"
 """Replaces the hash of a module whose file differs from the code that the driver has loaded."""
+TREES_MAX: Final = 16
+"""Files whose syntax trees are cached."""
 
 _OWN_PACKAGES: Final = (
     os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep,
@@ -105,16 +107,71 @@ def manifest() -> dict[str, str]:
     return hashes
 
 
-def check_globals(used: Mapping[str, Iterable[str]]) -> None:
-    """Raises MapError if one of these globals, by module, has another value here than after an import."""
-    for name, names in used.items():
-        module = sys.modules.get(name)
-        if module is not None and (path := _source_file(module)):
-            for one in sorted(set(names) & _reassigned(module, path)):
-                raise MapError(
-                    f"workers import {name}.{one} from {path}, and it has another value in this process. "
-                    "Reload the module, or pass the value to the function, for example by functools.partial"
-                )
+def is_sent_by_name(module: str) -> bool:
+    """Whether a worker imports the functions and classes of this module from the user's source file."""
+    by_value: set[str] = getattr(sys.modules.get("ray.cloudpickle"), "list_registry_pickle_by_value", set)()
+    is_copied = module == "__main__" or any(f"{module}.".startswith(f"{one}.") for one in by_value)
+    return not is_copied and _source_file(sys.modules.get(module)) is not None
+
+
+def check_constants(places: Iterable[tuple[str, str]]) -> None:
+    """Raises MapError if one of these globals, by module and name, is a constant that was reassigned."""
+    reassigned = cache(_reassigned)
+    for module, name in places:
+        if (path := _source_file(sys.modules[module])) and name in reassigned(sys.modules[module], path):
+            raise MapError(
+                f"workers import {module}.{name} from {path}, and it has another value in this process. "
+                "Reload the module, or pass the value to the function, for example by functools.partial"
+            )
+
+
+@lru_cache(TREES_MAX)
+def _parsed(source: bytes) -> ast.Module:
+    try:
+        return ast.parse(source)
+    except (SyntaxError, ValueError, RecursionError):
+        return ast.Module([], [])
+
+
+def bindings_in(module: ModuleType) -> list[tuple[ast.AST, list[str]]]:
+    """The statements in a module's file that define globals, each with their names."""
+    return list(_bindings(_parsed(_read(vars(module).get("__file__") or ""))))
+
+
+def assigned_in(node: ast.AST) -> list[str]:
+    return [one.id for one in ast.walk(node) if isinstance(one, ast.Name) and type(one.ctx) is ast.Store]
+
+
+def statements(modules: Iterable[ModuleType], name: str) -> list[str]:
+    """The syntax of the statements that define a global in these modules, and of the constants in them."""
+    found: set[str] = set()
+    for module in modules:
+        used: set[str] = set()
+        for node, bound in reversed(bindings_in(module)):
+            if name in bound or (not used.isdisjoint(bound) and ast.Call not in map(type, ast.walk(node))):
+                used.update(one.id for one in ast.walk(node) if isinstance(one, ast.Name))
+                with suppress(RecursionError, ValueError):
+                    found.add(ast.dump(node))
+    return sorted(found)
+
+
+def _bindings(block: ast.AST) -> Iterator[tuple[ast.AST, list[str]]]:
+    for node in ast.iter_child_nodes(block):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+            yield node, [node.name]
+        elif isinstance(node, ast.Assign | ast.AnnAssign):
+            yield node, assigned_in(node)
+        elif not isinstance(node, ast.expr):
+            yield from _bindings(node)
+
+
+def functions_in(path: str) -> dict[int, ast.AST]:
+    """The functions in a file, by their first line."""
+    return {
+        min(one.lineno for one in (node, *getattr(node, "decorator_list", ()))): node
+        for node in reversed(list(ast.walk(_parsed(_read(path)))))
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda)
+    }
 
 
 def nested_codes(code: CodeType) -> Iterator[CodeType]:
@@ -157,10 +214,7 @@ def _codes_in(values: Iterable[Any], *, with_methods: bool = True) -> Iterator[C
 
 def _reassigned(module: ModuleType, path: str) -> set[str]:
     """Globals that the file binds only once, to a constant, and that have another value here."""
-    try:
-        tree = ast.parse(_read(path))
-    except (SyntaxError, ValueError):
-        return set()
+    tree = _parsed(_read(path))
     bound: Counter[str] = Counter()
     for node in ast.walk(tree):
         if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
@@ -188,21 +242,22 @@ def _reassigned(module: ModuleType, path: str) -> set[str]:
 
 def drop_outdated() -> bool:
     """Unload all of the user's modules if one may differ from its file, because they refer to each other."""
-    loaded = _loaded()
-    for name, (module, path) in loaded.items():
+    for name, (module, path) in _loaded().items():
         known, digest = _verified.get(name, (None, ""))
         if digest != _hash(path) if known is module else _was_edited(path):
-            break
-    else:
-        return False
-    for name, (module, _) in loaded.items():
+            drop_all()
+            return True
+    return False
+
+
+def drop_all() -> None:
+    for name, (module, _) in _loaded().items():
         del sys.modules[name]
         package, _, child = name.rpartition(".")
         if package in sys.modules and vars(sys.modules[package]).get(child) is module:
             delattr(sys.modules[package], child)
     _verified.clear()
     invalidate_caches()
-    return True
 
 
 def verify(wanted: Mapping[str, str]) -> None:

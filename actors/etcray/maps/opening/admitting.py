@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from etcray.client import Delete, Put
+from etcray.client import Delete, Put, Range
+from etcray.client.values import prefix_end
 from etcray.maps import records
+from etcray.maps.errors import tell
 from etcray.maps.folder.files import Catalog
 from etcray.maps.identity.fingerprints import ITEM_DIGEST_BYTES
 from etcray.maps.opening import deciding, wording
@@ -85,7 +87,17 @@ class Admission:
             return None
         if on_change != "restart":
             raise wording.error_for(self._opened.job.name, change)
-        return change.index if isinstance(change, OtherItem) else min(change.before, change.now)
+        index = change.index if isinstance(change, OtherItem) else min(change.before, change.now)
+        if results := self._results_from(index):
+            tell(self._opened.job.name, wording.discarding(self._opened.job.name, results, change))
+        return index
+
+    def _results_from(self, index: int) -> int:
+        opened, folder = self._opened, self._opened.job.prefix + b"results/"
+        if opened.writer is not None:
+            return opened.writer.catalog.count_from(index)
+        wanted = Range(folder + records.index_id(index), prefix_end(folder), count_only=True)
+        return opened.run(records.read, wanted)[0].count
 
     def _set_count(self, count: int | None) -> None:
         opened, key = self._opened, self._opened.job.prefix + b"count"

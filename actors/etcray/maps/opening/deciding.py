@@ -150,6 +150,7 @@ def _change(facts: Facts) -> Change | None:
         count = count_change(facts.count, facts.items_read, facts.on_change, may_grow=facts.has_more_items)
         if (items := facts.difference or count) is not None:
             return items
+    wanted = facts.wanted_as_earlier or wanted
     if keeps or facts.has_function_of_format_1 or is_same_code(earlier, wanted):
         return None
     return OtherCode(earlier, wanted)
@@ -183,7 +184,8 @@ def _are_all_files_missing(facts: Facts) -> bool:
 def _continued(earlier: Definition, wanted: Definition) -> Definition:
     if earlier.format == 1:  # it has no id
         return wanted
-    classes = earlier.item_classes | wanted.item_classes
+    comparable = earlier.item_classes if earlier.hash_format == wanted.hash_format else {}
+    classes = comparable | wanted.item_classes
     return replace(wanted, format=earlier.format, id=earlier.id, folder=earlier.folder, item_classes=classes)
 
 

@@ -38,7 +38,7 @@ class Facts:
     stored: Definition | None = None
     """None if the job's key is missing, or holds something else."""
     reported_results: int = 0
-    """It is read only for a job with a folder."""
+    """It is read only for a job with a folder, or one that may restart."""
 
     # The files.
     in_folder: Definition | None = None
@@ -49,6 +49,8 @@ class Facts:
     count: int | None = None
     """Its number of items, if that is known."""
     difference: OtherItem | OtherItems | None = None
+    wanted_as_earlier: Definition | None = None
+    """`wanted`, with its code hashed by the rules of the earlier run."""
     has_function_of_format_1: bool = False
     """Whether the job has format 1, and the function has the hash that it stored."""
 

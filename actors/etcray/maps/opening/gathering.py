@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
+from types import FunctionType
 from typing import Any, Final
 
 import msgspec
@@ -17,7 +19,7 @@ from etcray.maps import records
 from etcray.maps.folder import files, folders
 from etcray.maps.folder.files import Catalog
 from etcray.maps.folder.writer import Writer
-from etcray.maps.identity import fingerprints, format1, sources
+from etcray.maps.identity import code, format1, format2, imported
 from etcray.maps.opening import admitting
 from etcray.maps.opening.facts import Facts, OtherItems
 from etcray.maps.opening.inputs import Inputs, Piece
@@ -37,6 +39,9 @@ class Call:
     first: Piece
     definition: Definition
     folder: str
+    left_out: Sequence[str] = ()
+    """What the hash of the code does not cover."""
+    values: imported.Values | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,10 +61,6 @@ def call_of(name: str, function: Any, inputs: Inputs, options: Options) -> Call:
     first = inputs.read()
     if options.prune and not first.items:
         raise ValueError("prune=True without any item would delete all results: for that, call delete_map")
-    return Call(name, function, options, inputs, first, _define(function, inputs, options), folder)
-
-
-def _define(function: Any, inputs: Inputs, options: Options) -> Definition:
     named = function.func if isinstance(function, partial) else function
     definition = Definition(
         format=records.STORE_FORMAT,
@@ -68,22 +69,47 @@ def _define(function: Any, inputs: Inputs, options: Options) -> Definition:
         function=getattr(named, "__qualname__", type(named).__qualname__),
         codec=options.codec,
         has_keys=options.key is not None,
+        version=None if options.version is None else str(options.version),
     )
-    if options.version is not None:
-        return msgspec.structs.replace(definition, version=str(options.version))
-    code = fingerprints.of_code(function)
-    sources.check_globals(code.imported)
-    classes = []
-    for kind in inputs.classes:
-        of_class = fingerprints.of_code(kind)
-        classes.append((kind.__qualname__, of_class.digest))
-        classes.append((f"{kind.__qualname__} (its docstrings or annotations)", of_class.declarations))
+    call = Call(name, function, options, inputs, first, definition, folder)
+    return _with_hashes(call) if options.version is None else call
+
+
+def _with_hashes(call: Call) -> Call:
+    function = code.of_code(call.function)
+    classes = [(kind.__qualname__, code.of_code(kind)) for kind in call.inputs.classes]
+    definition = msgspec.structs.replace(
+        call.definition,
+        function_hash=function.digest,
+        hash_format=records.HASH_FORMAT,
+        parts=dict(islice(function.parts.items(), PARTS_MAX)),
+        item_classes=dict(sorted((name, one.digest) for name, one in classes)[:PARTS_MAX]),
+    )
+    codes = [function, *(one for _, one in classes)]
+    left_out = list(dict.fromkeys(name for one in codes for name in one.left_out))
+    return replace(call, definition=definition, left_out=left_out, values=imported.values_of(codes))
+
+
+def hashed_like(earlier: Definition, call: Call) -> Definition:
+    """The call's definition, with hashes that can be compared with the earlier ones."""
+    if earlier.hash_format >= call.definition.hash_format or earlier.version is not None:
+        return call.definition
+    of_code = partial(format2.of_code, has_declarations=bool(earlier.declarations_hash))
+    digest, declarations, parts = of_code(call.function)
+    # Format 2 gave a TypeAdapter another hash in every process. Then only the other parts can be compared.
+    changed = {f"{name} (pydantic.TypeAdapter)" for name, _ in parts.items() ^ earlier.parts.items()}
+    if changed and changed.issubset(call.left_out) and isinstance(call.function, FunctionType | type):
+        digest = earlier.function_hash
+    classes: list[tuple[str, str]] = []
+    for kind in call.inputs.classes:
+        names = kind.__qualname__, f"{kind.__qualname__} (its docstrings or annotations)"
+        classes += zip(names, of_code(kind)[:2], strict=True)
     return msgspec.structs.replace(
-        definition,
-        function_hash=code.digest,
-        declarations_hash=code.declarations,
-        parts=dict(islice(code.parts.items(), PARTS_MAX)),
-        item_classes=dict(sorted(classes)[: 2 * PARTS_MAX]),
+        call.definition,
+        function_hash=digest,
+        declarations_hash=declarations,
+        parts=parts,
+        item_classes=dict(sorted(classes)),
     )
 
 
@@ -95,7 +121,10 @@ def gather(client: Client, call: Call) -> Found:
         return found
     if found.facts.folder:
         found = _with_files(found)
-    return replace(found, facts=_compared(client, call, found))
+    facts = _compared(client, call, found)
+    if facts.earlier is not None and facts.on_change != "keep":
+        facts = replace(facts, wanted_as_earlier=hashed_like(facts.earlier, call))
+    return replace(found, facts=facts)
 
 
 def _in_store(client: Client, call: Call) -> Found:
@@ -105,7 +134,8 @@ def _in_store(client: Client, call: Call) -> Found:
     stored, folder = records.decoded(pair, Definition), call.folder
     if stored is not None and stored.folder and not folder:
         folder = folders.folder_in(folders.storage_of(stored.folder), call.name)
-    summary = run(client, records.summarize(context, call.name)) if folder else None
+    needs_count = folder or call.options.on_change == "restart"
+    summary = run(client, records.summarize(context, call.name)) if needs_count else None
     facts = Facts(
         wanted=call.definition,
         on_change=call.options.on_change,

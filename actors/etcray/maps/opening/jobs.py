@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from etcray.client import Client, Delete
 from etcray.maps import deleting, records, space
-from etcray.maps.errors import MapError, warn
+from etcray.maps.errors import MapError, tell, warn
 from etcray.maps.folder import files
 from etcray.maps.folder.files import Catalog
 from etcray.maps.folder.writer import Writer
@@ -28,7 +28,11 @@ def open_job(client: Client, call: Call) -> OpenJob:
     match deciding.decide(found.facts):
         case Refuse(reason):
             raise wording.error_for(call.name, reason)
-        case Begin() | Restart():
+        case Begin():
+            return _begin(client, call, found)
+        case Restart(change):
+            results = len(found.catalog) if found.catalog else found.facts.reported_results
+            tell(call.name, wording.discarding(call.name, results, change))
             return _begin(client, call, found)
         case Resume() as decision:
             return _resume(client, call, found, decision)
@@ -39,7 +43,13 @@ def _begin(client: Client, call: Call, found: Found) -> OpenJob:
     if found.writer is not None:
         found.writer.take_over(call.definition, None, discards=True)
     _record(opened, found.facts.stored, discards=True)
+    _name_left_out(call)
     return opened
+
+
+def _name_left_out(call: Call) -> None:
+    if call.left_out:
+        tell(call.name, wording.left_out(call.left_out))
 
 
 def _resume(client: Client, call: Call, found: Found, decision: Resume) -> OpenJob:
@@ -55,10 +65,12 @@ def _resume(client: Client, call: Call, found: Found, decision: Resume) -> OpenJ
             case Source.IN_PLACE:
                 _report_lost(opened, facts.reported_results - len(writer.catalog))
             case Source.OTHER_FOLDER:
-                _copy_from_other_folder(opened, writer, found)
+                _copy_from_other_folder(opened, writer, found, call)
             case Source.OLDER_FORMAT:
                 _move_from_older_format(opened, writer, facts)
     _record(opened, facts.stored, discards=decision.source is Source.FOLDER_ALONE)
+    if facts.earlier is not None and facts.earlier.function_hash != call.definition.function_hash:
+        _name_left_out(call)
     return opened
 
 
@@ -86,11 +98,11 @@ def _hash_items_of_format_1(opened: OpenJob, call: Call) -> None:
     opened.count = None
 
 
-def _copy_from_other_folder(opened: OpenJob, writer: Writer, found: Found) -> None:
+def _copy_from_other_folder(opened: OpenJob, writer: Writer, found: Found, call: Call) -> None:
     stored, source = found.facts.stored, Catalog([]) if writer.files else found.catalog
     assert stored is not None
     assert source is not None
-    if writer.files and deciding.is_same_code(stored, opened.definition):
+    if writer.files and deciding.is_same_code(stored, gathering.hashed_like(stored, call)):
         with suppress(MapError):  # an interrupted copy goes on, if its source is in reach
             source = files.catalog_in(stored.folder, stored.id)
     if copied := moving.from_other_folder(source, writer):

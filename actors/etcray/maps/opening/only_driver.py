@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -17,6 +16,7 @@ from etcray.client.core import calls, steps
 from etcray.client.core.steps import Steps, Wait, when
 from etcray.client.generated.object_base import run
 from etcray.maps import records
+from etcray.maps.errors import tell
 from etcray.maps.records import Driver
 from etcray.support.processes import process_lives, process_started
 
@@ -42,9 +42,7 @@ def as_only_driver(client: Client, name: str) -> Iterator[None]:
             and (other.host != me.host or process_lives(other.pid, other.started))
         ):
             if other != announced:
-                sys.stderr.write(
-                    f"map {name!r}: waiting for process {other.pid} on {other.host}, which runs it\n"
-                )
+                tell(name, f"waiting for process {other.pid} on {other.host}, which runs it")
                 announced = other
             run(client, _wait_for_change(key, pair.mod_revision))
             continue

@@ -1,8 +1,9 @@
 # etcray: pure
-"""The error for each reason to refuse a run."""
+"""The error for each reason to refuse a run, and the notes on one that begins."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from etcray.maps import records
@@ -13,6 +14,7 @@ from etcray.maps.records import Definition
 from etcray_storage import urls
 
 NAMES_SHOWN_MAX: Final = 5
+LEFT_OUT_SHOWN_MAX: Final = 20
 
 _DISCARD: Final = 'use another name, or pass on_change="restart" to discard its results'
 _USE_KEYS: Final = "To add, remove or reorder items, start a job with key="
@@ -36,6 +38,19 @@ def error_for(name: str, reason: deciding.Reason) -> MapError:
     problem, advice = _change(name, reason)
     advice = f"{advice}. Or {_DISCARD}" if advice else _DISCARD.capitalize()
     return MapChangedError(f"{problem}. {advice}")
+
+
+def discarding(name: str, results: int, change: deciding.Change) -> str:
+    counted = "1 result" if results == 1 else f"{results:,} results"
+    return f'on_change="restart" discards {counted}, because {_change(name, change)[0]}'
+
+
+def left_out(names: Sequence[str]) -> str:
+    shown, more = ", ".join(names[:LEFT_OUT_SHOWN_MAX]), len(names) - LEFT_OUT_SHOWN_MAX
+    return (
+        f"the hash of the code leaves out {shown}{f' and {more:,} more' if more > 0 else ''}. "
+        "A change there may go unnoticed: pass version= to say yourself when the code has changed"
+    )
 
 
 def _change(name: str, change: deciding.Change) -> tuple[str, str]:

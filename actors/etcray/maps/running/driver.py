@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import heapq
 import random
-import sys
 import time
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence
@@ -24,7 +23,7 @@ from etcray.client.core import steps
 from etcray.client.core.requests import Operation
 from etcray.client.generated.object_base import run
 from etcray.maps import records, space
-from etcray.maps.errors import MapError
+from etcray.maps.errors import MapError, tell
 from etcray.maps.opening import gathering, jobs
 from etcray.maps.opening.admitting import Admission
 from etcray.maps.opening.inputs import Entry, Inputs, Piece
@@ -62,7 +61,7 @@ def run_map(
             # Only the driver needs `key`, which may not be picklable, and `storage`.
             handler = partial(task.Handler, client, opened.job, replace(options, key=None, storage=None))
             output = FileOutput(opened, opened.writer) if opened.writer else StoreOutput(opened)
-            pool = Pool(access, f"map:{name}", function, handler, options.max_tasks)
+            pool = Pool(access, f"map:{name}", function, handler, options.max_tasks, call.values)
             driver = _Run(opened, output, pool, inputs, call.first)
             del call  # so that the first items can be freed
             with closing(pool), closing(driver.finish()) as finished, _progress_bar(name, options) as bar:
@@ -76,9 +75,10 @@ def run_map(
 def _mention_other_items(client: Client, name: str) -> None:
     job = run(client, records.summarize(client._objects, name))
     if job is not None and job.total is not None and (others := job.done + job.errors - job.total) > 0:
-        sys.stderr.write(
-            f"map {name!r}: the job also has results of items that are not in this input ({others:,}). "
-            "prune=True deletes them\n"
+        tell(
+            name,
+            f"the job also has results of items that are not in this input ({others:,}). "
+            "prune=True deletes them",
         )
 
 

@@ -3,6 +3,7 @@ once, so that what it keeps in globals or attributes lasts from one batch to the
 
 from __future__ import annotations
 
+import sys
 import time
 import traceback
 from collections.abc import Callable
@@ -13,7 +14,7 @@ from typing import Any, Final
 import ray
 
 from etcray.maps.errors import MapError
-from etcray.maps.identity import sources
+from etcray.maps.identity import imported, sources
 from etcray.maps.options import is_worker_class
 from etcray.maps.workers import causes, printing
 
@@ -32,6 +33,8 @@ class Program:
     parts: Any
     """A Ray reference to the user's function and to the factory of the task handler."""
     forwards_output: bool
+    values: Any = None
+    """A Ray reference to `imported.Values`. What a driver of an earlier release sends lacks the attribute."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +70,10 @@ def execute(program: Program, work: Any) -> Any:
 def _execute(program: Program, work: Any) -> Any:
     if program.run_id not in _loaded:
         _evict()
-        were_outdated = sources.drop_outdated()
-        _loaded[program.run_id] = _Loaded(_load(program), time.monotonic())
+        reference = getattr(program, "values", None)
+        values = imported.Values() if reference is None else ray.get(reference)
+        were_outdated = sources.drop_outdated() or _drop_changed(program, values)
+        _loaded[program.run_id] = _Loaded(_load(program, values), time.monotonic())
         if were_outdated:  # Ray has unpickled `work` with the old modules
             return None
     loaded = _loaded[program.run_id]
@@ -85,12 +90,32 @@ def _evict() -> None:
             _loaded.pop(run_id).handler.close()
 
 
-def _load(program: Program) -> Callable[[Any], Any]:
+def _drop_changed(program: Program, values: imported.Values) -> bool:
+    """Unload the user's modules if their values differ, because an earlier task may have changed them."""
+    if not any(module in sys.modules for module, _ in values.digests):
+        return False
+    if not all(module in sys.modules for module, _ in values.digests):
+        ray.get(program.parts)  # the other modules may add to those values
+    wanted = dict(values.digests)
+    try:
+        values.verify()
+    except MapError:
+        values.digests = wanted
+        sources.drop_all()
+        return True
+    return False
+
+
+def _load(program: Program, values: imported.Values) -> Callable[[Any], Any]:
+    def verify() -> None:
+        sources.verify(manifest)
+        values.verify()
+
     manifest = ray.get(program.manifest)
     function, make_handler = ray.get(program.parts)
-    sources.verify(manifest)
+    verify()
     handler: Callable[[Any], Any] = make_handler(
-        function() if is_worker_class(function) else function, lambda: sources.verify(manifest)
+        function() if is_worker_class(function) else function, verify
     )
     return handler
 

@@ -21,7 +21,7 @@ from weakref import WeakSet
 
 from etcray.errors import ClusterNotFoundError
 from etcray.maps.errors import MapError, warn
-from etcray.maps.identity import sources
+from etcray.maps.identity import imported, sources
 from etcray.maps.options import is_worker_class
 from etcray.maps.workers import actor, causes, printing
 
@@ -62,11 +62,18 @@ class Pool:
     """The Ray tasks or actors of one run.
 
     Each worker calls `make_handler(function, verify)` once. The handler is called with the work of each task,
-    and has a `close` method. `verify()` raises MapError if the worker's code differs from the driver's.
+    and has a `close` method. `verify()` raises MapError if the worker's code or `values` differ from the
+    driver's.
     """
 
     def __init__(
-        self, access: RayAccess, label: str, function: Any, make_handler: Callable[..., Any], most: int | None
+        self,
+        access: RayAccess,
+        label: str,
+        function: Any,
+        make_handler: Callable[..., Any],
+        most: int | None,
+        values: imported.Values | None = None,
     ) -> None:
         self._access = access
         self._label = label
@@ -100,7 +107,13 @@ class Pool:
         self._stalled_seconds, self._patience = 0.0, STALLED_SECONDS_FIRST
         with access.calls() as ray:
             parts, manifest = ray.put((function, make_handler)), ray.put(sources.manifest())
-            self._program = actor.Program(secrets.token_hex(8), manifest, parts, access.forwards_output)
+            self._program = actor.Program(
+                secrets.token_hex(8),
+                manifest,
+                parts,
+                access.forwards_output,
+                ray.put(values) if values and values.digests else None,
+            )
             if self._has_actors:
                 self._remote = ray.remote(**{"num_cpus": 1, **options, "max_restarts": 0})(actor.Worker)
             else:

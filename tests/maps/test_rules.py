@@ -1,0 +1,444 @@
+"""The four rules of `etcray.maps.identity`. No Ray is involved: `test_map` has real workers."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import random
+import re
+import subprocess
+import sys
+import threading
+from functools import partial, reduce
+from pathlib import Path
+
+import pytest
+
+from etcray.maps import MapChangedError, MapError
+from etcray.maps.identity import format2, imported
+from etcray.maps.identity.code import of_code
+from tests.maps.test_fingerprints import fingerprints
+from tests.maps.test_jobs import jobs
+
+__all__ = ["jobs"]
+
+pytestmark = pytest.mark.slow
+
+HERE = Path(__file__).parent
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    """Imports a text as a module of the user's, or of an installed package."""
+    names = set()
+
+    def load(text, name="users_module", folder="driver"):
+        (tmp_path / folder).mkdir(exist_ok=True)
+        (tmp_path / folder / f"{name}.py").write_text(text)
+        monkeypatch.syspath_prepend(tmp_path / folder)
+        names.add(name)
+        sys.modules.pop(name, None)
+        return importlib.import_module(name)
+
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    yield load
+    for name in names:
+        del sys.modules[name]
+
+
+def edits_of(text):
+    return [f"{text[: word.start()]}EDITED{text[word.end() :]}" for word in re.finditer("WORD", text)]
+
+
+# --- the hash never fails -------------------------------------------------------------------------
+
+
+class Raises:
+    def __getattribute__(self, name):
+        raise OSError(name)
+
+
+class Endless:
+    def __reduce__(self):
+        return Endless, (Endless(),)
+
+
+class Linked:
+    def __init__(self, content):
+        self.content, self.neighbours = content, set()
+
+
+def graph(content):
+    nodes = [Linked(one) for one in (content, *range(20))]
+    for node in nodes:
+        node.neighbours.update(nodes)
+    return nodes[0]
+
+
+def awkward(seed):
+    rng = random.Random(seed)
+    wrappers = [
+        *(Linked, graph, partial(partial, print), lambda one: {"a": one}, lambda one: lambda: one),
+        lambda one: reduce(lambda inner, _: [inner], range(2_000), one),
+        lambda one: type("Made", (), {"member": [one], "__annotations__": {"a": one}}),
+    ]
+    core = rng.choice([Raises(), Endless(), threading.Lock(), (n for n in "a"), [10**5000], random.Random()])
+    return reduce(lambda inner, wrap: wrap(inner), rng.choices(wrappers, k=rng.randint(0, 3)), core)
+
+
+def test_a_value_that_cannot_be_hashed_is_left_out_and_the_rest_counts():
+    for seed in range(100):
+        first, again, other = (of_code(partial(max, awkward(seed), n)).digest for n in (1, 1, 2))
+        assert first == again != other, seed
+
+
+def test_a_long_chain_of_calls_counts_to_its_end(load):
+    text = "".join(f"def f{n}(): return f{n + 1}()\n" for n in range(500))
+    assert of_code(load(text + "f500 = int").f0).digest != of_code(load(text + "f500 = str").f0).digest
+
+
+# --- an unchanged program has the same hash -------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "10000 attr click yaml jsonschema sortedcontainers markdown_it jwt",
+        pytest.param("1 attr click yaml jsonschema markdown_it jwt", marks=pytest.mark.long(part="larger")),
+        pytest.param("10000 pydantic requests attr click", marks=pytest.mark.long(part="larger")),
+    ],
+)
+def test_libraries_as_the_users_code_have_the_same_hashes_in_two_processes(arguments):
+    command = [sys.executable, "-P", HERE / "libraries_program.py", *arguments.split()]
+    first, second = (
+        json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": seed}))
+        for seed in "12"
+    )
+    assert len(first) > 3_000
+    assert [name for name in first | second if first.get(name) != second.get(name)] == []
+
+
+PROGRAM = """
+import dataclasses, enum, typing
+from typing import Annotated, Generic, Literal, Optional
+from etcray.maps.identity.code import of_code
+T = typing.TypeVar("T")
+{}
+code = of_code(work)
+work()
+assert of_code(work).parts == code.parts, "a call has changed the hash"
+assert [name for name in code.left_out if not name.startswith("PARSER ")] == [], code.left_out
+print(code.digest)
+"""
+WITH_LIBRARIES = [
+    """
+import pydantic
+from pydantic import BaseModel, Field, JsonValue, PositiveInt
+class Entity(BaseModel, frozen=True, populate_by_name=True, title="WORD"):
+    "WORD"
+    text: str = Field("WORD", alias="WORD", pattern="WORD", max_length=len("WORD"), examples=["WORD"])
+    tags: list[Annotated[str, Field(description="WORD")]] = Field(default_factory=lambda: ["WORD"])
+    name: Annotated[str, pydantic.AfterValidator(lambda one: one + "WORD")] = ""
+    code: pydantic.constr(pattern="WORD") = ""
+    more: Optional[PositiveInt | pydantic.HttpUrl | JsonValue] = None
+    _note: str = pydantic.PrivateAttr("WORD")
+    @pydantic.model_validator(mode="after")
+    def check(self): return self or "WORD"
+    @pydantic.computed_field(description="WORD")
+    def size(self) -> int: return len("WORD")
+    def model_post_init(self, context): "WORD"
+PARSER = pydantic.TypeAdapter(list[Entity])
+def work(): return PARSER.validate_python([{}]), PARSER.json_schema()
+""",
+    """
+import pydantic
+class Reply(pydantic.BaseModel, Generic[T], extra="allow"):
+    value: T = pydantic.Field(description="WORD")
+@pydantic.dataclasses.dataclass(config={"title": "WORD"})
+class Row:
+    text: str = pydantic.Field("WORD", description="WORD")
+Made = pydantic.create_model("Made", text=(str, "WORD"))
+EXAMPLE, Labels = Reply[str](value="WORD", other="WORD"), pydantic.RootModel[Literal["WORD"]]
+def work(): return Reply[int](value=1), EXAMPLE.model_dump(), Row(), Made(), Labels
+""",
+    """
+import msgspec
+class Entity(msgspec.Struct, Generic[T], tag="WORD", frozen=len("WORD") > 4):
+    "WORD"
+    text: Annotated[str, msgspec.Meta(description="WORD")] = "WORD"
+    tags: list[str] = msgspec.field(default_factory=lambda: ["WORD"], name="WORD")
+    size: int | msgspec.UnsetType = msgspec.UNSET
+class Example(msgspec.Struct):
+    text: str
+PARSER, EXAMPLE = msgspec.json.Decoder(list[Entity]), Example("WORD")
+def work(): return PARSER.decode("[]"), msgspec.convert({"text": ""}, type(EXAMPLE))
+""",
+    """
+import attrs
+@attrs.define(order=len("WORD") > 4, frozen=len("WORD") > 4)
+class Entity(Generic[T]):
+    "WORD"
+    name: str
+    text: str = attrs.field(default="a", validator=attrs.validators.in_(["a", "WORD"]), alias="WORD")
+    tags: list[Literal["WORD"]] = attrs.field(factory=lambda: ["WORD"], metadata={"help": "WORD"})
+    size: int = attrs.field(default="WORD", converter=lambda one: len(one + "WORD"))
+EXAMPLE = Entity("WORD")
+def work(): return attrs.asdict(EXAMPLE)
+""",
+    """
+import numpy as np, numpy.typing as npt, pandas as pd, pyarrow as pa
+from numpy import add, mean
+from pandas import NA, DataFrame, concat
+N = [len("WORD"), len("WORD"), len("WORD"), len("WORD"), len("WORD")]
+FRAME = pd.DataFrame({"WORD": ["WORD", None], "n": [N[0], 1], "c": pd.Categorical(["WORD", "a"])})
+FRAME.index = ["WORD", "b"]
+FRAME["at"] = pd.to_datetime([f"2020-01-0{N[1]}", None], utc=True)
+VALUES = np.array(["WORD"]), np.float32(N[2]), np.dtype(f"S{N[3]}"), pd.Timestamp(2020, 1, N[4])
+VALUES += (pa.array(["WORD"]),)
+PARSER = np.vectorize(lambda one: "WORD")
+def work(a: npt.NDArray[np.float32] = 0, b: npt.ArrayLike | None = 0, c: npt.DTypeLike = 0) -> pd.DataFrame:
+    return FRAME["n"].sum(), VALUES, add, mean, NA, DataFrame, concat, PARSER
+""",
+    """
+import argparse, collections, functools, pathlib, string
+class Mode(enum.Flag):
+    WORD, B = 1, 2
+class Predictor(typing.Protocol[T]):
+    def predict(self) -> T: "WORD"
+@dataclasses.dataclass(frozen=True)
+class Example(Predictor[Literal["WORD"]], Generic[T]):
+    tags: list = dataclasses.field(default_factory=lambda: ["WORD"], metadata={"help": "WORD"})
+@functools.singledispatch
+def show(one): "WORD"
+show.register(collections.abc.Sized, lambda one: "WORD")
+Made, Pair = dataclasses.make_dataclass("Made", [("a", str, "WORD")]), collections.namedtuple("Pair", "WORD")
+VALUES = argparse.Namespace(a="WORD"), pathlib.Path("WORD"), string.Template("WORD"), "WORD {}".format
+def work(one: "str | Example[str]" = ""): return Mode(3), ~Mode.B, show(one), Made(), Pair, VALUES
+""",
+]
+PROGRAMS = [
+    future + PROGRAM.format(text)
+    for future in ("", "from __future__ import annotations")
+    for text in WITH_LIBRARIES
+]
+
+
+def hashes_after_checking_edits(seed):
+    edited = [one for text in PROGRAMS for one in edits_of(text)]
+    found = fingerprints([(text, "") for text in PROGRAMS + edited], seed)
+    before, after = found[: len(PROGRAMS)], found[len(PROGRAMS) :]
+    missed = [text for text, digest in zip(edited, after, strict=True) if digest in before]
+    assert [re.search(".*EDITED.*", text)[0] for text in missed] == []
+    return before
+
+
+def test_programs_with_libraries_keep_their_hash_until_they_are_edited():
+    assert hashes_after_checking_edits(1) == fingerprints([(text, "") for text in PROGRAMS[::-1]], 2)[::-1]
+
+
+@pytest.mark.long(part="versions")
+def test_programs_keep_their_hash_with_older_libraries(monkeypatch, tmp_path):
+    older = tmp_path / "site-packages"
+    pins = ["pydantic==2.10.*", "msgspec==0.20.*", "attrs==24.2.*", "numpy==2.2.*", "pandas==2.3.*"]
+    subprocess.run(
+        [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--target", older, *pins], check=True
+    )
+    versions = [(f"import {pin.partition('=')[0]} as one; print(one.__version__)", "") for pin in pins]
+    current = fingerprints(versions + [(text, "") for text in PROGRAMS], 1)
+    monkeypatch.setenv("PYTHONPATH", str(older), prepend=os.pathsep)
+    assert set(fingerprints(versions, 1)).isdisjoint(current)
+    assert hashes_after_checking_edits(2) == current[len(pins) :]
+
+
+LIBRARY = """
+import dataclasses, functools, os
+class Client:
+    def __init__(self, *options): self.options, self.session = options, os.urandom(8)
+class Schema:
+    def __init_subclass__(cls): cls._registered = os.urandom(8)
+    def __init__(self): self.session = os.urandom(8)
+@dataclasses.dataclass
+class Options:
+    model: str
+    session: bytes = dataclasses.field(default_factory=lambda: os.urandom(8))
+def retried(option):
+    session = os.urandom(8)
+    return lambda function: functools.wraps(function)(lambda *given: session and function(*given))
+def clean(text): return text
+"""
+USES_LIBRARY = """
+import logging, os, random, threading, numpy, library
+log, lock, rng = logging.getLogger("job"), threading.Lock(), random.Random("WORD")
+def hook(): return str("WORD")
+MODEL, PROMPT = str("WORD"), str("WORD")
+URL = "WORD"
+CLIENT = library.Client("WORD", URL, hook)
+OPTIONS = library.Options(MODEL)
+class Answer(library.Schema):
+    text = library.Client("WORD")
+    def __init__(self, prompt):
+        super().__init__()
+        self.prompt = prompt
+ANSWER = Answer(PROMPT)
+@library.retried("WORD")
+def ask(): return "WORD"
+def work(item): return len([rng, CLIENT, OPTIONS, ANSWER, ask(), library.clean(item), os.getenv("A")])
+def plain(item): return len([log, lock, numpy.ones(1), random.random(), os.sep])
+"""
+
+
+def test_of_any_library_only_what_the_user_wrote_counts(load):
+    load(LIBRARY, "library", "site-packages")
+    digests = [of_code(load(text).work).digest for text in (USES_LIBRARY, *edits_of(USES_LIBRARY))]
+    assert len(set(digests)) == len(digests)
+    load(LIBRARY.replace("session", "connection"), "library", "site-packages")
+    assert of_code(load("# moved" + USES_LIBRARY).work).digest == digests[0]
+
+
+# --- what is left out is named --------------------------------------------------------------------
+
+
+def test_what_is_left_out_is_named_once(jobs, load, capsys):
+    def printed(function, name, **options):
+        jobs.map(function, [1], name=name, progress=False, **options)
+        return capsys.readouterr().err
+
+    library, module = load(LIBRARY, "library", "site-packages"), load(USES_LIBRARY)
+    (note,) = printed(module.work, "work").splitlines()
+    for name in (
+        "rng (",
+        "CLIENT (library.Client)",
+        "Answer (",
+        "ask (",
+        "library.clean",
+        "environment",
+        "version=",
+    ):
+        assert name in note
+    assert "the code of library.clean" in printed(partial(library.clean), "installed")
+    assert printed(module.work, "work") == printed(module.work, "labelled", version=1) == ""
+    assert printed(module.plain, "plain") == printed(abs, "builtin") == ""
+
+
+# --- what is recorded is what ran -----------------------------------------------------------------
+
+SETTINGS = """
+import dataclasses, functools, os, pathlib, pydantic
+def env(name): return os.environ.get(f"SETTING_{name}", "small")
+MODEL, TABLE, WRAPPED, UNUSED = env("MODEL"), {"a": [env("TABLE")]}, env("WRAPPED"), env("UNUSED")
+HERE, CACHE, loaded = pathlib.Path(__file__).parent / "data", {}, None
+@dataclasses.dataclass
+class Settings:
+    model: str
+    def fill(self, model): self.model = model
+class Config:
+    model = env("Config")
+class Schema(pydantic.BaseModel):
+    model: str = env("Schema")
+class Client:
+    shared = None
+    def __init__(self, url): self.url, self.__calls, self.seen = url, 0, []
+    @functools.cached_property
+    def session(self): return os.urandom(8)
+    def ask(self):
+        self.__calls += 1
+        self.seen.append(self.session)
+        type(self).shared = self.session
+def memoized(function):
+    known = {}
+    return lambda: known.setdefault(0, function())
+def returning(value): return lambda: value
+settings, client, closed = Settings(env("settings")), Client(env("client")), returning(env("closed"))
+def default(model=env("default"), calls=[]): calls.append(model)
+@functools.cache
+@memoized
+def wrapped(): return WRAPPED
+def work(item):
+    global loaded
+    loaded = CACHE[item] = os.urandom(8)
+    client.ask()
+    return MODEL, TABLE, HERE, loaded, settings, Config, Schema(), closed(), default(), wrapped()
+"""
+
+
+@pytest.mark.parametrize("name", sorted(set(re.findall(r'env\("(\w+)', SETTINGS)) - {"UNUSED"}))
+def test_a_worker_with_another_value_names_it(load, monkeypatch, name):
+    values = imported.values_of([of_code(load(SETTINGS).work)])
+    monkeypatch.setenv(f"SETTING_{name}", "large")
+    load(SETTINGS, folder="worker")
+    with pytest.raises(MapError, match=f"workers import users_module.{name},"):
+        values.verify()
+
+
+@pytest.mark.parametrize("used_in", ["driver", "worker"])
+def test_caches_and_the_place_of_the_program_may_differ_in_a_worker(load, monkeypatch, used_in):
+    def loaded_in(folder):
+        monkeypatch.setenv("SETTING_UNUSED", folder)
+        work = load(SETTINGS, folder=folder).work
+        if folder == used_in:
+            work(1)
+        return work
+
+    values = imported.values_of([of_code(loaded_in("driver"))])
+    assert ("users_module", "client") in values.digests
+    loaded_in("worker")
+    values.verify()
+    assert not values.digests
+
+
+def test_a_global_that_differs_with_each_import_is_named_and_stops_nothing(load):
+    text = (
+        "import re, time, uuid\nSTART = time.time()\nRUN = f'WORD {uuid.uuid4()}'\n"
+        "STOP = set('a b WORD'.split())\nPATTERN = re.compile('|'.join(STOP))\n"
+        "DAY = int(time.time()) // 10**12\n"
+        "def work(): return START, RUN, PATTERN, DAY"
+    )
+    code = of_code(load(text).work)
+    values = imported.values_of([code])
+    assert [name.split()[0] for name in code.left_out] == ["PATTERN", "RUN", "START"]
+    assert of_code(load(text, folder="worker").work).digest == code.digest
+    values.verify()
+    assert code.digest not in [of_code(load(edited).work).digest for edited in edits_of(text)]
+
+
+# --- stored hashes --------------------------------------------------------------------------------
+
+RECORDED = json.loads((HERE / "maps_hashes.json").read_text())
+"""Programs, and the definitions of their jobs as releases and hash format 3 stored them under Python 3.11."""
+
+
+@pytest.mark.parametrize(
+    "job",
+    [one for one in RECORDED if "def " not in one["program"] or sys.version_info < (3, 12)],
+    ids=lambda job: job["by"],
+)
+def test_a_stored_job_resumes_unless_it_is_edited(jobs, local, load, job):
+    def run(text):
+        module = load(text)
+        return jobs.map(module.work, [module.Item()], name="j", key=lambda _: "a", progress=False)
+
+    local.put("/etcray/maps/j/job", json.dumps(job["definition"]))
+    local.put("/etcray/maps/j/results/a", '"stored"')
+    with_docstrings = job["program"].replace("PROMPT", "EDITED", 1), job["program"].replace("NOTE", "EDITED")
+    for knows_docstrings in (job["by"] != "6bae7a63", True):
+        for text in (*edits_of(job["program"]), *(with_docstrings if knows_docstrings else ())):
+            with pytest.raises(MapChangedError):
+                run(text)
+        assert run(job["program"]) == ["stored"]
+
+
+def test_a_job_of_an_earlier_release_with_a_type_adapter_resumes(jobs, local, load):
+    text = (
+        "import pydantic\nclass Entity(pydantic.BaseModel):\n 'WORD'\n text: str = 'WORD'\n"
+        "PARSER = pydantic.TypeAdapter(list[Entity])\ndef work(item): return PARSER and 'WORD'"
+    )
+    hashes = format2.of_code(load(text).work, has_declarations=True)
+    older = dict(zip(("function_hash", "declarations_hash", "parts"), hashes, strict=True))
+    older |= {"format": 2, "id": "a", "function": "work", "codec": "json", "has_keys": True}
+    local.put("/etcray/maps/j/job", json.dumps(older))
+    local.put("/etcray/maps/j/results/a", '"stored"')
+    for edited in edits_of(text):
+        with pytest.raises(MapChangedError):
+            jobs.map(load(edited).work, "a", name="j", key=str)
+    assert jobs.map(load(text).work, "a", name="j", key=str) == ["stored"]
