@@ -338,7 +338,9 @@ class Schema(pydantic.BaseModel):
     model: str = env("Schema")
 class Client:
     shared = None
-    def __init__(self, url): self.url, self.__calls, self.seen = url, 0, []
+    def __init__(self, url):
+        self.url, self.__calls, self.seen = url, 0, []
+        self.id = os.urandom(8)
     @functools.cached_property
     def session(self): return os.urandom(8)
     def ask(self):

@@ -409,7 +409,7 @@ class CodeHasher(fingerprints.Hasher):
     def _of_subclass(self, thing: Any) -> list[bytes]:
         """Hash the user's attributes of an object whose class has a library's base."""
         found, names = owners.attributes(thing), set(self._names_in(type(thing)))
-        if hasattr(type(thing), "__pydantic_decorators__"):
+        if declarations.is_model(type(thing)):
             found |= (thing.__pydantic_private__ or {}) | (thing.model_extra or {})
             names |= {"root", *thing.model_fields_set}
         own = {name: found[name] for name in sorted(names & found.keys())}

@@ -17,6 +17,8 @@ from enum import Enum
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from msgspec import Struct
+
 from etcray.maps.identity import owners, sources
 from etcray.maps.identity.fingerprints import SCALARS, is_special
 
@@ -32,7 +34,7 @@ _OPTIONS: Final = (
 )
 """The options of fields and classes in those packages. The list is fixed, because new versions add others."""
 _DERIVED: Final = re.compile(
-    r"_abc_impl|model_(config|fields|computed_fields)|__(.*pydantic|attrs|struct|msgspec|dataclass|annotat).*"
+    r"_abc_impl|__(.*pydantic|attrs|struct|msgspec|dataclass|annotat).*"
     r"|__(module|doc|dict|weakref|firstlineno|static_attributes|slots|slotnames|match_args|parameters"
     r"|orig_bases|abstractmethods|class_vars|private_attributes|closed|(readonly|mutable)_keys|.*proto.*)__"
 )
@@ -56,10 +58,11 @@ def docstring(kind: type) -> object:
 
 def unknown_bases(kind: type) -> list[type]:
     """The bases from libraries whose declarations cannot be read here."""
-    is_known = any(
-        {"__pydantic_decorators__", "__struct_fields__"} & vars(one).keys() for one in kind.__mro__
-    )
-    return [] if is_known else owners.library_bases(kind)
+    return [] if is_model(kind) or issubclass(kind, Struct) else owners.library_bases(kind)
+
+
+def is_model(kind: type) -> bool:
+    return "__pydantic_decorators__" in vars(kind) and not dataclasses.is_dataclass(kind)
 
 
 def names_in(kind: type) -> set[str]:
@@ -78,6 +81,8 @@ def members(kind: type) -> Iterator[tuple[str, Any]]:
     mentioned = names_in(kind) if unknown_bases(kind) else None
     for name, member in list(vars(kind).items()):
         if _DERIVED.fullmatch(name) or inspect.ismemberdescriptor(member):
+            continue
+        if name in ("model_config", "model_fields", "model_computed_fields") and is_model(kind):
             continue
         if issubclass(kind, Enum) and type(member) is kind:
             yield name, {key: one for key, one in vars(member).items() if key != "_inverted_"}
@@ -98,7 +103,7 @@ def members(kind: type) -> Iterator[tuple[str, Any]]:
 def fields(kind: type) -> dict[str, dict[str, Any]]:
     """The options of each field that the class itself declares."""
     own = vars(kind)
-    if "__struct_fields__" in own:
+    if issubclass(kind, Struct):
         struct: Any = kind
         defaults = zip(struct.__struct_fields__[::-1], struct.__struct_defaults__[::-1], strict=False)
         return {name: {"default": option(default)} for name, default in defaults}
@@ -111,7 +116,7 @@ def fields(kind: type) -> dict[str, dict[str, Any]]:
 
 def class_options(kind: type) -> list[Any]:
     own = vars(kind)
-    config = own.get("model_config", own.get("__pydantic_config__"))
+    config = own.get("model_config" if is_model(kind) else "__pydantic_config__")
     if type(config) is dict:
         implied = {"validate_by_alias": True, "validate_by_name": config.get("populate_by_name")}
         for base in owners.library_bases(kind)[::-1]:
@@ -123,7 +128,7 @@ def class_options(kind: type) -> list[Any]:
         config or None,
         {name: _options(one) for name, one in sorted(decorators.items()) if name in own},
         _options(own.get("__dataclass_params__") or getattr(kind, "__struct_config__", None)),
-        own.get("__struct_encode_fields__"),
+        getattr(kind, "__struct_encode_fields__", None),
         # attrs shows its options only by the methods that it adds.
         [name in own for name in ("__eq__", "__lt__", "__delattr__")],
     ]
@@ -156,7 +161,7 @@ def option(value: Any) -> Any:
 def given_fields(record: Any) -> list[tuple[str, Any]]:
     """The arguments with which a library's dataclass or model was made, unless it may have changed them."""
     kind = type(record)
-    if hasattr(kind, "__pydantic_decorators__") and hasattr(kind, "model_fields_set"):
+    if is_model(kind):
         names = [] if kind.__pydantic_decorators__.model_validators else record.model_fields_set
     elif dataclasses.is_dataclass(kind) and not hasattr(kind, "__post_init__"):
         plain = (
@@ -197,7 +202,9 @@ def quoted_in(hints: list[Any], namespace: Mapping[str, Any]) -> dict[str, Any]:
             continue
         seen.add(text)
         with suppress(SyntaxError, ValueError):
-            for node in ast.walk(ast.parse(text.strip(), mode="eval")):
+            tree = ast.parse(text.strip(), mode="eval").body
+            waiting += [tree.value] if isinstance(tree, ast.Constant) else ()  # it was quoted twice
+            for node in ast.walk(tree):
                 if (value := _value_of(node, namespace)) is not None and not isinstance(value, ModuleType):
                     found[ast.unparse(node)] = option(value)
                     waiting += () if type(value) is str else leaves(value)

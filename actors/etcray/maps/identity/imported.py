@@ -18,7 +18,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from etcray.maps.errors import MapError
-from etcray.maps.identity import declarations, sources
+from etcray.maps.identity import declarations, sources, volatile
 from etcray.maps.identity.code import Code, CodeHasher
 from etcray.maps.identity.fingerprints import hash_of, is_special
 
@@ -90,6 +90,10 @@ def _written_by(function: ast.AST, code: CodeType) -> Iterator[str]:
         match node:
             case ast.Global(names) | ast.Nonlocal(names):
                 yield from set(names).intersection(sources.assigned_in(function))
+            case ast.Assign([ast.Attribute(ast.Name("self"), name)], source) if volatile.differs_each_time(
+                source
+            ):
+                yield f"{_class_of(code)}.{name}"
             case ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
                 path = _path(node)
             case ast.Call(ast.Attribute(target, method)) if method in _CHANGING_METHODS:

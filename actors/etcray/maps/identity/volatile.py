@@ -31,7 +31,7 @@ def globals_of(module: ModuleType) -> dict[str, Any]:
             ):
                 value, called = names.get(name), set(map(_called, ast.walk(source)))
                 is_single = issubclass(type(value), int | float | str | bytes | PurePath | UUID | datetime)
-                if is_single and (_called(source) in _CLOCKS or called.intersection(_UNIQUE)):
+                if is_single and differs_each_time(source):
                     found[name] = None
                     continue
                 is_unordered = "sorted" not in called and any(
@@ -48,6 +48,10 @@ def globals_of(module: ModuleType) -> dict[str, Any]:
         for name in bound:  # the last assignment decides
             found.pop(name, None)
     return found
+
+
+def differs_each_time(source: ast.AST) -> bool:
+    return _called(source) in _CLOCKS or any(_called(one) in _UNIQUE for one in ast.walk(source))
 
 
 def _called(node: ast.AST) -> str:
