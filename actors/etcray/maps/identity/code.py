@@ -68,9 +68,9 @@ class CodeHasher(fingerprints.Hasher):
         self._namesakes: Counter[str] = Counter()
         self._left_out: list[str] = []
         self._left_out_globals: set[str] = set()
-        self._names_in = cache(declarations.names_in)
+        self._names_in: Callable[[type], set[str]] = cache(declarations.names_in)
         self._volatile_in = cache(volatile.globals_of)
-        self._packages = cache(owners.packages_of)
+        self._packages: Callable[[type], set[str]] = cache(owners.packages_of)
         self._by_name_only: set[str] = set()
         self._imported: set[tuple[str, str]] = set()
         self._globals: dict[tuple[str, str], tuple[Any, bytes]] = {}
