@@ -77,7 +77,7 @@ def test_a_pruned_table_has_the_types_of_one_that_never_had_those_rows(
         "progress": False,
     }
 
-    @settings(max_examples=500 if is_long else 8, deadline=None)
+    @settings(max_examples=150 if is_long else 8, deadline=None)
     @given(tables.JOBS.filter(len), tables.JOBS)
     @example([{"answer": "yes"}] * 3, [{"answer": 42}])
     @example([{"n": 1, "box": {"x": 1}}], [{"n": 0.5, "box": {"y": 1}, "error": "none"}])

@@ -6,6 +6,7 @@ from tests.mutants.mutant import Edit, Mutant
 
 _RULES = "tests/maps/test_rules.py::"
 _JOBS = "tests/maps/test_jobs.py::"
+_TABLES = "tests/maps/test_tables.py::"
 _STORED = _RULES + "test_a_stored_job_resumes_unless_it_is_edited"
 _ANY_LIBRARY = _RULES + "test_of_any_library_only_what_the_user_wrote_counts"
 _OTHER_VALUE = _RULES + "test_a_worker_with_another_value_names_it"
@@ -87,6 +88,6 @@ MUTANTS = (
         "a pruned row leaves its column wide",
         "J4",
         (Edit("folder.writer.Writer.finish", "_may_narrow = True", "_may_narrow = False"),),
-        ("tests/maps/test_tables.py::test_a_pruned_table_has_the_types_of_one_that_never_had_those_rows",),
+        (_TABLES + "test_a_pruned_table_has_the_types_of_one_that_never_had_those_rows[usual-json]",),
     ),
 )
