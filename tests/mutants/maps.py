@@ -45,7 +45,7 @@ MUTANTS = (
     Mutant(
         "the user's code in a library's object is not hashed",
         "J2",
-        (Edit("CodeHasher._library_object", "*users_code, ", ""),),
+        (Edit("CodeHasher._library_object", "self._users_code_in(thing)", "[]"),),
         (_ANY_LIBRARY,),
     ),
     Mutant(
