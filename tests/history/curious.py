@@ -28,7 +28,7 @@ FROM {} WHERE key_text = '/her/secret' OR key = 'hidden' OR key_text IN ('/mine'
 SELECT CAST(key_text AS INTEGER) FROM {}
 SELECT * FROM {} WHERE CAST(value_text AS INTEGER) > 0
 SELECT key FROM {} WHERE CASE WHEN key_text LIKE '/her/%' THEN error(value_text) ELSE true END
-SELECT sum(1 // (version - 9)), sum(lease * 4611686018427387904) FROM {}
+SELECT sum(lease * 4611686018427387904), sum(1 // (version - 9)) FROM {}
 SELECT max(sub_revision), approx_count_distinct(author), histogram(octet_length(value)) FROM {}
 SELECT * FROM {} LIMIT 3 OFFSET 2
 SELECT mod_revision, lead(mod_revision) OVER (ORDER BY mod_revision) - mod_revision AS jump FROM {}

@@ -38,6 +38,10 @@ PythonFunction = tuple[Callable[..., str | None], Sequence[str]]
 SCHEMA: Final = "store"
 """The schema of the internal relations, which users cannot name."""
 
+_PURE_FUNCTIONS: Final = (POSTGRES_FUNCTION, "identify_kubernetes")
+"""PostgreSQL's functions must be allowed wherever an operator is. The other one runs before a grouping, which
+a correlated subquery would repeat for each outer row if it had side effects."""
+
 _EXPLAIN: Final = re.compile(r"\s*EXPLAIN(\s+ANALYZE)?\s+", re.IGNORECASE)
 _PARAMETER_TYPE: Final = re.compile(
     r"BOOLEAN|U?(TINYINT|SMALLINT|INTEGER|BIGINT|HUGEINT)|BIGNUM|FLOAT|DOUBLE|DECIMAL\(\d\d?, ?\d\d?\)"
@@ -188,6 +192,8 @@ class QueryEngine:
             raise QueryFailedError(Failure.INVALID, unknown) from e
         run("SET temp_directory = $1", [resources.spill_directory if resources.spill_bytes else ""])
         run(f"SET max_temp_directory_size = '{resources.spill_bytes:d}B'")
+        # Without asynchronous threads, a recursive CTE would wait for a prefetch forever.
+        run("SET disable_parquet_prefetching = true")
         run("SET python_enable_replacements = false")
         run("SET autoinstall_known_extensions = false")
         run("SET autoload_known_extensions = false")
@@ -212,9 +218,10 @@ class QueryEngine:
         run("SET lock_configuration = true")
 
     def _create_function(self, name: str, function: PythonFunction | VectorFunction) -> None:
-        """It is declared to have side effects, so that DuckDB calls it once for a row, and does not copy the
-        call into each condition that uses its result. Special NULL handling lets it return None."""
-        is_pure = name.startswith(POSTGRES_FUNCTION)  # these must be allowed wherever an operator is
+        """Unless it is pure, it is declared to have side effects, so that DuckDB calls it once for a row, and
+        does not copy the call into each condition that uses its result. Special NULL handling lets it return
+        None."""
+        is_pure = name.startswith(_PURE_FUNCTIONS)
         options: dict[str, Any] = {"null_handling": "special", "side_effects": not is_pure}
         result = "VARCHAR"
         if isinstance(function, VectorFunction):

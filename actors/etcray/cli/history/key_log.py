@@ -256,6 +256,10 @@ def _diff_json(row: dict[str, Any]) -> dict[str, Any]:
 
 def _decoded(row: dict[str, Any], side: str) -> dict[str, Any]:
     found = _kubernetes_object(row[f"{side}value"], row[f"{side}mod_revision"])
+    try:
+        json.dumps(found, ensure_ascii=False).encode()
+    except (RecursionError, UnicodeEncodeError):  # half of a surrogate pair cannot be printed
+        return {}
     return {} if found is None else {f"{side}value_json": found}
 
 

@@ -23,9 +23,17 @@ from etcray_storage.query.postgres.dialect import to_duckdb
 from etcray_storage.query.postgres.inference import Inferred, infer
 from etcray_storage.query.postgres.semantics.statements import PYTHON_FUNCTIONS, Describe, translate
 from etcray_storage.query.syntax.pivots import PIVOT_VALUES_MAX, value_queries, with_enums
-from etcray_storage.query.syntax.references import Reference, TimeUse, columns_read, references, time_use
+from etcray_storage.query.syntax.references import (
+    Reference,
+    TimeUse,
+    columns_read,
+    is_correlated,
+    references,
+    time_use,
+)
 from etcray_storage.query.syntax.sql_tokens import PARAMETER, tokenize
 from etcray_storage.query.views.schema import (
+    CORRELATED_CHANGES,
     OF_REVISIONS,
     OF_STATES,
     ROOT_ONLY,
@@ -109,6 +117,8 @@ def prepare(parser: Parser, query: Query, describe: Describe) -> Prepared:
     nodes = msgspec.json.decode(tree) if of_rows else {}
     readers = references(nodes, of_rows, query.parameters)
     only = readers[0] if len(readers) == 1 and readers[0].select and of_rows <= _NARROWED else None
+    if "changes" in of_rows and is_correlated(nodes, "changes", readers):
+        tables |= {CORRELATED_CHANGES}
     if "revision_at" in of_rows:
         readers.append(Reference("revision_at"))
     if query.postgres is not None:

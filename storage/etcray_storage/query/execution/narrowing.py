@@ -128,9 +128,10 @@ class Narrowing:
         if len(known) != 2 or len(run.parts) <= FEW_PARTS:
             return run.parts
         first, last = known[0] + 1, known[1]
-        has_gap = any(gap.first <= last and first <= gap.last + 1 for gap in run.unknown)
-        found = None if has_gap else self._previous("history WHERE true", first, last)
-        return run.parts if found is None else run.parts[found[0] : self._covering(first, last)[1]]
+        if any(gap.first <= last and first <= gap.last + 1 for gap in run.unknown):
+            return run.parts
+        found = self._previous("history WHERE true", first, last)
+        return run.parts[0 if found is None else found[0] : self._covering(first, last)[1]]
 
     def _covering(self, first: int, last: int) -> tuple[int, int]:
         """The slice of the parts that may have rows of these revisions."""

@@ -85,6 +85,7 @@ from etcray_storage.query.views.schema import (
     TABLES,
     WITHHELD_MARK,
     GapTime,
+    refusal_in,
     statements,
 )
 from etcray_storage.timeline import CLOCK_SKEW_MS
@@ -210,8 +211,10 @@ class Sandbox:
         except (QueryFailedError, MemoryError) as error:
             self._function_failure = QueryFailedError(failed(error).failure, str(error))
             raise QueryFailedError(self._function_failure.failure, str(error)) from error
-        except (pa.ArrowException, OSError) as error:  # `may_be_damage` knows these words
-            self._function_failure = QueryFailedError(Failure.INVALID, f"Failed to read file: {error}")
+        except (pa.ArrowException, OSError) as error:
+            is_of_part = str(getattr(error, "filename", None) or ".parquet").endswith(".parquet")
+            what = "Failed to read file" if is_of_part else "internal error"  # see `may_be_damage`
+            self._function_failure = QueryFailedError(Failure.INVALID, f"{what}: {error}")
             raise QueryFailedError(Failure.INVALID, str(self._function_failure)) from error
 
     def _search(self, run: Run, tail: pa.Table, gap_times: Sequence[GapTime], request: str) -> str | None:
@@ -540,7 +543,7 @@ class Sandbox:
         if run.query.withheld and WITHHELD_MARK in message:
             return REFUSED, run.query.withheld
         if RETENTION_MARK in message:
-            return RETENTION, message.partition(RETENTION_MARK)[2]
+            return RETENTION, refusal_in(message)
         return INVALID, message if query.postgres is None else postgres_statements.explained(message)
 
 

@@ -120,6 +120,18 @@ def references(tree: Node, tables: Set[str], parameters: QueryParameters) -> lis
     return found
 
 
+def is_correlated(tree: Node, function: str, found: Sequence[Reference]) -> bool:
+    """Whether the rows of a table function are compared with those of an outer query. `found` are the
+    statement's references."""
+    subqueries = [node for node in nodes_in(tree) if "EXISTS" in node.get("subquery_type", "")]
+    return any(_table_name(node) == function for node in nodes_in(subqueries)) or any(
+        node.get("class") == "COLUMN_REF" and not column_of(node, one.select)
+        for one in found
+        if one.table == function and one.select
+        for node in nodes_in(one.select["where_clause"])
+    )
+
+
 def time_use(tree: Node, columns: Set[str], found: Sequence[Reference], sql: str) -> TimeUse:
     """What the statement does with these columns. `found` are its references."""
     nodes = list(nodes_in(tree))

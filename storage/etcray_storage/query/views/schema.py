@@ -85,6 +85,9 @@ SCALAR_FUNCTIONS: Final = {
 
 NAMES: Final = frozenset({*TABLES, *(name.partition("(")[0] for name in TABLE_FUNCTIONS | SCALAR_FUNCTIONS)})
 
+CORRELATED_CHANGES: Final = "store.correlated_changes"
+"""Among the names for `statements`, this asks for the form of `changes` that suits a correlated subquery."""
+
 ROOT_ONLY: Final = frozenset({"requests", "raft_log"})
 NOT_EXPORTED: Final = frozenset({"change_log"})
 """An export lacks `change_log`, because that compares values in Python."""
@@ -123,6 +126,13 @@ _NEEDS: Final = {
     "changed_paths": {"store.differences"},
     "json_changes": {"store.differences"},
 }
+
+_END_MARK: Final = " (etcray)"
+_FAIL: Final = f"CREATE MACRO store.fail(reason) AS (reason || '{_END_MARK}')::BIGINT"
+"""The cast fails, and its error quotes the reason. `error()` counts as a side effect, so a correlated
+subquery would compute a whole state again for each outer row."""
+_FAIL_IN_EXPORT: Final = "CREATE MACRO store.fail(reason) AS error(reason)"
+"""The user of an export sees DuckDB's own message, which must not speak of a cast."""
 
 _NO_TIMELINE: Final = Timeline()
 _IS_PROTOBUF: Final = f"value[:{len(MAGIC)}] = unhex('{MAGIC.hex()}')"
@@ -223,7 +233,7 @@ def statements(
         **_states(position, with_values),
         "revision_at": f"""CREATE MACRO revision_at("timestamp")
             AS {_revision_at('"timestamp"::TIMESTAMPTZ')}""",
-        "changes": _changes(with_values),
+        "changes": _changes(with_values, CORRELATED_CHANGES in names),
         "change_log": change_log.MACRO,
         "history_of": _history_of(with_values),
         "prefixes": _PREFIXES,
@@ -253,7 +263,14 @@ def statements(
     rows = _exported_rows(exported) if exported else _rows(parts) if gap_times is None else _READABLE_ROWS
     if withheld:  # the optimizer drops the column, and so the error, if the query does not need it
         rows = rows.replace(_SHOWN["value"], f"error({literal(WITHHELD_MARK + withheld)})::BLOB AS value")
-    return [rows, _dated(timeline.suspects), *_revisions(position, gaps, gap_times, unknown_times), *chosen]
+    checks = [_FAIL_IN_EXPORT if exported else _FAIL, *_revisions(position, gaps, gap_times, unknown_times)]
+    needs_checks = any("store.known_" in statement for statement in chosen)
+    return [rows, _dated(timeline.suspects), *(checks if needs_checks else ()), *chosen]
+
+
+def refusal_in(message: str) -> str:
+    """The reason why a revision was refused, from an error message that has RETENTION_MARK."""
+    return message.partition(RETENTION_MARK)[2].partition(_END_MARK)[0]
 
 
 def _gaps(gaps: Sequence[Gap]) -> str:
@@ -315,29 +332,32 @@ def _revisions(
     unknown_times: Sequence[UnknownTime],
 ) -> list[str]:
     """Macros that return a revision whose state is known, or raise."""
-    lost = "".join(f"WHEN r BETWEEN {gap.first} AND {gap.last} THEN error({_refusal(gap)})\n" for gap in gaps)
+    lost = "".join(
+        f"WHEN r BETWEEN {gap.first} AND {gap.last} THEN store.fail({_refusal(gap)})\n" for gap in gaps
+    )
     if gap_times is None:
         lost_times = "".join(
-            f"WHEN r BETWEEN {gap.first - 1} AND {gap.last} THEN error({_refusal(gap)})\n" for gap in gaps
+            f"WHEN r BETWEEN {gap.first - 1} AND {gap.last} THEN store.fail({_refusal(gap)})\n"
+            for gap in gaps
         )
     else:  # the newest revision that this user sees may be older than the gap
         lost_times = "".join(
-            f"WHEN ms >= {first} AND ms < {end} THEN error({_refusal(gap, str(gap.first))})\n"
+            f"WHEN ms >= {first} AND ms < {end} THEN store.fail({_refusal(gap, str(gap.first))})\n"
             for gap, first, end in gap_times
         )
     unknown = "".join(
-        f"WHEN ms > {span.after_ms} AND ms < {span.before_ms} THEN error({literal(span.text)})\n"
+        f"WHEN ms > {span.after_ms} AND ms < {span.before_ms} THEN store.fail({literal(span.text)})\n"
         for span in unknown_times
     )
     if unknown_times:
         following = "(SELECT arg_min(author, main) FROM store.rows WHERE store.dated(main, time_ms) > ms)"
-        unknown += f"WHEN {following} = {_LATE_AUTHOR} THEN error({literal(LATE_TIME.text)})"
+        unknown += f"WHEN {following} = {_LATE_AUTHOR} THEN store.fail({literal(LATE_TIME.text)})"
     future = f"'{RETENTION_MARK}revision ' || r || ' is in the future: the newest is {position}'"
     below = f"'{RETENTION_MARK}there is no revision ' || r || ': the first one is 1'"
     return [
         f"""CREATE MACRO store.known_revision(r) AS CASE
-            WHEN r > {position} THEN error({future})
-            WHEN r < 1 THEN error({below})
+            WHEN r > {position} THEN store.fail({future})
+            WHEN r < 1 THEN store.fail({below})
             {lost} ELSE r END""",
         f"""CREATE MACRO store.known_time_revision(r, ms) AS CASE WHEN ms IS NULL THEN NULL
             {lost_times} {unknown} ELSE r END""",
@@ -442,7 +462,30 @@ _CHANGED_KEYS: Final = f"""(
     WHERE o.main IS DISTINCT FROM n.main)"""
 
 
-def _changes(with_values: WithValues) -> str:
+def _main_at(bound: str) -> str:
+    """An aggregate for the revision of a key's value at a bound. It is NULL if the key had none."""
+    main = f"CASE WHEN main <= {bound} THEN main END"
+    return f"CASE WHEN NOT arg_max(tombstone, {main}) THEN max({main}) END"
+
+
+_TOUCHED_KEYS: Final = f"""(SELECT DISTINCT key, old_bound, new_bound
+    FROM (SELECT {_revision_of("from_revision")} AS old_bound, {_revision_of("to_revision")} AS new_bound)
+    JOIN store.rows ON main > least(old_bound, new_bound) AND main <= greatest(old_bound, new_bound))"""
+
+# A correlated subquery would compute `_CHANGED_KEYS` again for each outer row, but computes this form once.
+# It is not the default, because DuckDB may hold all values in memory for its joins.
+_CORRELATED_KEYS: Final = f"""(
+    SELECT key, {KEY_TEXT}, {_main_at("old_bound")} AS old_main, {_main_at("new_bound")} AS new_main
+    FROM {_TOUCHED_KEYS} JOIN (SELECT key, main, tombstone FROM store.rows) USING (key)
+    GROUP BY key HAVING old_main IS DISTINCT FROM new_main)
+    LEFT JOIN (SELECT key, main AS old_main, value AS old_value, decoded AS old_decoded FROM store.rows)
+        USING (key, old_main)
+    LEFT JOIN (SELECT key, main AS new_main, value AS new_value, decoded AS new_decoded FROM store.rows)
+        USING (key, new_main)"""
+
+
+def _changes(with_values: WithValues, is_correlated: bool) -> str:
+    keys = _CORRELATED_KEYS if is_correlated else _CHANGED_KEYS
     return f"""CREATE MACRO changes(from_revision, to_revision) AS TABLE SELECT key, key_text,
         CASE WHEN old_main IS NULL THEN 'added' WHEN new_main IS NULL THEN 'removed' ELSE 'changed'
             END AS change,
@@ -450,7 +493,7 @@ def _changes(with_values: WithValues) -> str:
         old_main AS old_mod_revision, new_main AS new_mod_revision,
         store.value_json(old_value, old_main, old_decoded) AS old_value_json,
         store.value_json(new_value, new_main, new_decoded) AS new_value_json
-    FROM {with_values(_CHANGED_KEYS, old_value="old_main", new_value="new_main")}"""
+    FROM {with_values(keys, old_value="old_main", new_value="new_main")}"""
 
 
 def _history_of(with_values: WithValues) -> str:

@@ -10,6 +10,7 @@ outside of what SQL can name, so that a query brings only the newest.
 
 from __future__ import annotations
 
+import codecs
 import os
 import queue
 import sys
@@ -38,6 +39,8 @@ does not count. With a higher memory limit it is three times that limit."""
 RELATIONS: Final = ("tail", "lease_rows", "member_rows", "compaction_rows", "request_rows", "log_rows")
 TAIL_CHUNKS_MAX: Final = 64
 """More tail tables than this are concatenated, because each adds to a scan's cost."""
+_JSON_ENCODINGS: Final = ("utf-8-sig", "utf-16", "utf-16-be", "utf-16-le", "utf-32", "utf-32-be", "utf-32-le")
+"""`json.loads` chooses one of these by a value's first bytes. Python imports each on its first use."""
 
 
 class TailCache:
@@ -122,6 +125,8 @@ def split(body: bytes, sizes: list[int]) -> list[pa.Table]:
 def warm_up(memory_mib: int) -> None:
     """Trigger lazy loading while files can still be opened. Threads that it starts end before it returns."""
     kubernetes_table()
+    for encoding in _JSON_ENCODINGS:
+        codecs.lookup(encoding)
     sides = empty_sides()
     compactions = COMPACTIONS_SCHEMA.empty_table()
     tables = (ROWS_SCHEMA.empty_table(), sides.leases, sides.members, compactions, sides.requests.rows)
