@@ -72,6 +72,16 @@ def test_values_of_twice_the_memory_are_compared_without_spilling(tmp_path):
             assert rows_of(ask(opened, sql, memory_mib=32)) == [(count,)], sql
 
 
+def test_large_values_elsewhere_do_not_change_the_plan(tmp_path, monkeypatch):
+    monkeypatch.delattr(sandbox, "ValueLookup")
+    with closing(write_large(tmp_path, MIB, 20, 1)) as opened:
+        last = opened.position
+        rows = [Row(last + n, 0, b"/jobs/1", b"1", last + 1, n, 0, False, last + n, "") for n in (1, 2)]
+        opened.append(HistoryBatch(last, last + 2, rows_table(rows), []))
+        sql = "SELECT version FROM history_with_previous WHERE key_text < '/k' AND value = previous_value"
+        assert rows_of(ask(opened, sql)) == [(2,)]
+
+
 @pytest.mark.long(part="larger")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("size", "keys", "versions"), [(1500 * KIB, 350, 3), (10 * MIB, 1, 150)])
@@ -103,9 +113,13 @@ def check_lookups(monkeypatch, opened, sql, slice_bytes=2_000, **options):
         vectors.append(values(*arguments))
         return vectors[-1]
 
+    def second_plan(self, _run, _tail, _prepared, attempt):
+        self._looks_up_values = True
+        return attempt()
+
     with monkeypatch.context() as patch:
         patch.setattr(large_values.ValueLookup, "values", recording)
-        patch.setattr(sandbox, "has_large_values", lambda *_: True)
+        patch.setattr(sandbox.Sandbox, "_with_either_plan", second_plan)
         patch.setattr(large_values, "SLICE_SHARE_MAX", slice_bytes / (256 * MIB))
         patch.setattr(large_values, "CACHE_SHARE_MAX", 1e-3)
         found = rows_of(ask(opened, sql, **options))

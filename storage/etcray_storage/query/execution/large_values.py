@@ -1,4 +1,4 @@
-"""Decides whether a query's values are too large for DuckDB's joins, and reads them for `views.value_lookup`.
+"""Finds out whether a history has large values, and reads them for `views.value_lookup`.
 
 Values are requested in the order of their keys, which is also the order within each part. So each row group
 is read once, as long as the cache has room for one group of each part.
@@ -7,7 +7,6 @@ is read once, as long as the cache has room for one group of each part.
 from __future__ import annotations
 
 import os
-import re
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from functools import lru_cache
@@ -28,10 +27,10 @@ from etcray_storage.query.views.value_lookup import VECTOR_ROWS
 
 VECTORS_IN_MEMORY: Final = 64
 """A value is large if the query's memory cannot hold this many vectors of such values."""
-JOINED_SHARE_MAX: Final = 1 / 16
-"""Large values are left to DuckDB if together they take at most this share of the query's memory."""
-COMPARED_SHARE_MAX: Final = 1 / 256
-"""This share applies instead if the query may compare JSON documents, which parses each many times."""
+HARMLESS_SHARE_MAX: Final = 1 / 256
+"""Large values cannot be why a query ran out of memory if together they take at most this share of it."""
+SPILLED_COPIES_MAX: Final = 4
+"""The joins and sorts of a query are assumed to hold at most this many copies of a row."""
 SLICE_SHARE_MAX: Final = 1 / 512
 """The size of a slice's values, as a share of the query's memory. Parsing JSON takes many times that size."""
 CACHE_SHARE_MAX: Final = 1 / 2
@@ -39,7 +38,8 @@ CACHE_SHARE_MAX: Final = 1 / 2
 MEASURED_PARTS_MAX: Final = 4_096
 """A worker remembers for this many parts how many bytes their large values have."""
 
-_COMPARING: Final = re.compile("kubernetes_history|changed_paths|json_changes|_value_json", re.IGNORECASE)
+_ROW_BYTES: Final = 250
+"""An estimate for the size of a row in a join, without its value."""
 _INDEX_ROW_BYTES: Final = 250
 """The size of the Python objects for one row of an `_Index`, without the key."""
 
@@ -49,31 +49,46 @@ _Index = dict[tuple[bytes, int], tuple[int, int]]
 
 def has_large_values(run: Run, tail: pa.Table) -> bool:
     """Raises the errors of Arrow if a part cannot be read."""
+    return _sizes(run, tail)[0] > run.memory_mib * MIB * HARMLESS_SHARE_MAX
+
+
+def spill_for_joins(run: Run, tail: pa.Table) -> int:
+    """How much a query may spill while DuckDB joins its values. Spilling large values is slower than looking
+    them up. So if they exceed the memory, there is room only for the others."""
+    large, other = _sizes(run, tail)
+    is_limited = large > run.memory_mib * MIB
+    return min(run.spill_bytes, SPILLED_COPIES_MAX * other) if is_limited else run.spill_bytes
+
+
+def _sizes(run: Run, tail: pa.Table) -> tuple[int, int]:
+    """The bytes of the large values, and of everything else."""
     if len(run.part_ranges) != len(run.parts):  # a history of an earlier release has started this worker
-        return False
-    memory = run.memory_mib * MIB
-    large = memory // (VECTORS_IN_MEMORY * VECTOR_ROWS)
-    total_max = memory * (COMPARED_SHARE_MAX if _COMPARING.search(run.query.sql) else JOINED_SHARE_MAX)
-    total = _sum_above(compute.binary_length(tail["value"]), large)
-    for path in run.parts:
-        if total > total_max:
-            break
-        total += _large_bytes(path, os.stat(path).st_mtime_ns, large)
-    return total > total_max
+        return 0, 0
+    limit = run.memory_mib * MIB // (VECTORS_IN_MEMORY * VECTOR_ROWS)
+    found = [_sizes_of_part(path, os.stat(path).st_mtime_ns, limit) for path in run.parts]
+    found.append(_split(compute.binary_length(tail["value"]), limit))
+    return sum(large for large, _ in found), sum(other for _, other in found)
 
 
 @lru_cache(MEASURED_PARTS_MAX)
-def _large_bytes(path: str, _modified: int, large: int) -> int:
+def _sizes_of_part(path: str, _modified: int, limit: int) -> tuple[int, int]:
     """A part of an earlier release has no sizes, so its row groups count by their average."""
     with parquet.ParquetFile(path, pre_buffer=False) as file:
         if "size" in file.schema_arrow.names:
-            return _sum_above(file.read(["size"], use_threads=False)["size"], large)
-        total = 0
+            return _split(file.read(["size"], use_threads=False)["size"], limit)
+        large, other = 0, file.metadata.num_rows * _ROW_BYTES
         for group in map(file.metadata.row_group, range(file.num_row_groups)):
             size = group.column(ROWS_SCHEMA.get_field_index("value")).total_uncompressed_size
-            if size > large * group.num_rows:
-                total += size
-        return total
+            if size > limit * group.num_rows:
+                large += size
+            else:
+                other += size
+        return large, other
+
+
+def _split(sizes: pa.ChunkedArray, limit: int) -> tuple[int, int]:
+    large = _sum_above(sizes, limit)
+    return large, compute.sum(sizes, min_count=0).as_py() - large + len(sizes) * _ROW_BYTES
 
 
 def _sum_above(sizes: pa.ChunkedArray, limit: int) -> int:

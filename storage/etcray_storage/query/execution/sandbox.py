@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import hashlib
 import io
+import math
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 import pyarrow as pa
@@ -40,7 +41,12 @@ from etcray_storage.query.engine import (
     failed,
 )
 from etcray_storage.query.execution.completeness import Completeness, TableUse
-from etcray_storage.query.execution.large_values import ValueLookup, has_large_values, in_small_batches
+from etcray_storage.query.execution.large_values import (
+    ValueLookup,
+    has_large_values,
+    in_small_batches,
+    spill_for_joins,
+)
 from etcray_storage.query.execution.narrowing import Narrowed, Narrowing
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
 from etcray_storage.query.execution.readable import readable_parts, readable_rows
@@ -96,6 +102,8 @@ LOCAL_TIMES_MAX: Final = 16
 TIME_BOUNDS_MAX: Final = 4
 """At most this many bounds on each side of `committed_at` are evaluated, to decide on a warning."""
 
+_T = TypeVar("_T")
+
 _FUNCTIONS: Final = {**PYTHON_FUNCTIONS, **postgres_statements.PYTHON_FUNCTIONS}
 _LOCAL_TIME: Final = re.compile(r"\s*\d+[-/]\d{1,2}[-/]\d{1,2}([ T]\d{1,2}:\d{1,2}(:\d{1,2}(\.\d+)?)?)?\s*")
 
@@ -122,6 +130,8 @@ class Sandbox:
         """It is set while a query runs, so that another thread can call `interrupt`."""
         self._interrupted = False
         self._deadline = 0.0
+        self._looks_up_values = False
+        """Whether the running query has changed to the plan of `value_lookup`."""
         self._tail_epoch, self._tail_digests = -1, TailDigests()
         self._function_failure: QueryFailedError | None = None
         """DuckDB turns the exception of a Python function into text, so it is kept here."""
@@ -133,6 +143,7 @@ class Sandbox:
         begun = time.monotonic()
         query = run.query
         self._deadline, self._function_failure = begun + query.timeout_ms / 1000, None
+        self._looks_up_values = False
         if run.tail_epoch != self._tail_epoch:  # the old tail may have values that are erased now
             self._tail_epoch, self._tail_digests = run.tail_epoch, TailDigests()
         if query.readable is not None and 0 < query.readable_through < run.position:
@@ -226,11 +237,26 @@ class Sandbox:
             rows = Search(sources, gap_times, msgspec.json.decode(request, type=Request)).rows()
             return b"\n".join(map(msgspec.json.encode, rows)).decode() or None
 
+    def _with_either_plan(
+        self, run: Run, tail: pa.Table, prepared: Prepared, attempt: Callable[[], _T]
+    ) -> _T:
+        """Let DuckDB join the values, which is many times faster than `value_lookup`. Only if that runs out
+        of memory, and large values may be the cause, make a second attempt that looks them up."""
+        may_change = prepared.may_read_values and not (self._looks_up_values or run.query.withheld)
+        try:
+            return attempt()
+        except QueryFailedError as error:
+            if not may_change or (self._function_failure or error).failure is not Failure.OUT_OF_MEMORY:
+                raise
+            with self._reading_parts():
+                is_hopeless = not has_large_values(run, tail)
+            if is_hopeless:
+                raise
+        self._looks_up_values, self._function_failure = True, None
+        return attempt()
+
     def _value_functions(self, run: Run, tail: pa.Table) -> dict[str, VectorFunction]:
-        """The SQL functions of `value_lookup`, or none if DuckDB can join the values itself."""
-        with self._reading_parts():
-            if run.query.withheld or run.query.only_columns or not has_large_values(run, tail):
-                return {}
+        """The SQL functions of `value_lookup`."""
         lookup = ValueLookup(Sources(run, tail, TailDigests(), self._check))
 
         def slices(keys: pa.ChunkedArray, first: pa.ChunkedArray, second: pa.ChunkedArray) -> pa.Array:
@@ -258,12 +284,14 @@ class Sandbox:
                 UnknownTime(soon, LAST_TIME_MS, "it is in the future"),
                 *run.timeline.unknown_times,
             ]
+        attempt = partial(self._attempt, run, relations, prepared, begun)
+        planned = partial(self._with_either_plan, run, relations["tail"], prepared)
         try:
-            return self._attempt(run, relations, prepared, begun, unknown_times, [])
+            return planned(partial(attempt, unknown_times, []))
         except QueryFailedError as error:
             if not (met := [span.text for span in (*unknown_times, LATE_TIME) if span.text in str(error)]):
                 raise
-        return self._attempt(run, relations, prepared, begun, [], met)
+        return planned(partial(attempt, [], met))
 
     def _attempt(
         self,
@@ -359,18 +387,22 @@ class Sandbox:
         more = [one for one in prepared.definitions if one.startswith("SET ")]
         if "wanted" in relations:
             more.append("CREATE VIEW wanted AS FROM store.wanted")
-        engine = self._with_tables(run, relations, tables, prepared.may_read_values, more, gap_times)
-        try:
-            parameters: QueryParameters = run.query.parameters
-            if run.query.postgres is not None:
-                planner = partial(_planner, run, relations, tables, more)
-                sql, parameters, _ = with_types(planner, self._parser, sql, run.query)
-            return engine.run(sql, used_parameters(sql, parameters), ROWS_PER_BATCH).read_all()
-        except (pa.ArrowException, OSError) as error:
-            raise failed(error) from error
-        finally:
-            self._engine = None
-            engine.close()
+
+        def attempt() -> pa.Table:
+            engine = self._with_tables(run, relations, tables, prepared.may_read_values, more, gap_times)
+            try:
+                typed, parameters = sql, cast(QueryParameters, run.query.parameters)
+                if run.query.postgres is not None:
+                    planner = partial(_planner, run, relations, tables, more)
+                    typed, parameters, _ = with_types(planner, self._parser, sql, run.query)
+                return engine.run(typed, used_parameters(typed, parameters), ROWS_PER_BATCH).read_all()
+            except (pa.ArrowException, OSError) as error:
+                raise failed(error) from error
+            finally:
+                self._engine = None
+                engine.close()
+
+        return self._with_either_plan(run, relations["tail"], prepared, attempt)
 
     def _narrowed(self, run: Run, relations: Mapping[str, pa.Table], prepared: Prepared) -> Narrowed | None:
         """Narrow the statement to the parts that it needs. None if it has to run over all parts; that run
@@ -408,12 +440,15 @@ class Sandbox:
         unknown_times: Sequence[UnknownTime] = (),
     ) -> QueryEngine:
         """An instance with these tables as the user may see them, and `more` statements."""
-        lookups = self._value_functions(run, relations["tail"]) if may_read_values else {}
+        lookups = self._value_functions(run, relations["tail"]) if self._looks_up_values else {}
         functions = _functions(partial(self._search, run, relations["tail"], gap_times)) | lookups
         if lookups:
             run = msgspec.structs.replace(run, threads=1)
             relations = {**relations, "tail": in_small_batches(relations["tail"])}
             more = [*more, value_lookup.KEEP_VECTORS_SMALL]
+        elif may_read_values and not (run.query.withheld or run.query.only_columns):
+            with self._reading_parts():
+                run = msgspec.structs.replace(run, spill_bytes=spill_for_joins(run, relations["tail"]))
         define = partial(
             statements,
             tables,
@@ -469,7 +504,7 @@ class Sandbox:
             made,
             paths,
             run.memory_mib,
-            query.timeout_ms,
+            max(1, math.ceil((self._deadline - time.monotonic()) * 1000)),
             query.time_zone,
             functions,
             resources=Resources(run.threads, run.spill_directory, run.spill_bytes),

@@ -2,7 +2,7 @@
 """The SQL that adds large values to rows after all joins and sorts.
 
 DuckDB handles 2,048 rows at a time, whatever their size, and cannot spill a part of such a vector. So a join
-or a sort of large values runs out of memory. If a history has many, each view therefore does this:
+or a sort of large values runs out of memory. The query then runs again, and each view does this:
 
 1. It finds its rows without their values, and sorts them in the order of the parts.
 2. SLICE_FUNCTION divides each vector into *slices*, whose values have a limited size.
