@@ -128,6 +128,12 @@ def test_sql(machine):
     assert re.search(r"(?s)avg\(commands\).*\d", machine.run(example("sql.md", "raft_log('member2')")))
 
 
+def test_undo(machine):
+    assert "Restored 2 keys" in machine.run(example("undo.md", "--yes"))
+    assert machine.python(example("undo.md", "plan_restore")) == "[(b'/shop/replicas', b'5')] True\n"
+    assert machine.run("etcdctl get /shop/ --prefix") == "/shop/replicas\n5\n"
+
+
 def test_psql_psycopg_and_duckdb(machine):
     program("psql")
     assert re.search(r"\d \| greeting \| hello", machine.run(example("sql-tools.md", "--listen-sql")))

@@ -9,7 +9,8 @@
         taken = kv.txn().compare(free).then(Put("/jobs/18/owner", "worker-3")).commit()
 
 `AsyncClient` has the same methods as coroutines. Both speak plain etcd v3, so they also work with a real
-etcd; only `sql`, `duckdb`, `changes` and `watchers` need etcray. The manual is actors/docs/python-client.md.
+etcd; only `sql`, `duckdb`, `changes`, `plan_restore` and `watchers` need etcray. The manual is
+actors/docs/python-client.md.
 
 Retries
 -------
@@ -33,6 +34,7 @@ Modules
     errors                     the exceptions, and which one a status code and message become
     sql, time_zone             queries over HTTP; local_sql: the history in a local DuckDB connection
     changes                    the change feed's position and queries
+    restoring                  the writes that return a prefix to a past state
     cache                      the copies of prefixes that a process keeps for its cached views
     watchers                   watcher counts
 
@@ -48,6 +50,7 @@ from etcray.client.aio.containers import AsyncCachedDict, AsyncCounter, AsyncDic
 from etcray.client.aio.lease import AsyncGrantedLease, AsyncSession
 from etcray.client.aio.lock import AsyncElection, AsyncLock
 from etcray.client.aio.queue import AsyncMessage, AsyncQueue
+from etcray.client.aio.restore import AsyncRestorePlan
 from etcray.client.aio.synchronization import AsyncBarrier, AsyncPermit, AsyncSemaphore
 from etcray.client.aio.watch import AsyncWatch
 from etcray.client.changes import Change
@@ -85,10 +88,12 @@ from etcray.client.generated.containers import CachedDict, Counter, Dict, DictWa
 from etcray.client.generated.lease import GrantedLease, Session
 from etcray.client.generated.lock import Election, Lock
 from etcray.client.generated.queue import Message, Queue
+from etcray.client.generated.restore import RestorePlan
 from etcray.client.generated.synchronization import Barrier, Permit, Semaphore
 from etcray.client.objects.errors import BarrierBrokenError, CodecError, FencedError, ValueTooLargeError
 from etcray.client.objects.queue_items import DeadLetter, QueueStats
 from etcray.client.objects.updates import DictChange
+from etcray.client.restoring import RestoreConflictError, RestoreWrite
 from etcray.client.results import (
     CompactResult,
     DeleteResult,
@@ -121,6 +126,7 @@ __all__ = [
     "AsyncMessage",
     "AsyncPermit",
     "AsyncQueue",
+    "AsyncRestorePlan",
     "AsyncSemaphore",
     "AsyncSession",
     "AsyncState",
@@ -179,6 +185,9 @@ __all__ = [
     "QueueStats",
     "Range",
     "RangeResult",
+    "RestoreConflictError",
+    "RestorePlan",
+    "RestoreWrite",
     "Role",
     "Semaphore",
     "Session",

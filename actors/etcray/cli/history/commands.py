@@ -318,15 +318,39 @@ def export(
 
 @history_app.command()
 def restore(
-    key_at_revision: Annotated[str, typer.Argument(metavar="KEY@REVISION", show_default=False)],
+    key_at_revision: Annotated[
+        str,
+        typer.Argument(
+            metavar="KEY@REVISION",
+            help="A key or a prefix, and a revision or a time: /app/size@42, /app/@10m, /app/@14:00.",
+            show_default=False,
+        ),
+    ],
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be written.")] = False,
     delete: Annotated[
-        bool, typer.Option("--delete", help="If the key did not exist then, delete it.")
+        bool,
+        typer.Option("--delete", help="If the key did not exist then, delete it. A prefix implies this."),
     ] = False,
+    prefix: Prefix = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask before restoring a prefix.")] = False,
+    batch_keys: Annotated[
+        int, typer.Option("--batch-keys", min=1, help="The most keys in one transaction.")
+    ] = 128,
     *,
     at: SlowClientOptions,
 ) -> None:
-    """Write a key's value from a past revision again. Fails if the key is modified concurrently."""
-    from etcray.cli.history import restore as history_restore
+    """Return a key or a prefix to a past state. A key that is modified concurrently is not overwritten.
 
-    history_restore.restore(key_at_revision, at, dry_run=dry_run, delete=delete)
+    For a prefix, it shows the keys that it would put and delete, and asks. It leaves keys with leases and
+    etcray's own objects alone. A name that ends in / and was never a key needs no --prefix.
+    """
+    from etcray.cli.history import restore as history_restore
+    from etcray.cli.history import restore_prefix, subjects
+
+    key, moment = history_restore.parse(key_at_revision, may_be_empty=prefix)
+    with at.client() as client:
+        if prefix or (key.endswith(b"/") and not subjects.was_key(client, key)):
+            plan = client.plan_restore(key, moment, batch_keys=batch_keys, timeout=client.timeout)
+            restore_prefix.restore(plan, key, at, dry_run=dry_run, yes=yes)
+        else:
+            history_restore.restore(client, key, moment, at, dry_run=dry_run, delete=delete)

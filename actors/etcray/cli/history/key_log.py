@@ -92,12 +92,12 @@ def diff(
     stale: bool,
     show_secrets: bool,
 ) -> None:
-    """The keys that differ between two revisions or times."""
+    """The keys whose values differ between two revisions or times. An erased value counts as different."""
     condition, parameters = key_condition(os.fsencode(prefix), prefix=True)
     with at.client() as client:
         queries = Queries(client, stale=stale)
         first, last = _revisions(since, until, queries)
-        changes = f"changes({first}, {last}) WHERE {condition}"
+        changes = f"changes({first}, {last}) WHERE {condition} AND coalesce(old_value <> new_value, true)"
         rows: Iterable[Row]
         if stat and not at.json:
             rows, _ = queries.rows(_DIFF_KEYS.format(changes=changes), parameters)

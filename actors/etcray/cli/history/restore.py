@@ -7,46 +7,63 @@ that a change in between is never overwritten: the command then says so and has 
 from __future__ import annotations
 
 import os
-from typing import Any
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Final
 
 from etcray.cli.client_options import ClientOptions
+from etcray.cli.history.moments import Moment, parse_range
 from etcray.cli.history.sql import QueryOptions, ask
 from etcray.client import Client, Delete, ModRevision, Put
+from etcray.client.generated.restore import known_revision
 from etcray.errors import CommandFailedError, OptionsError
 from etcray.sql.values import text_of
 
-
-def restore(key_at_revision: str, at: ClientOptions, *, dry_run: bool, delete: bool) -> None:
-    """Raises OptionsError, CommandFailedError if the key changed meanwhile, or EtcrayError."""
-    key, revision = parse(key_at_revision)
-    with at.client() as client:
-        value = _value_at(client, key, revision)
-        if value is None and not delete:
-            raise CommandFailedError(
-                f"{text_of(key)} did not exist at revision {revision}; use --delete to delete it"
-            )
-        now = client.get(key)
-        done = {"key": text_of(key), "from_revision": revision, "deleted": value is None}
-        if dry_run:
-            _print_result({**done, "dry_run": True}, value, at, "would be")
-            return
-        seen = now.mod_revision if now is not None else 0
-        operation: Put | Delete = Delete(key) if value is None else Put(key, value)
-        result = client.txn().compare(ModRevision(key) == seen).then(operation).commit()
-        if not result.succeeded:
-            raise CommandFailedError(
-                f"{text_of(key)} was modified concurrently after revision {seen}: nothing was written. "
-                "Check it with `etcray log`, then retry"
-            )
-        _print_result({**done, "revision": result.revision}, value, at, "is")
+_PREFIX_ADVICE: Final = "--prefix restores the keys that begin with it"
 
 
-def parse(text: str) -> tuple[bytes, int]:
-    """Parse KEY@REVISION; the key may contain @. Raises OptionsError."""
-    key, separator, revision = text.rpartition("@")
-    if not separator or not key or not revision.isdecimal() or int(revision) < 1:
-        raise OptionsError(f"expected KEY@REVISION, such as /config/size@42, not {text!r}")
-    return os.fsencode(key), int(revision)
+def restore(
+    client: Client, key: bytes, moment: Moment, at: ClientOptions, *, dry_run: bool, delete: bool
+) -> None:
+    """Raises CommandFailedError if the key changed meanwhile, or EtcrayError."""
+    revision = moment if isinstance(moment, int) else known_revision(client, moment, client.timeout)
+    value = _value_at(client, key, revision)
+    now = client.get(key)
+    if value is None and not delete:
+        advice = _PREFIX_ADVICE if now is None else "use --delete to delete it"
+        raise CommandFailedError(f"the key {text_of(key)} did not exist at revision {revision}; {advice}")
+    done: dict[str, Any] = {"key": text_of(key), "from_revision": revision, "deleted": value is None}
+    if dry_run:
+        done["dry_run"] = True
+    else:
+        done["revision"] = _write(client, key, value, now.mod_revision if now is not None else 0)
+    if value is None and now is None:
+        told = f"there is no key {text_of(key)} to delete; {_PREFIX_ADVICE}"
+        at.answer({**done, "value": None}, [told])
+    else:
+        _print_result(done, value, at, "would be" if dry_run else "is")
+
+
+def parse(text: str, *, may_be_empty: bool = False) -> tuple[bytes, Moment]:
+    """Parse KEY@REVISION or KEY@TIME; the key may contain @. Raises OptionsError."""
+    key, separator, when = text.rpartition("@")
+    with suppress(OptionsError):
+        if separator and (key or may_be_empty) and (moment := parse_range(when, None, datetime.now())[0]):
+            return os.fsencode(key), moment
+    raise OptionsError(
+        f"expected KEY@REVISION or KEY@TIME, such as /config/size@42 or /config/@10m, not {text!r}"
+    )
+
+
+def _write(client: Client, key: bytes, value: bytes | None, seen: int) -> int:
+    operation: Put | Delete = Delete(key) if value is None else Put(key, value)
+    result = client.txn().compare(ModRevision(key) == seen).then(operation).commit()
+    if not result.succeeded:
+        raise CommandFailedError(
+            f"{text_of(key)} was modified concurrently after revision {seen}: nothing was written. "
+            "Check it with `etcray log`, then retry"
+        )
+    return result.revision
 
 
 def _value_at(client: Client, key: bytes, revision: int) -> bytes | None:

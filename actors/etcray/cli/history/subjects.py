@@ -70,6 +70,11 @@ def key_condition(key: bytes, *, prefix: bool) -> tuple[str, list[Any]]:
     return ("key >= ?", [key]) if end == FROM_KEY_END else ("key >= ? AND key < ?", [key, end])
 
 
+def was_key(client: Client, key: bytes) -> bool:
+    """Whether the history has seen exactly this key."""
+    return _has_rows(client, *key_condition(key, prefix=False), stale=False)
+
+
 def _has_rows(client: Client, condition: str, parameters: list[Any], stale: bool) -> bool:
     query = f"SELECT 1 FROM history WHERE {condition} LIMIT 1"
     return bool(client.sql(query, parameters, stale=stale, timeout=client.timeout).arrow().num_rows)

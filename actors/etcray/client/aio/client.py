@@ -17,6 +17,7 @@ from etcray.client.aio.lease import AsyncGrantedLease, AsyncSession, find, grant
 from etcray.client.aio.lock import AsyncElection, AsyncLock
 from etcray.client.aio.object_base import run
 from etcray.client.aio.queue import AsyncQueue
+from etcray.client.aio.restore import AsyncRestorePlan, When, plan_restore
 from etcray.client.aio.synchronization import AsyncBarrier, AsyncSemaphore
 from etcray.client.aio.watch import AsyncWatch
 from etcray.client.core import calls, steps
@@ -272,6 +273,15 @@ class AsyncClient(AsyncCaller):
         only what is new. Raises SqlError, UnavailableError, and CommandFailedError for a directory that
         cannot be used."""
         return await LocalCopy(directory).run_in_thread(self.sql)
+
+    async def plan_restore(
+        self, prefix: Data, at: When, *, batch_keys: int = steps.TXN_OPS_MAX, timeout: float | None = None
+    ) -> AsyncRestorePlan:
+        """Find the writes that return `prefix` to a past state; the plan's `apply` makes them. `at` is a
+        revision, a `datetime`, or an age as a `timedelta`. A transaction has at most `batch_keys` keys, and
+        `timeout` bounds each query, as for `sql`. Raises PreconditionError if the history does not know that
+        state. Not supported by etcd."""
+        return await plan_restore(self, prefix, at, batch_keys, timeout)
 
     @property
     def auth(self) -> AsyncAuth:

@@ -30,6 +30,7 @@ from etcray.client.generated.lease import GrantedLease, Session, find, grant
 from etcray.client.generated.lock import Election, Lock
 from etcray.client.generated.object_base import run
 from etcray.client.generated.queue import Queue
+from etcray.client.generated.restore import RestorePlan, When, plan_restore
 from etcray.client.generated.synchronization import Barrier, Semaphore
 from etcray.client.local_sql import Directory, LocalCopy
 from etcray.client.objects.codecs import Codec
@@ -261,6 +262,15 @@ class Client(Caller):
         only what is new. Raises SqlError, UnavailableError, and CommandFailedError for a directory that
         cannot be used."""
         return LocalCopy(directory).run(self.sql)
+
+    def plan_restore(
+        self, prefix: Data, at: When, *, batch_keys: int = steps.TXN_OPS_MAX, timeout: float | None = None
+    ) -> RestorePlan:
+        """Find the writes that return `prefix` to a past state; the plan's `apply` makes them. `at` is a
+        revision, a `datetime`, or an age as a `timedelta`. A transaction has at most `batch_keys` keys, and
+        `timeout` bounds each query, as for `sql`. Raises PreconditionError if the history does not know that
+        state. Not supported by etcd."""
+        return plan_restore(self, prefix, at, batch_keys, timeout)
 
     @property
     def auth(self) -> Auth:

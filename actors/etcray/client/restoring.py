@@ -1,0 +1,148 @@
+"""Decides which writes return a prefix to a past state. `aio.restore` runs the queries and the transactions.
+
+The history supplies both states, the past and the present. Each write compares the key's revision with that
+of the present state, so it cannot overwrite a change that the plan has not seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple, TypeVar
+
+from etcray.client.core.steps import VALUE_BYTES_MAX, is_receipt
+from etcray.client.errors import EtcrayError, PreconditionError
+from etcray.client.values import FROM_KEY_END, prefix_end
+from etcray_storage.errors import Code
+from etcray_storage.limits import MIB
+from etcray_storage.lineage import IMPORT_MARKER
+
+_T = TypeVar("_T")
+
+PLAN_KEYS_MAX: Final = 1_000_000
+PLAN_BYTES_MAX: Final = 1024 * MIB
+"""These limit the keys that differ, and their past values, because a plan holds them in memory."""
+PAGE_BYTES_MAX: Final = 32 * MIB
+"""The keys and values of one query's result."""
+
+OWN_PREFIX: Final = b"/etcray/"
+
+GAP: Final = "SELECT first_revision, last_revision FROM gaps WHERE ? BETWEEN first_revision AND last_revision"
+VALUES: Final = """SELECT key, old_value FROM changes({past}, {present})
+    WHERE key BETWEEN ? AND ? AND old_value IS DISTINCT FROM new_value"""
+
+_STATE: Final = """(SELECT key, mod_revision, lease, octet_length(value) AS size, sha256(value) AS digest
+    FROM {table} WHERE {keys})"""
+_DIFFERENCES: Final = """SELECT key, coalesce(past.mod_revision, 0), coalesce(present.mod_revision, 0),
+        past.size, present.size, coalesce(past.lease <> 0 OR present.lease <> 0, false)
+    FROM {past} past FULL JOIN {present} present USING (key)
+    WHERE past.mod_revision IS DISTINCT FROM present.mod_revision
+        AND NOT coalesce(past.digest = present.digest AND past.lease = present.lease, false)
+    ORDER BY key"""
+
+
+class RestoreConflictError(EtcrayError):
+    """Keys have changed since a restore was planned, and were not overwritten. Make a new plan."""
+
+    def __init__(self, code: Code, message: str, keys: tuple[bytes, ...] = ()) -> None:
+        super().__init__(code, message)
+        self.keys = keys
+        """The keys that have changed."""
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreWrite:
+    """A put or a delete that a restore makes."""
+
+    key: bytes
+    value: bytes | None
+    """The past value; None if the key is deleted."""
+    mod_revision: int
+    """The revision that the key must still have; 0 if it must not exist."""
+
+
+class Difference(NamedTuple):
+    """A key that differs between the two states. A revision is 0 where the key does not exist, and a size is
+    None where the history has no value."""
+
+    key: bytes
+    past_revision: int
+    present_revision: int
+    past_size: int | None
+    present_size: int | None
+    has_lease: bool
+
+    @property
+    def is_own(self) -> bool:
+        return self.key.startswith(OWN_PREFIX) or self.key == IMPORT_MARKER or is_receipt(self.key)
+
+    @property
+    def is_written(self) -> bool:
+        return not (self.has_lease or self.is_own)
+
+
+def differences_query(prefix: bytes, revision: int) -> tuple[str, dict[str, bytes]]:
+    """The statement whose rows are the `Difference`s, and its parameters."""
+    keys, parameters = "key >= $start", {"start": prefix}
+    if (end := prefix_end(prefix)) != FROM_KEY_END:
+        keys, parameters["end"] = f"{keys} AND key < $end", end
+    past, present = (_STATE.format(table=table, keys=keys) for table in (f"kv_at({revision})", "kv"))
+    return _DIFFERENCES.format(past=past, present=present), parameters
+
+
+def refusal(reason: str) -> PreconditionError:
+    return PreconditionError(Code.FAILED_PRECONDITION, f"nothing was written, because {reason}")
+
+
+def value_ranges(differences: Sequence[Difference]) -> list[tuple[bytes, bytes]]:
+    """The first and the last key of each query for the past values. Raises PreconditionError."""
+    if sum(one.past_size or 0 for one in differences) > PLAN_BYTES_MAX:
+        raise refusal(f"the past values exceed {PLAN_BYTES_MAX // MIB} MiB: restore narrower prefixes")
+    pages = _divided(differences, lambda one: len(one.key) + (one.past_size or 0), PAGE_BYTES_MAX)
+    wanted = ([one.key for one in page if one.is_written and one.past_revision] for page in pages)
+    return [(keys[0], keys[-1]) for keys in wanted if keys]
+
+
+def writes_for(differences: Sequence[Difference], values: dict[bytes, bytes | None]) -> list[RestoreWrite]:
+    """Raises PreconditionError if the history lacks a value."""
+    written = [one for one in differences if one.is_written]
+    if lost := [one.key for one in written if one.past_revision and values.get(one.key) is None]:
+        raise refusal(f"the past value of {_named(lost)} was erased or redacted")
+    if lost := [one.key for one in written if one.present_revision and one.present_size is None]:
+        raise refusal(f"the current value of {_named(lost)} is redacted, so the restore could not be undone")
+    return [RestoreWrite(one.key, values.get(one.key), one.present_revision) for one in written]
+
+
+def transactions_of(writes: Iterable[RestoreWrite], batch_keys: int) -> list[list[RestoreWrite]]:
+    """A key counts twice, because the comparison names it too."""
+    return list(
+        _divided(writes, lambda one: 2 * len(one.key) + len(one.value or b""), VALUE_BYTES_MAX, batch_keys)
+    )
+
+
+def conflict(keys: Sequence[bytes], *, is_atomic: bool) -> RestoreConflictError:
+    outcome = "nothing was written" if is_atomic else "only the other keys were restored"
+    return RestoreConflictError(
+        Code.ABORTED, f"{_named(keys)} changed after the restore was planned: {outcome}", tuple(keys)
+    )
+
+
+def _named(keys: Sequence[bytes]) -> str:
+    first = keys[0].decode(errors="backslashreplace")
+    return first if len(keys) == 1 else f"{first} and {len(keys) - 1:,} more"
+
+
+def _divided(
+    items: Iterable[_T], size_of: Callable[[_T], int], bytes_max: int, items_max: int = PLAN_KEYS_MAX
+) -> Iterator[list[_T]]:
+    """An oversized item gets a list of its own."""
+    some: list[_T] = []
+    total = 0
+    for item in items:
+        if some and (len(some) == items_max or total + size_of(item) > bytes_max):
+            yield some
+            some, total = [], 0
+        some.append(item)
+        total += size_of(item)
+    if some:
+        yield some
