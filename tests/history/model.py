@@ -142,6 +142,8 @@ def ask(
             memory_mib,
             snapshot.forgets,
             part_ranges=[(part.first_revision, part.last_revision) for part in snapshot.sealed],
+            part_rows=[part.rows for part in snapshot.sealed],
+            part_times=[part.time_ms_max for part in snapshot.sealed],
             imports=snapshot.imports,
             lineage=snapshot.lineage,
             timeline=snapshot.timeline(wall_ms()) if may_use_times(sql) else Timeline(),

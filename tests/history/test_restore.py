@@ -10,7 +10,6 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from etcray.client.generated.restore import known_revision
 from typer.testing import CliRunner
 
 from etcray.cli.history import restore_prefix
@@ -25,6 +24,7 @@ from etcray.client import (
     RestoreConflictError,
     restoring,
 )
+from etcray.client.generated.restore import known_revision
 from tests.gateway.postgres.serving import serving as serving_store
 from tests.history.model import Model, open_store
 from tests.history.served import serving

@@ -127,6 +127,9 @@ class Run(msgspec.Struct, frozen=True):
     spill_bytes: int = 0
     timeline: Timeline = Timeline()
     """The timeline is empty unless the statement may use times."""
+    part_rows: list[int] = []
+    part_times: list[int] = []
+    """The number of rows and the latest time of each part. A history of an earlier release sends neither."""
 
     @property
     def unknown(self) -> list[Gap]:

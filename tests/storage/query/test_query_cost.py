@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import threading
+from contextlib import closing
 
 import msgspec
 import pytest
@@ -13,7 +14,8 @@ from etcray.config.options import in_force
 from etcray_storage.history import erasing
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.limits import MIB
-from etcray_storage.query.execution import sandbox
+from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
+from etcray_storage.query.execution import narrowing, sandbox
 from etcray_storage.query.messages import Query
 from etcray_storage.query.workers.pool import QueryPool
 from etcray_storage.query_limits import QueryLimits
@@ -21,6 +23,7 @@ from tests.history.local_history import ask_sql, serving_history
 from tests.history.model import Model, ask, open_store, rows_of
 from tests.member.local_cluster import LocalCluster
 from tests.storage.history.test_store import warning_of
+from tests.suites import seeds
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -61,6 +64,7 @@ def store(tmp_path_factory):
         (f"FROM history_with_previous {NEWEST} 40", 13),
         ("FROM history_with_previous WHERE mod_revision BETWEEN 38 AND 55", 5),
         ("FROM history_with_previous WHERE op = 'delete' OR key_text = 'cold'", 13),
+        ("FROM history_with_previous WHERE committed_at > to_timestamp(4.5)", 13),
         ("FROM changes(199, 201)", 7),
         ("FROM changes(251, 245)", 13),
         ("FROM changes(30, 70)", 13),
@@ -83,6 +87,49 @@ def test_fewer_parts_give_the_same_rows(store, monkeypatch, sql, parts_max, read
     monkeypatch.setattr(sandbox.Sandbox, "_narrowed", lambda *_: None)
     assert sorted(found, key=repr) == sorted(rows_of(ask(store, sql, readable=readable)), key=repr)
     assert found or readable
+
+
+@pytest.mark.parametrize("seed", seeds(1, long=12))
+def test_times_ranges_and_deletions_give_the_same_rows(tmp_path, monkeypatch, seed):
+    rng, model = random.Random(seed), Model()
+    model.grow(rng, 100)
+    model.time_ms -= 700  # a clock is set back
+    model.grow(rng, 100)
+    model.rows = [
+        row._replace(author=EXPIRY_AUTHOR) if row.tombstone and rng.random() < 0.2 else row
+        for row in model.rows
+    ]
+    border = rng.choice([row.time_ms for row in model.rows if row.main in (80, 100, 180)])
+    since = f"committed_at >= make_timestamptz({border}000)"
+    expected = {
+        f"history WHERE {since}": lambda one: len(one.parts) < 10,
+        f"history_with_previous WHERE {since} {NEWEST} 3": lambda one: one.pairs is not None,
+        "history WHERE committed_at > current_timestamp - INTERVAL 5 MINUTES": lambda one: not one.parts,
+        "history_with_previous WHERE mod_revision > 180": lambda one: len(one.pairs) > 20,
+        "history_with_previous WHERE op = 'delete'": lambda one: one.deletions,
+        "history_with_previous WHERE lease_expired": lambda one: one.deletions or len(one.pairs) < 9,
+        "lifetimes WHERE deleted_at IS NOT NULL": lambda one: one.deletions,
+        "lifetimes WHERE lease_expired": lambda one: one.deletions,
+        "lifetimes WHERE lease_expired OR is_current": lambda one: not one.deletions,
+    }
+    results, narrowed = [], sandbox.Sandbox._narrowed
+
+    def recording(*arguments):
+        results.append(narrowed(*arguments))
+        return results[-1]
+
+    monkeypatch.setattr(narrowing, "WANTED_ROWS_MAX", 8)
+    with closing(open_store(tmp_path)) as opened:
+        for through in range(20, 201, 20):
+            opened.append(model.batch(opened.position, through))
+            opened.seal()
+        opened.append(model.batch(200, 201))
+        for source, is_narrowed in expected.items():
+            monkeypatch.setattr(sandbox.Sandbox, "_narrowed", recording)
+            found = rows_of(ask(opened, f"FROM {source}"))
+            assert is_narrowed(results[-1]), source
+            monkeypatch.setattr(sandbox.Sandbox, "_narrowed", lambda *_: None)
+            assert sorted(found, key=repr) == sorted(rows_of(ask(opened, f"FROM {source}")), key=repr), source
 
 
 def test_the_newest_changes_warn_only_if_they_reach_a_gap(store):

@@ -43,7 +43,7 @@ from etcray_storage.query.views.schema import (
 
 _ROWS_PER_BATCH: Final = 2_048
 _NARROWED: Final = frozenset(
-    {"history", "history_with_previous", "history_of", "changes", "kubernetes_history"}
+    {"history", "history_with_previous", "history_of", "changes", "kubernetes_history", "lifetimes"}
 )
 _OF_POSTGRES: Final = postgres_catalog.NAMES.union(PYTHON_FUNCTIONS)
 

@@ -3,12 +3,15 @@
 DuckDB opens every part, and pushes neither a LIMIT nor a range of revisions through the window and the joins
 that find previous values. So small queries run first, over the newest parts and then over more and more:
 
-1. For `ORDER BY mod_revision DESC LIMIT n`: the oldest revision among those n rows.
-2. For `history_with_previous` and `changes()`: the row before each wanted change.
+1. For a lower bound on `committed_at`: its value, which rules out the parts that end earlier.
+2. For `ORDER BY mod_revision DESC LIMIT n`: the oldest revision among those n rows.
+3. For `history_with_previous` and `changes()`: the row before each wanted change.
 
 The statement itself then runs unchanged, over only the parts that hold these rows. The search reads as far
 back as the oldest previous value, and sees only what the user may read. Whatever does not fit these forms
 runs over all parts. `changes.limited` does the search for `kubernetes_history`.
+
+A statement about all deletions needs every part, but only the keys that were ever deleted.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ import pyarrow.compute as compute
 
 from etcray_storage.query.changes.limited import CANDIDATES, CHEAP_COLUMNS, Limited, limited_pairs
 from etcray_storage.query.changes.sources import Sources
-from etcray_storage.query.engine import Parser
+from etcray_storage.query.engine import Failure, Parser, QueryFailedError
 from etcray_storage.query.messages import Run
 from etcray_storage.query.syntax.references import (
     Node,
@@ -34,9 +37,14 @@ from etcray_storage.query.syntax.references import (
     is_varying,
     nodes_in,
 )
+from etcray_storage.query.views.schema import Deletions
 
 WANTED_ROWS_MAX: Final = 10_000
-"""Previous values are looked up for at most so many changes."""
+"""The highest LIMIT that is narrowed. Previous values are looked up for this many changes in any history."""
+RANGE_SHARE_MAX: Final = 1 / 4
+RANGE_ROWS_MAX: Final = 500_000
+"""For a range of revisions, they are looked up for this share of the history's changes, up to this number.
+With a larger share, pairing all changes costs no more."""
 FEW_PARTS: Final = 4
 """With at most this many parts, reading all of them costs less than finding out which are needed."""
 _GROWTH: Final = 4
@@ -64,6 +72,7 @@ class Narrowed(NamedTuple):
     parts: list[str]
     pairs: pa.Table | None = None
     """All changes that the statement can select, with `PAIR_COLUMNS`."""
+    deletions: Deletions | None = None
 
 
 class Narrowing:
@@ -78,18 +87,23 @@ class Narrowing:
         reference, run = self._reference, self._run
         if reference.table == "changes":
             return Narrowed(reference, self._parts_of_changes())
+        if reference.table == "lifetimes":
+            return Narrowed(reference, run.parts, deletions=_deletions_in(self._select))
         has_previous = reference.table == "history_with_previous"
         is_repeatable = self._is_repeatable()
+        first = max(reference.first, self._first_within_times())
         if is_repeatable and (has_previous or run.unknown or len(run.parts) > FEW_PARTS):
-            reference = reference._replace(first=max(reference.first, self._oldest_within_limit()))
-        start, end = self._covering(reference.first, reference.last)
+            reference = reference._replace(first=max(reference.first, self._oldest_within_limit(first)))
+        first = max(first, reference.first)
+        start, end = self._covering(first, reference.last)
         if not has_previous:
             return Narrowed(reference, run.parts[start:end])
         source = self._source() if is_repeatable else "history WHERE true"
-        may_be_few = reference.first or (is_repeatable and self._select["where_clause"] and end > FEW_PARTS)
-        found = self._previous(source, reference.first, reference.last) if may_be_few else None
+        may_be_few = first or (is_repeatable and self._select["where_clause"] and end > FEW_PARTS)
+        rows_max = self._wanted_rows_max(first, reference.last)
+        found = self._previous(source, first, reference.last, rows_max) if may_be_few else None
         if found is None:
-            return Narrowed(reference, run.parts[:end])
+            return Narrowed(reference, run.parts[:end], deletions=_deletions_in(self._select))
         return Narrowed(reference, run.parts[found[0] : end], found[1].select(PAIR_COLUMNS))
 
     def of_kubernetes(self, sources: Sources) -> Narrowed | None:
@@ -130,7 +144,7 @@ class Narrowing:
         first, last = known[0] + 1, known[1]
         if any(gap.first <= last and first <= gap.last + 1 for gap in run.unknown):
             return run.parts
-        found = self._previous("history WHERE true", first, last)
+        found = self._previous("history WHERE true", first, last, WANTED_ROWS_MAX)
         return run.parts[0 if found is None else found[0] : self._covering(first, last)[1]]
 
     def _covering(self, first: int, last: int) -> tuple[int, int]:
@@ -139,12 +153,42 @@ class Narrowing:
         start = sum(through < first for _, through in ranges)
         return start, max(start, sum(begin <= last for begin, _ in ranges))
 
-    def _oldest_within_limit(self) -> int:
+    def _first_within_times(self) -> int:
+        """No change before this revision satisfies the lower bounds on `committed_at`, even if a clock was
+        wrong. The result is 0 if they rule out no part, or cannot be evaluated."""
+        run, bounds = self._run, self._reference.earliest
+        if not bounds or len(run.part_times) <= FEW_PARTS:
+            return 0
+        times = ", ".join(f"({self._parser.expression(one)})::TIMESTAMPTZ" for one in bounds)
+        try:
+            earliest_ms = self._ask((), f"SELECT epoch_ms(greatest({times}))", with_tail=False)[0][0].as_py()
+        except QueryFailedError as error:
+            if error.failure is Failure.INTERRUPTED:
+                raise
+            return 0
+        first = 0
+        for (_, last), latest_ms in zip(run.part_ranges, run.part_times, strict=True):
+            if earliest_ms is None or latest_ms >= earliest_ms:
+                break
+            first = last + 1
+        return first
+
+    def _wanted_rows_max(self, first: int, last: int) -> int:
+        """The most changes in this range of revisions for which previous values are looked up."""
+        run, end = self._run, self._covering(first, last)[1]
+        if not run.parts:
+            return WANTED_ROWS_MAX
+        last = min(last, run.position)
+        if last - first > (last - run.part_ranges[0][0]) * RANGE_SHARE_MAX:
+            return WANTED_ROWS_MAX
+        return max(WANTED_ROWS_MAX, min(RANGE_ROWS_MAX, int(sum(run.part_rows[:end]) * RANGE_SHARE_MAX)))
+
+    def _oldest_within_limit(self, first: int) -> int:
         """The result is 0 if the statement may need all rows."""
         column, is_descending, rows = _limit_of(self._select, self._run)
         if column != "mod_revision" or not is_descending or not 0 < rows <= WANTED_ROWS_MAX:
             return 0
-        start, end = self._covering(self._reference.first, self._reference.last)
+        start, end = self._covering(first, self._reference.last)
         with_tail = True
         is_one_key = self._reference.table == "history_of"  # it reads one row group of each part
         for begin, through in _backwards(start, end, FEW_PARTS if is_one_key else 1):
@@ -155,13 +199,13 @@ class Narrowing:
             rows, with_tail = rows - found.num_rows, False
         return 0
 
-    def _previous(self, source: str, first: int, last: int) -> tuple[int, pa.Table] | None:
+    def _previous(self, source: str, first: int, last: int, rows_max: int) -> tuple[int, pa.Table] | None:
         """The index of the oldest part that is needed, and the wanted changes with their `before_main`. None
-        if there are more than WANTED_ROWS_MAX changes."""
+        if there are more than `rows_max` changes."""
         parts, (start, end) = self._run.parts, self._covering(first, last)
-        sql = _WANTED.format(source=source, first=first, last=last, rows=WANTED_ROWS_MAX + 1)
+        sql = _WANTED.format(source=source, first=first, last=last, rows=rows_max + 1)
         wanted = self._ask(parts[start:end], sql, with_tail=True)
-        if wanted.num_rows > WANTED_ROWS_MAX:
+        if wanted.num_rows > rows_max:
             return None
         columns = wanted.column_names
         done: list[pa.Table] = []
@@ -193,6 +237,25 @@ class Narrowing:
         bounds = {id(node) for one in (*reference.earliest, *reference.latest) for node in nodes_in(one)}
         nodes = nodes_in([self._select["where_clause"], table.get("function")])
         return not any(is_varying(node, self._select) and id(node) not in bounds for node in nodes)
+
+
+def _deletions_in(select: Node) -> Deletions | None:
+    """The deletions that the conditions require. The result is None if they also select keys, because finding
+    the deleted keys would then read more than the statement."""
+    if columns_in(select["where_clause"]) & {"key", "key_text"}:
+        return None
+    is_lifetimes, found = select["from_table"]["table_name"].lower() == "lifetimes", None
+    for condition in conditions_of(select):
+        if column_of(condition, select) == "lease_expired":
+            return Deletions.EXPIRED
+        match condition:
+            case {"type": "OPERATOR_IS_NOT_NULL", "children": [child]} if is_lifetimes:
+                if column_of(child, select) in ("deleted_at", "delete_revision", "duration"):
+                    found = Deletions.ALL
+            case {"type": "COMPARE_EQUAL", "left": left, "right": {"literal": {"text": "delete"}}}:
+                if not is_lifetimes and column_of(left, select) == "op":
+                    found = Deletions.ALL
+    return found
 
 
 def _backwards(start: int, end: int, size: int) -> Iterator[tuple[int, int]]:

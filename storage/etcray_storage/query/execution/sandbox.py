@@ -10,6 +10,7 @@ import io
 import math
 import re
 import time
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -90,6 +91,7 @@ from etcray_storage.query.views.schema import (
     TABLE_FUNCTIONS,
     TABLES,
     WITHHELD_MARK,
+    Deletions,
     GapTime,
     refusal_in,
     statements,
@@ -315,8 +317,16 @@ class Sandbox:
         if (narrowed := self._narrowed(run, relations, prepared)) is not None:
             run, limited_first = _with_parts(run, narrowed.parts), narrowed.reference.first
             relations = relations if narrowed.pairs is None else {**relations, "pairs": narrowed.pairs}
+        deletions = None if narrowed is None else narrowed.deletions
         engine = self._with_tables(
-            run, relations, prepared.tables, prepared.may_read_values, more, gap_times, unknown_times
+            run,
+            relations,
+            prepared.tables,
+            prepared.may_read_values,
+            more,
+            gap_times,
+            unknown_times,
+            deletions,
         )
         reader = None
         try:
@@ -438,6 +448,7 @@ class Sandbox:
         more: Sequence[str] = (),
         gap_times: Sequence[GapTime] = (),
         unknown_times: Sequence[UnknownTime] = (),
+        deletions: Deletions | None = None,
     ) -> QueryEngine:
         """An instance with these tables as the user may see them, and `more` statements."""
         lookups = self._value_functions(run, relations["tail"]) if self._looks_up_values else {}
@@ -459,6 +470,7 @@ class Sandbox:
             unknown_times=unknown_times,
             timeline=run.timeline,
             with_values=value_lookup.looked_up if lookups else value_lookup.joined,
+            deletions=deletions,
         )
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)
@@ -536,8 +548,9 @@ class Sandbox:
         """Computed from all rows, because the numbers and times of revisions are not secret."""
         if not run.unknown:
             return []
-        made = statements({"gaps"}, run.parts, run.position, run.unknown, timeline=run.timeline)
-        found = self._ask(run, relations, made, run.parts, _GAP_TIMES).to_pylist()
+        parts = _parts_around_gaps(run)
+        made = statements({"gaps"}, parts, run.position, run.unknown, timeline=run.timeline)
+        found = self._ask(run, relations, made, parts, _GAP_TIMES).to_pylist()
         return [GapTime(Gap(row["first"], row["last"]), row["first_ms"], row["end_ms"]) for row in found]
 
     def _ask(
@@ -583,9 +596,23 @@ class Sandbox:
 
 
 def _with_parts(run: Run, parts: Sequence[str]) -> Run:
-    """The run over only these of its parts."""
+    """The run over only these of its parts. It is not narrowed again, so it needs no rows and times."""
     ranges = dict(zip(run.parts, run.part_ranges, strict=True))
-    return msgspec.structs.replace(run, parts=list(parts), part_ranges=[ranges[path] for path in parts])
+    return msgspec.structs.replace(
+        run, parts=list(parts), part_ranges=[ranges[path] for path in parts], part_rows=[], part_times=[]
+    )
+
+
+def _parts_around_gaps(run: Run) -> list[str]:
+    """The parts that `_GAP_TIMES` needs: those that touch a gap, and the next ones. Later parts have later
+    times."""
+    if len(run.part_ranges) != len(run.parts):
+        return run.parts
+    ends = [last for _, last in run.part_ranges]
+    needed: set[int] = set()
+    for gap in run.unknown:
+        needed.update(range(bisect_left(ends, gap.first - 1), bisect_left(ends, gap.last + 1) + 2))
+    return [path for place, path in enumerate(run.parts) if place in needed]
 
 
 def _functions(search: Callable[[str], str | None] | None) -> dict[str, PythonFunction]:

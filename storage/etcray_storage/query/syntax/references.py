@@ -290,6 +290,7 @@ def _is_constant(expression: Node) -> bool:
         node["is_operator"] or node["function_name"] in _TIME_FUNCTIONS or node["function_name"][:3] == "to_"
         if node["class"] == "FUNCTION"
         else node["class"] in ("CONSTANT", "PARAMETER", "CAST", "TYPE", "CASE", "COMPARISON", "CONJUNCTION")
+        or ".".join(node.get("column_names", ())).lower() in ("current_timestamp", "current_date")
         for node in nodes_in(expression)
         if "class" in node
     )

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence, Set
+from enum import Enum
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -165,6 +166,13 @@ EXPORT_COLUMNS: Final = f"""key, value, mod_revision, sub_revision, create_revis
 history of an earlier release has no `time_source`, hence the pattern."""
 
 
+class Deletions(Enum):
+    """The deletions to which a statement limits itself. Each value is a condition on `store.rows`."""
+
+    ALL = "tombstone"
+    EXPIRED = f"tombstone AND author = {_EXPIRY_AUTHOR}"
+
+
 class GapTime(NamedTuple):
     """The time span of a gap in milliseconds, for a user who cannot see the rows around it."""
 
@@ -213,6 +221,7 @@ def statements(
     withheld: str = "",
     timeline: Timeline = _NO_TIMELINE,
     with_values: WithValues = joined,
+    deletions: Deletions | None = None,
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -222,9 +231,10 @@ def statements(
     `exported` is a FROM clause with `EXPORT_COLUMNS`: it replaces files and tail, and needs no Python.
     A state in one of the `unknown_times` raises an error with its text. With `has_pairs`,
     `history_with_previous` and `kubernetes_history` have only the changes that the relation `store.pairs`
-    lists: see `narrowing`."""
+    lists. With `deletions`, `history_with_previous` and `lifetimes` may lack the rows that are not about such
+    a deletion. See `narrowing` for both."""
     identity = "decoded" if exported else "identify_kubernetes(value)"
-    pairs = _LISTED_PAIRS if has_pairs else _pairs()
+    pairs = _LISTED_PAIRS if has_pairs else _pairs(deletions=deletions)
     with_both = partial(with_values, value="main", before_value="before_main")
     made = {
         "history": f"CREATE VIEW history AS SELECT {_HISTORY_COLUMNS} FROM store.rows",
@@ -237,7 +247,7 @@ def statements(
         "change_log": change_log.MACRO,
         "history_of": _history_of(with_values),
         "prefixes": _PREFIXES,
-        "lifetimes": _LIFETIMES,
+        "lifetimes": _LIFETIMES.format(rows=_rows_of_keys_with(deletions)),
         "store.differences": json_paths.DIFFERENCES,
         "changed_paths": json_paths.CHANGED_PATHS,
         "json_changes": json_paths.JSON_CHANGES,
@@ -415,7 +425,13 @@ _LISTED_PAIRS: Final = """(FROM store.rows SEMI JOIN store.pairs USING (key, mai
         USING (key, before_main)"""
 
 
-def _pairs(keys: str = "") -> str:
+def _rows_of_keys_with(deletions: Deletions | None) -> str:
+    if deletions is None:
+        return "store.rows"
+    return f"store.rows SEMI JOIN (SELECT key FROM store.rows WHERE {deletions.value}) USING (key)"
+
+
+def _pairs(keys: str = "", deletions: Deletions | None = None) -> str:
     """A FROM clause for the changes with their previous values. `keys` is an optional query: it limits the
     result to the keys that it selects, and adds its columns.
 
@@ -424,10 +440,12 @@ def _pairs(keys: str = "") -> str:
     it, its previous value is in a gap."""
     join = f"JOIN ({keys}) AS keys USING (key, key_text)" if keys else ""
     return f"""(SELECT key, key_text, main, CASE WHEN known THEN previous END AS before_main
-          FROM (SELECT key, key_text, main, lag(main) OVER before AS previous,
+          FROM (SELECT key, key_text, main, tombstone, lag(main) OVER before AS previous,
                     NOT lag(tombstone) OVER before
                     AND (tombstone OR lag(version) OVER before = version - 1) AS known
-                FROM store.rows WINDOW before AS (PARTITION BY key, key_text ORDER BY main)))
+                FROM {_rows_of_keys_with(deletions)}
+                WINDOW before AS (PARTITION BY key, key_text ORDER BY main))
+          {"WHERE tombstone" if deletions else ""})
     {join}
     JOIN (SELECT * EXCLUDE (key_text) FROM store.rows) USING (key, main)
     LEFT JOIN (SELECT key, main AS before_main, value AS before_value, decoded AS before_decoded
@@ -532,10 +550,10 @@ _LIFETIMES: Final = f"""CREATE VIEW lifetimes AS
                 OVER (PARTITION BY key, key_text ORDER BY main) AS after
           FROM (SELECT key, key_text, tombstone, max(create_revision) AS create_revision, max(main) AS main,
                     max(version) AS writes, arg_max(lease, main) AS lease,
-                    max(time_ms) FILTER ({_IS_ON_TIME}) AS time_ms,
-                    min(time_ms) FILTER (main = create_revision AND {_IS_ON_TIME}) AS created_ms,
+                    max(CASE WHEN {_IS_ON_TIME} THEN time_ms END) AS time_ms,
+                    min(CASE WHEN main = create_revision AND {_IS_ON_TIME} THEN time_ms END) AS created_ms,
                     any_value({_LEASE_EXPIRED}) AS lease_expired
-                FROM store.rows
+                FROM {{rows}}
                 GROUP BY key, key_text, tombstone, CASE WHEN tombstone THEN main ELSE create_revision END))
     WHERE NOT tombstone"""
 

@@ -129,6 +129,7 @@ class WorkerProcess:
             [(part.first_revision, part.last_revision) for part in snapshot.sealed],
             limits.threads, self._spill, spill_bytes,
             snapshot.timeline(time.time_ns() // 1_000_000) if may_use_times(query.sql) else Timeline(),
+            [part.rows for part in snapshot.sealed], [part.time_ms_max for part in snapshot.sealed],
         )  # fmt: skip
         try:
             with self._write_lock:
