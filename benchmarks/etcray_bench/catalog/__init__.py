@@ -13,6 +13,7 @@ because `lab` depends on the reports, and the reports look up an experiment's pl
     versus_etcd          comparisons with etcd, with versus_etcd_watch and versus_etcd_history
     history_costs        lag, rebuild time and query cost of the history; changes: its test data
     query_costs          the cost of one query: by the history's size, of Kubernetes objects, by protocol
+    ten_questions        the manual's ten questions beside plain DuckDB
     follow               a copy of another etcd: its lag, and what it costs its source and its machine
     calibration          the measurements behind predictions
 """

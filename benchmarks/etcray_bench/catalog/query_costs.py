@@ -84,8 +84,9 @@ QUERIES: Final = {
 
 _ROWS: Final = f"""WITH numbered AS (
         SELECT range AS main, (range - 2) % {KEYS} AS n, (range - 2) // {KEYS} AS turn,
-            n % 100 = 0 AS is_worker, CASE WHEN is_worker THEN turn % 50 ELSE turn END AS age,
-            is_worker AND age = 49 AS tombstone
+            n % $keys_per_worker = 0 AS is_worker,
+            CASE WHEN is_worker THEN turn % $life ELSE turn END AS age,
+            is_worker AND age = $life - 1 AS tombstone
         FROM range($first, $last + 1))
     SELECT main, 0 AS sub,
         encode(CASE WHEN is_worker THEN '/workers/w' || n WHEN n = 1 THEN '/registry/deployments/shop/web'
@@ -103,19 +104,23 @@ _ROWS: Final = f"""WITH numbered AS (
     FROM numbered"""
 
 
-def fill(store: HistoryStore, changes: int, value_bytes: int) -> None:
-    """Write one change for each millisecond, in parts of the size that a running history seals."""
+def fill(
+    store: HistoryStore, changes: int, value_bytes: int, *, keys_per_worker: int = 100, life: int = 50
+) -> None:
+    """Write one change for each millisecond, in parts of the size that a running history seals. A
+    worker's key expires with the last of its `life` changes."""
+    shape = {"size": value_bytes, "keys_per_worker": keys_per_worker, "life": life}
     step = min(HISTORY_TAIL_ROWS_MAX, HISTORY_TAIL_BYTES_MAX // (value_bytes + 100))
     with duckdb.connect(config={"threads": 1}) as connection:
         for first in range(2, changes + 2, step):
             last = min(first + step - 1, changes + 1)
-            rows = connection.sql(_ROWS, params={"first": first, "last": last, "size": value_bytes})
+            rows = connection.sql(_ROWS, params={"first": first, "last": last, **shape})
             store.append(HistoryBatch(first - 1, last, rows.to_arrow_table().cast(ROWS_SCHEMA), []))
             store.seal()
 
 
 @contextmanager
-def _opened(directory: Path) -> Generator[tuple[HistoryStore, QueryPool]]:
+def opened(directory: Path) -> Generator[tuple[HistoryStore, QueryPool]]:
     with (
         closing(HistoryStore.open(directory, "1", Retention(), lambda: 0)) as store,
         closing(QueryPool(directory, workers=1, limits=QueryLimits(seconds=SECONDS_MAX))) as pool,
@@ -123,7 +128,7 @@ def _opened(directory: Path) -> Generator[tuple[HistoryStore, QueryPool]]:
         yield store, pool
 
 
-def _in_worker(store: HistoryStore, pool: QueryPool, sql: str) -> tuple[float, pa.Table]:
+def in_worker(store: HistoryStore, pool: QueryPool, sql: str) -> tuple[float, pa.Table]:
     """The worker's CPU seconds, and the result."""
 
     def used() -> float:
@@ -148,7 +153,7 @@ def _in_stock_duckdb(parts: list[str]) -> tuple[float, pa.Table]:
         return time.process_time() - before, rows
 
 
-def _cheapest(run: Callable[[], tuple[float, pa.Table]], settings: Settings) -> tuple[float, pa.Table]:
+def cheapest(run: Callable[[], tuple[float, pa.Table]], settings: Settings) -> tuple[float, pa.Table]:
     runs = [run()]
     while len(runs) < RUNS and sum(seconds for seconds, _ in runs) < settings.seconds:
         runs.append(run())
@@ -173,7 +178,7 @@ class QueryCost(Experiment):
 
     def measure_alone(self, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         changes, size, started_at = int(point["changes"]), int(point["value_bytes"]), now()
-        with _opened(settings.directory / f"history-{changes}-{size}") as (store, pool):
+        with opened(settings.directory / f"history-{changes}-{size}") as (store, pool):
             if store.position <= changes:  # it stays for the other queries
                 tell(f"writing {changes:,} changes")
                 fill(store, changes, size)
@@ -185,8 +190,8 @@ class QueryCost(Experiment):
                 sql = QUERIES[str(point["query"])].format(
                     last=last, before=last - 1, earlier=earlier, later=later
                 )
-                run = partial(_in_worker, store, pool, sql)
-            seconds, rows = _cheapest(run, settings)
+                run = partial(in_worker, store, pool, sql)
+            seconds, rows = cheapest(run, settings)
         figures = {"cpu_seconds": seconds, "rows": rows.num_rows}
         return Sample(system=ETCRAY, started_at=started_at, seconds=seconds, figures=figures)
 
@@ -207,7 +212,7 @@ def _in_steps(store: HistoryStore, pool: QueryPool, sql: str) -> dict[str, float
     """Resume the query until it ends, as `etcray log` does."""
     figures, resume, begun = {"cpu_seconds": 0.0, "rows": 0.0, "steps": 0.0}, "", time.perf_counter()
     while resume or not figures["steps"]:
-        seconds, table = _in_worker(store, pool, sql.format(resume))
+        seconds, table = in_worker(store, pool, sql.format(resume))
         rows = table.to_pylist()
         figures["cpu_seconds"] += seconds
         figures["rows"] += sum(row.get("entry", "change") == "change" for row in rows)
@@ -232,11 +237,11 @@ class TimelineCost(Experiment):
 
     def measure_alone(self, point: PointValues, settings: Settings, tell: Reporter) -> Sample:
         changes, started_at = int(point["changes"]), now()
-        with _opened(settings.directory / f"busy-cluster-{changes}") as (store, pool):
+        with opened(settings.directory / f"busy-cluster-{changes}") as (store, pool):
             if store.position <= changes:  # it stays for the other queries
                 tell(f"writing {changes:,} changes")
                 busy_cluster.fill(store, changes)
-            _in_worker(store, pool, "SELECT max(committed_at) FROM history")  # the store reads its times once
+            in_worker(store, pool, "SELECT max(committed_at) FROM history")  # the store reads its times once
             figures = _in_steps(store, pool, TIMELINE_QUERIES[str(point["query"])])
         return Sample(
             system=ETCRAY, started_at=started_at, seconds=figures["elapsed_seconds"], figures=figures
@@ -257,7 +262,7 @@ class KubernetesDecoding(Experiment):
         keys = [b"/registry/deployments/shop/web%d" % number for number in range(OBJECT_KEYS)]
         with (
             tempfile.TemporaryDirectory(dir=settings.directory) as folder,
-            _opened(Path(folder)) as (store, pool),
+            opened(Path(folder)) as (store, pool),
         ):
             for version in range(1, OBJECT_VERSIONS + 1):
                 rows = [
@@ -268,7 +273,7 @@ class KubernetesDecoding(Experiment):
                 store.append(HistoryBatch(version, version + 1, table, []))
             store.seal()
             sql = "SELECT count(value_json->>'$.spec.replicas') FROM history"
-            seconds, counted = _cheapest(partial(_in_worker, store, pool, sql), settings)
+            seconds, counted = cheapest(partial(in_worker, store, pool, sql), settings)
         if (objects := counted[0][0].as_py()) != OBJECT_KEYS * OBJECT_VERSIONS:
             raise LaboratoryError(f"only {objects} objects were decoded: the largest must be a Deployment")
         figures, conditions = {"objects_per_second": objects / seconds}, {"value_bytes": len(value)}

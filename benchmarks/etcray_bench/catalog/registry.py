@@ -26,6 +26,7 @@ MODULES: Final = (
     "versus_etcd_history",
     "history_costs",
     "query_costs",
+    "ten_questions",
     "follow",
     "calibration",
 )

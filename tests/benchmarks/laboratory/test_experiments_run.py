@@ -57,6 +57,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "follow-source": {},
     "follow-footprint": {},
     "query-cost": {},
+    "ten-questions": {},
     "kubernetes-decoding": {},
     "timeline-cost": {},
     "postgres-latency": {"rows": (100,)},
