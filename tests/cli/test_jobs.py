@@ -225,4 +225,4 @@ def test_a_shipped_copy_knows_the_version_of_its_launcher(tmp_path, monkeypatch)
     monkeypatch.setattr(environments, "VERSION", "9.8.7")
     zipfile.ZipFile(io.BytesIO(environments._zipped({}))).extractall(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
-    assert release._installed() == "9.8.7"
+    assert release.installed() == "9.8.7"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Final
 
 from etcray.health import kinds
@@ -29,8 +30,10 @@ def outdated(status: ClusterStatus) -> RunRecord | None:
     return record if status.supervisor.version == VERSION else None
 
 
-def wait_for_upgrade(status: ClusterStatus) -> RunRecord | None:
+def wait_for_upgrade(status: ClusterStatus, report: Callable[[str], None]) -> RunRecord | None:
     """As `outdated`, after a launcher that can upgrade itself has had the time for that."""
+    if (record := outdated(status)) is not None and record.version:
+        report(f"waiting for `etcray up` (process {record.process_id}) to load the new version")
     deadline = time.monotonic() + UPGRADE_SECONDS
     while (record := outdated(status)) is not None and record.version and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
@@ -41,14 +44,16 @@ def condition_of(record: RunRecord) -> Condition:
     """It is a warning only if the cluster depends on the launcher, which restarts its own Ray."""
     version = f"etcray {record.version}" if record.version else "an earlier release"
     message = f"the cluster's `etcray up` (process {record.process_id}) still runs {version}"
+    first = "Its output or up.log may say why. Correct that, and repeat `etcray restart`. Otherwise, replace"
+    replace = first if record.version else "Replace"
     if record.ray_directory:
         return kinds.LAUNCHER_OUTDATED.found(
             f"{message}, and may be unable to restart its Ray after a failure",
-            advice=f"When clients can do without the cluster for a moment, run `etcray down --name "
-            f"{record.name}` and then your `etcray up` command, or restart its service",
+            advice=f"{replace} it when clients can do without the cluster for a moment: run "
+            f"`etcray down --name {record.name}` and then your `etcray up` command, or restart its service",
         )
     return kinds.VERSIONS_DIFFER.found(
         message,
-        advice=f"Run `kill -9 {record.process_id}`, which leaves the cluster serving. Then run your "
-        "`etcray up` command again, unless a service manager does",
+        advice=f"{replace} it: run `kill -9 {record.process_id}`, which leaves the cluster serving. Then "
+        "run your `etcray up` command again, unless a service manager does",
     )

@@ -88,7 +88,7 @@ def restart(cluster: Cluster, seconds: float, report: Callable[[str], None], *, 
             seconds,
             lambda now: now.cluster_version >= now.supported_version,
         )
-    if (launcher := launchers.wait_for_upgrade(cluster.status())) is not None:
+    if (launcher := launchers.wait_for_upgrade(cluster.status(), report)) is not None:
         report(f"warning: {launchers.condition_of(launcher).text}")
 
 

@@ -72,11 +72,11 @@ class _UpgradeDue(Exception):
 class _Signals:
     """Remembers that a stop signal came."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, ray_runs: bool) -> None:
         self.came = False
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
         """Unlike an event, this may be used in a signal handler. It holds at most one item."""
-        self.install(ray_runs=False)
+        self.install(ray_runs=ray_runs)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)  # they are blocked during an upgrade
 
     def install(self, *, ray_runs: bool) -> None:
@@ -151,7 +151,7 @@ def run(
     check_options(options)
     directory = cluster_directory(options)
     state_file.make_directory(directory)
-    signals = _Signals()
+    signals = _Signals(ray_runs=resumes)
     upgrade, is_upgrade_due = Upgrade([*words, "--json"] if as_json else words), False
     with ExitStack() as stack:
         log = stack.enter_context(open(directory / LOG_NAME, "a", opener=run_file.for_owner))
