@@ -8,6 +8,7 @@ import gc
 import logging
 import logging.handlers
 import multiprocessing
+import os
 import random
 import signal
 import sys
@@ -106,6 +107,42 @@ def helper_closes_the_client_under_a_lock(endpoint):
     kv = Client(endpoint, SECONDS)
     with kv.lock(KEY, 60), kv:
         kv.get(KEY)
+
+
+def service_leaves_its_session_to_expire(endpoint):
+    async def serve():
+        async with AsyncClient(endpoint, SECONDS) as kv:
+            await kv.session(600, on_lost=lambda: sys.exit(1)).open()
+
+    asyncio.run(serve())
+    with Client(endpoint, SECONDS) as kv:
+        kv.session(600, on_lost=lambda: os._exit(1)).open()
+
+
+def task_finishes_after_its_client_is_closed(endpoint):
+    async def work():
+        async with kv.lock(KEY, 600):
+            await asyncio.create_task(kv.close())
+            await asyncio.sleep(0.01)
+
+    kv = AsyncClient(endpoint, SECONDS)
+    asyncio.run(work())
+
+
+def finalizer_runs_at_exit(endpoint):
+    class Service:
+        def __init__(self):
+            self.kv = Client(endpoint.replace("127.0.0.1", "localhost"), SECONDS)
+            self.kv.session(600, on_lost=print).open()
+
+        def __del__(self, key=KEY, leave=os._exit):
+            self.kv.put(key, "stopped")
+            self.kv.close()
+            leave(0)
+
+    with ThreadPoolExecutor() as threads:
+        globals()["service"] = threads.submit(Service).result()
+    sys.exit(1)  # unless the finalizer succeeds
 
 
 def log_handler_writes_to_the_store(endpoint):
@@ -218,6 +255,9 @@ PLAIN = (
     threads_open_and_close_clients,
     forks_under_a_lock,
     helper_closes_the_client_under_a_lock,
+    service_leaves_its_session_to_expire,
+    task_finishes_after_its_client_is_closed,
+    finalizer_runs_at_exit,
     log_handler_writes_to_the_store,
     notebook_is_interrupted,
 )

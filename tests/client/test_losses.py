@@ -117,17 +117,23 @@ def test_closing_a_client_reports_the_leases_that_were_not_released(kv, make_cli
     released.keep_alive(lambda: told.append("released"))
     released.revoke()
     client.close()
-    assert (told, kept.lost.is_set(), released.lost.is_set()) == (["kept"], True, False)
+    assert (told, kept.lost.is_set(), released.lost.is_set()) == ([], True, False)
     pickle.loads(pickle.dumps(bare(kept))).check()
     kept.keep_alive()
     await_renewal(kept)
     assert not kept.lost.is_set()
+    client.close()
+    bare(kept).deadline = time.monotonic()
+    wait_for(lambda: told == ["kept"], "the callback")
 
 
-def test_closing_a_client_cancels_another_task_that_holds_a_lock(kv, prefix):
+def test_a_task_is_cancelled_when_the_lock_of_its_closed_client_expires(kv, prefix):
     async def hold():
-        async with AsyncClient(kv.endpoints, 30) as client, client.lock(prefix, 60):
-            await asyncio.gather(asyncio.shield(client.close()), asyncio.sleep(30))
+        async with AsyncClient(kv.endpoints, 30) as client, client.lock(prefix, 60) as lock:
+            await client.close()
+            lock._session.lease.deadline = time.monotonic()
+            await asyncio.sleep(30)
+            pytest.fail("not cancelled")
 
     with pytest.raises(LockLostError):
         asyncio.run(hold())

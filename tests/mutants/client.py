@@ -30,7 +30,7 @@ MUTANTS = (
     Mutant(
         "a closed client does not report its leases",
         "C2",
-        (Edit("LeaseRenewer.close", "report_closed(leases)", "report_closed([])"),),
+        (Edit("LeaseRenewer.close", "report_closed(leases,", "report_closed([],"),),
         (_LOSSES + "closing_a_client_reports_the_leases_that_were_not_released",),
     ),
     Mutant(
@@ -48,7 +48,7 @@ MUTANTS = (
     Mutant(
         "callbacks run in the shared renewal thread",
         "C3",
-        (Edit("LossReporter._add", "self.wake()", "self.do_round()"),),
+        (Edit("LossReporter.report", "self.wake()", "self.do_round()"),),
         (_LOSSES + "a_callback_does_not_stop_the_renewals_of_another_client",),
     ),
     Mutant(

@@ -305,7 +305,7 @@ class AsyncClient(AsyncCaller):
     async def close(self) -> None:
         """End this client's pending calls, watches and keep-alives. It can be used again. Its connections are
         closed too, unless another client uses them, or this process is a Ray worker. Leases that were
-        kept alive set `lost`, call `on_lost`, and expire."""
+        kept alive set `lost` at once, and call `on_lost` when they expire."""
         await self._watches.close()
         await self._renewer.close()
         await self._channels.close()

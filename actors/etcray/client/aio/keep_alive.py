@@ -47,13 +47,7 @@ class AsyncLeaseRenewer:
         own = renewers.get(asyncio.get_running_loop())
         task = None if own is None else own.task
         for loop, renewer in renewers.items():
-            for lease in renewer.schedule.clear():
-                if not lease._set_unrenewed():
-                    continue
-                if loop.is_running():
-                    call_in(loop, lease._run_callbacks)
-                else:
-                    lease._run_callbacks()
+            losses.report_closed(renewer.schedule.clear(), partial(_report, loop))
             call_in(loop, renewer.stop)
         if task is not None:
             await asyncio.wait([task])
@@ -65,6 +59,14 @@ class AsyncLeaseRenewer:
                     renewer.schedule.remove(lease)
                     if not lease.is_released:
                         self.add(lease)
+
+
+def _report(loop: asyncio.AbstractEventLoop, leases: list[OwnedLease]) -> None:
+    if loop.is_running():
+        for lease in leases:
+            call_in(loop, lease.set_lost)
+    else:
+        losses.LossReporter().report(leases)
 
 
 class _LoopRenewer:
@@ -182,8 +184,7 @@ class Owner:
         call_in(self._task.get_loop(), self._cancel_in_loop)
 
     def _cancel_in_loop(self) -> None:
-        is_closing_client = not self._lease._is_lost and asyncio.current_task() is self._task
-        if not self._is_released and not is_closing_client:
+        if not self._is_released:
             self._has_cancelled = True
             self._task.cancel()
 

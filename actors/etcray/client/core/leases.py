@@ -101,20 +101,23 @@ class OwnedLease(ProcessBound):
 
     def set_lost(self) -> None:
         """Mark the lease as lost, and run the callbacks once."""
-        self._is_unrenewed = False
-        if self.lost.is_set():
+        was_unrenewed, self._is_unrenewed = self._is_unrenewed, False
+        if self.lost.is_set() and not was_unrenewed:
             return
         self.lost.set()
         logger.error("lease %x is lost: its keys are deleted, or will be soon", self.id)
         self._run_callbacks()
 
-    def _set_unrenewed(self) -> bool:
-        """Call this when the client is closed. Returns whether callbacks have to run."""
-        if self._is_over():
-            return False
-        self._is_unrenewed = True
-        self.lost.set()
-        return bool(self._on_lost)
+    def _set_unrenewed(self) -> None:
+        """Call this when the client is closed."""
+        if not self._is_over():
+            self._is_unrenewed = True
+            self.lost.set()
+
+    @property
+    def _awaits_expiry(self) -> bool:
+        """Whether its client was closed, and callbacks have to run at its deadline."""
+        return self._is_unrenewed and not self.is_released and bool(self._on_lost)
 
     def _resume(self) -> None:
         """Call this when the renewals begin again."""

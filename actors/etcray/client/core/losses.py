@@ -12,6 +12,8 @@ from etcray.client.core import sharing
 from etcray.client.core.leases import KeepAliveSchedule, OwnedLease, logger
 from etcray.client.core.threads import SLEEP_SECONDS_MAX, Background
 
+Report = Callable[[list[OwnedLease]], None]
+
 
 class LossReporter(Background):
     def __init__(self) -> None:
@@ -20,15 +22,7 @@ class LossReporter(Background):
         """At most one for each lease of the client."""
 
     def report(self, leases: Iterable[OwnedLease]) -> None:
-        self._add([lease.set_lost for lease in leases])
-
-    def report_closed(self, leases: list[OwnedLease]) -> None:
-        """Report the leases of a client that was closed, and wait for all callbacks."""
-        self._add([lease._run_callbacks for lease in leases if lease._set_unrenewed()])
-        self.join()
-
-    def _add(self, reports: list[Callable[[], None]]) -> None:
-        if reports:
+        if reports := [lease.set_lost for lease in leases]:
             self._reports.extend(reports)
             try:
                 self.wake()
@@ -44,20 +38,39 @@ class LossReporter(Background):
 
 
 class _Unattended(Background):
-    """Reports the expiry of leases whose event loop has ended, unless another loop takes them over."""
+    """Reports the expiry of leases whose event loop has ended or whose client was closed, unless their
+    renewals begin again."""
 
     def __init__(self) -> None:
         super().__init__("etcray-expiry")
         self.schedules: set[KeepAliveSchedule] = set()
+        self.closed: dict[OwnedLease, Report] = {}
 
     def do_round(self) -> float | None:
+        for lease in self.closed.copy():
+            if not lease._awaits_expiry:
+                del self.closed[lease]
+            elif time.monotonic() >= lease.deadline:
+                self.closed.pop(lease)([lease])
         for schedule in self.schedules.copy():
             LossReporter().report(schedule.take_expired(time.monotonic()))
             if schedule.first_loss_at() == math.inf:
                 self.schedules.discard(schedule)
-        if not (schedules := self.schedules.copy()):
-            return None
-        return min(SLEEP_SECONDS_MAX, min(one.first_loss_at() for one in schedules) - time.monotonic())
+        ends = [schedule.first_loss_at() for schedule in self.schedules.copy()]
+        ends += [lease.deadline for lease in self.closed.copy()]
+        return min(SLEEP_SECONDS_MAX, min(ends) - time.monotonic()) if ends else None
+
+
+def report_closed(leases: Iterable[OwnedLease], report: Report) -> None:
+    """Set `lost` for the leases of a closed client. Their callbacks run only when they expire, because a
+    callback often aborts the program, which may be about to end cleanly."""
+    for lease in leases:
+        lease._set_unrenewed()
+        if lease._awaits_expiry:
+            unattended = sharing.shared(_Unattended, _Unattended)
+            unattended.closed[lease] = report
+            with suppress(RuntimeError):  # the interpreter is exiting
+                unattended.wake()
 
 
 def report_on_expiry(schedule: KeepAliveSchedule) -> None:

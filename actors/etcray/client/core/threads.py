@@ -42,6 +42,15 @@ def wait_interruptibly(wait: Callable[[float | None], bool], timeout: float | No
     return wait(max(left, 0.0))
 
 
+def start_thread(work: Callable[[], None], name: str) -> threading.Thread:
+    """Raises RuntimeError if the interpreter is exiting. Python 3.11 would wait forever instead."""
+    if sys.is_finalizing():
+        raise RuntimeError("cannot start a thread while the interpreter is exiting")
+    thread = threading.Thread(target=work, name=name, daemon=True)
+    thread.start()
+    return thread
+
+
 class Wakeup:
     """Wakes one sleeping thread. Unlike with an event, the sender holds no lock."""
 
@@ -76,8 +85,7 @@ class Background(ABC):
         """Have a round begin after this call."""
         self.hurry()
         if not self._running.locked():
-            thread = threading.Thread(target=self._run, name=self._name, daemon=True)
-            thread.start()
+            thread = start_thread(self._run, self._name)
             if not self._running.locked():
                 self._thread = thread
 

@@ -294,7 +294,7 @@ class Client(Caller):
     def close(self) -> None:
         """End this client's pending calls, watches and keep-alives. It can be used again. Its connections are
         closed too, unless another client uses them, or this process is a Ray worker. Leases that were
-        kept alive set `lost`, call `on_lost`, and expire."""
+        kept alive set `lost` at once, and call `on_lost` when they expire."""
         self._watches.close()
         self._renewer.close()
         self._channels.close()

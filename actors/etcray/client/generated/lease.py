@@ -219,7 +219,7 @@ def leave_block(
     if owner is not None:
         owner.release()
     was_interrupted = owner is not None and owner.was_interrupted(error)
-    if lease is not None and (was_interrupted or lease.has_ended(time.monotonic())):
+    if lease is not None and lease.has_ended(time.monotonic()):
         lease.set_lost()
     try:
         release()

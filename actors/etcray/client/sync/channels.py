@@ -24,6 +24,7 @@ from etcray.client.core.sockets import (
     known_addresses,
     open_socket,
 )
+from etcray.client.core.threads import start_thread
 from etcray.client.core.tls import Tls, explain, reach_after, server_name
 from etcray.client.errors import CallError, Reach
 from etcray.client.sync.connection import Connection
@@ -103,7 +104,7 @@ class Channel:
         """A handshake may take longer than one attempt to renew a short lease. The next one then uses it."""
         work = partial(self._open, attempt, time.monotonic() + STREAM_CONNECT_SECONDS_MAX)
         try:
-            threading.Thread(target=work, name="etcray-connect", daemon=True).start()
+            start_thread(work, "etcray-connect")
         except RuntimeError:  # the interpreter is exiting
             return False
         return True
@@ -161,7 +162,10 @@ def _look_up(endpoint: str, until: float) -> list[Address]:
         except OSError as error:
             found.set_exception(error)
 
-    threading.Thread(target=look_up, name="etcray-look-up", daemon=True).start()
+    try:
+        start_thread(look_up, "etcray-look-up")
+    except RuntimeError:  # the interpreter is exiting
+        look_up()
     try:
         return found.result(max(0.0, until - time.monotonic()))
     except (OSError, TimeoutError) as error:

@@ -9,7 +9,7 @@ from itertools import chain
 from etcray.client.core import calls, lanes, sharing
 from etcray.client.core.forks import ProcessBound
 from etcray.client.core.leases import KeepAliveSchedule, OwnedLease, logger
-from etcray.client.core.losses import LossReporter
+from etcray.client.core.losses import LossReporter, report_closed
 from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.threads import Background, wait_interruptibly
 from etcray.client.errors import CallError
@@ -42,7 +42,8 @@ class LeaseRenewer:
         leases = self.schedule.clear()
         self._thread.forget_if_idle(self)
         self._thread.hurry()
-        self.losses.report_closed(leases)
+        report_closed(leases, self.losses.report)
+        self.losses.join()
         self._thread.join(unless=lambda: self._thread.clients)
 
 
