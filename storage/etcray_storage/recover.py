@@ -46,7 +46,8 @@ from etcray_storage.errors import (
     OperatingError,
     StorageCorruptError,
 )
-from etcray_storage.files.data_directory import DataDirectory, copy_stopped, read_identity
+from etcray_storage.files import data_directory
+from etcray_storage.files.data_directory import DataDirectory, read_identity
 from etcray_storage.limits import LOG_RECORD_BYTES_MAX
 from etcray_storage.loading import load_machine
 from etcray_storage.log import Log
@@ -213,7 +214,8 @@ def recency_in(
 def _survey_copy(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember]) -> Survivor:
     with tempfile.TemporaryDirectory(prefix="etcray-member-") as copy:
         try:
-            copy_stopped(path, Path(copy))
+            # Not imported by name: a running launcher of 6bae7a63 loads this file, and lacks the function.
+            data_directory.copy_stopped(path, Path(copy))
         except OSError as error:
             return Survivor(path, path.name, NOBODY, f"{path} cannot be copied: {error}")
         return survey(Path(copy), cluster_ids, founders)._replace(path=path)

@@ -29,7 +29,7 @@ from etcray.runtime import run_file, state_file
 from etcray.support.release import VERSION
 from etcray_bench import failures
 from etcray_storage import versions
-from tests.upgrade.releases import PREVIOUS, ROLLING, STOPPED, declare_version
+from tests.upgrade.releases import ROLLING, STOPPED, declare_version
 from tests.waiting import until_next_tick, wait_for
 
 pytestmark = pytest.mark.cluster
@@ -287,7 +287,7 @@ def test_a_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_lo
         (outdated,) = (one for one in after["conditions"] if one["name"] == "LauncherOutdated")
         assert f"(process {run_file.read('rolling').process_id})" in outdated["message"] in told
         assert not after["healthy"]
-        if release != PREVIOUS:  # their launchers cannot restart Ray with today's files, so follow the advice
+        if release == "33fda989":  # follow the advice; later launchers restart Ray even with today's files
             machine.etcray("down")
             machine.etcray(*up)
         kill_the_raylet_and_wait()
