@@ -404,6 +404,60 @@ def test_a_global_that_differs_with_each_import_is_named_and_stops_nothing(load)
     assert code.digest not in [of_code(load(edited).work).digest for edited in edits_of(text)]
 
 
+ORDINARY = """
+import argparse, collections, dataclasses, datetime, os, random, tempfile, time, uuid, pyarrow as pa
+def work(): return X
+"""
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "FOLDER = tempfile.mktemp()\nX = os.path.join(FOLDER, 'a')",
+        "def stamp(): return datetime.datetime.now().isoformat()\nX = stamp()",
+        "X = {'request': str(uuid.uuid4())}",
+        "@dataclasses.dataclass\nclass A:\n t: float = dataclasses.field(default_factory=time.time)\nX = A()",
+        "X = {}\ndef work():\n known = X\n known[1] = 2",
+        "X = {}\ndef remember(known): known[1] = 2\ndef work(): remember(X)",
+        "X = collections.defaultdict(list)\ndef work(): return X[1]",
+    ],
+)
+def test_times_temporary_paths_and_a_trial_call_in_the_driver_stop_nothing(load, text):
+    work = load(ORDINARY + text).work
+    work()
+    values = imported.values_of([of_code(work)])
+    load(ORDINARY + text, folder="worker")
+    values.verify()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "X = random.Random()\nX.seed('WORD')",
+        "def make(): return random.Random('WORD')\nX = make()",
+        "SEED = os.environ['SETTING']\nX = random.Random(SEED)",
+        "args = argparse.Namespace(seed=os.environ['SETTING'])\nX = random.Random(args.seed)",
+        "X = pa.record_batch({'a': [None] * 20_000 + [[os.environ['SETTING']]]})",
+        "FOLDER = tempfile.mktemp()\nX = os.path.join(FOLDER, 'WORD')",
+    ],
+)
+def test_the_way_in_which_an_object_is_made_counts(load, monkeypatch, text):
+    def digest(word):
+        monkeypatch.setenv("SETTING", word)
+        return of_code(load(ORDINARY + text.replace("WORD", word)).work).digest
+
+    assert digest("a") == digest("a") != digest("b")
+
+
+def test_the_first_job_needs_only_the_errors_that_a_program_has_loaded_before_an_upgrade():
+    program = (
+        "from etcray.maps import errors\n"
+        "for name in set(vars(errors)) - {'MapError', 'MapChangedError', 'warn'}: delattr(errors, name)\n"
+        "import etcray.maps.running.driver"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
 # --- stored hashes --------------------------------------------------------------------------------
 
 RECORDED = json.loads((HERE / "maps_hashes.json").read_text())

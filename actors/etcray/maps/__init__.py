@@ -26,6 +26,7 @@ Modules
     records       the keys of a job, as protocols of `etcray.client.objects` (pure)
     encoding      a result to bytes
     results       reads results without the function
+    notes         prints notes about a job
     deleting      deletes a job
     space         a job's share of the quota, and compaction
 """

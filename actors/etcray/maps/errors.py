@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import warnings
 
 
@@ -23,11 +22,6 @@ class MapError(Exception):
 
 class MapChangedError(MapError):
     """A job of this name exists with another function, other items or another codec."""
-
-
-def tell(name: str, text: str) -> None:
-    """Print a note about a job. Unlike a warning, it shows each time, and no filter makes it an error."""
-    sys.stderr.write(f"map {name!r}: {text}\n")
 
 
 def warn(text: str, stacklevel: int = 1) -> None:

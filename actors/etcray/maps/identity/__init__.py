@@ -12,7 +12,7 @@ fingerprints      hashes an object graph, and so the items
 code              the hash of the code (rules 1 to 3)
 owners            tells the user's code from that of libraries
 declarations      reads what the user has declared in a class or an annotation
-volatile          recognises globals that differ with each import, such as a start time
+statements        reads how a global is defined, and whether it differs with each import
 imported          compares the values that a worker imports with the driver's (rule 4)
 sources           reads the user's modules, and compares their files in the driver and in a worker
 format1, format2  the hashes of code that earlier releases have stored

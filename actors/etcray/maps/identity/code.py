@@ -19,19 +19,19 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
-from functools import cache, cached_property, partial
+from functools import cache, partial
 from importlib.util import resolve_name
 from types import FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final
 
-from etcray.maps.identity import declarations, fingerprints, owners, sources, volatile
+from etcray.maps.identity import declarations, fingerprints, owners, sources
 from etcray.maps.identity.fingerprints import SCALARS, hash_of
-from etcray_storage.limits import MIB
+from etcray.maps.identity.statements import Statements
 
 DEPTH_MAX: Final = 100
 """A value with more levels is left out. Python's own limit would depend on the caller's stack."""
-ARROW_BYTES_MAX: Final = 64 * MIB
-"""A larger table of Arrow or Polars is left out, because its values are read as Python objects."""
+ARROW_ROWS_MAX: Final = 16_384
+"""The rows of an Arrow column that are copied at once."""
 
 _WITHOUT_EFFECT: Final = frozenset(
     {"logging", "threading", "_thread", "queue", "_queue", "asyncio", "concurrent", "multiprocessing"}
@@ -42,6 +42,7 @@ _OF_ONE_PROCESS: Final = frozenset({"random", "_random", "tempfile", "socket", "
 """Python's modules whose objects differ between runs of one program."""
 _COMMON: Final = (*declarations.SCHEMA_PACKAGES, "pydantic_core", "numpy", "pandas", "pyarrow", "ray")
 """Libraries that are surely not the user's own, so that a call of their functions is not worth a word."""
+_URLS: Final = ("pydantic._BaseUrl", "pydantic_core.Url", "yarl.URL", "httpx.URL")
 _CACHED_FUNCTION: Final = type(cache(len))
 
 
@@ -69,7 +70,7 @@ class CodeHasher(fingerprints.Hasher):
         self._left_out: list[str] = []
         self._left_out_globals: set[str] = set()
         self._names_in: Callable[[type], set[str]] = cache(declarations.names_in)
-        self._volatile_in = cache(volatile.globals_of)
+        self._statements = Statements()
         self._packages: Callable[[type], set[str]] = cache(owners.packages_of)
         self._by_name_only: set[str] = set()
         self._imported: set[tuple[str, str]] = set()
@@ -88,7 +89,7 @@ class CodeHasher(fingerprints.Hasher):
                 self._imported.add((one.__module__, one.__qualname__))
             parts = [self.digest(self._references[id(one)]), self._guarded(one, self._definition)]
             if len(self._left_out) > before and not (type(one) is FunctionType and owners.is_users(one)):
-                written = sources.statements([sys.modules[one.__module__]], one.__name__)
+                written = self._statements.written(one.__name__, one)
                 parts.append(self._named(f"the definition of {one.__qualname__}", written))
             digests.append(hash_of(parts))
         return Code(
@@ -271,19 +272,18 @@ class CodeHasher(fingerprints.Hasher):
             self._mention_name(".".join([value.__name__, *chain[at + 1 : at + 2]]))
         self._mention(value)
         self._is_imported = (was_imported or at > 0) and sources.is_sent_by_name(place[0])
-        is_code = is_module or callable(value)
-        homes = self._modules_with(chain[at], value) if self._is_imported and not is_code else []
-        stable = [found[chain[at]] for one in homes if chain[at] in (found := self._volatile_in(one))]
-        if self._is_imported and not is_module and not stable:
+        if self._is_imported and not is_module and not self._packages(type(value)) & _WITHOUT_EFFECT:
             self._imported.add(place)
         known, digest = self._globals.get(place, (None, b""))
         if not digest or known is not value:
             name, before, height = ".".join(chain[: at + 1]), len(self._left_out), len(self._stack)
+            is_data = self._is_imported and not is_module and not callable(value)
+            stable = self._statements.stable_part(chain[at], value) if is_data else []
             digest = self._named(name, stable or value)
             if stable:
                 self._left_out.append(f"{name} (it differs in each process)")
             if len(self._left_out) > before:
-                written = sources.statements(self._modules_with(chain[at], value), chain[at])
+                written = self._statements.written(chain[at], value)
                 digest += self._named(f"the definition of {name}", written)
                 self._left_out_globals.update(self._left_out[before:])
                 del self._left_out[before:]  # so that the statement of whatever uses it does not count too
@@ -291,13 +291,6 @@ class CodeHasher(fingerprints.Hasher):
                 self._globals[place] = value, digest
         self._is_imported = was_imported
         return digest
-
-    @cached_property
-    def _users_modules(self) -> list[ModuleType]:
-        return list(filter(sources.is_users, list(sys.modules.values())))
-
-    def _modules_with(self, name: str, value: Any) -> list[ModuleType]:
-        return [one for one in self._users_modules if vars(one).get(name, ...) is value]
 
     def _declared(self, thing: FunctionType | type, names: dict[str, Any]) -> bytes:
         def read(thing: FunctionType | type) -> bytes:
@@ -430,7 +423,7 @@ class CodeHasher(fingerprints.Hasher):
         kinds = {f"{owners.package_of(one)}.{one.__name__}" for one in type(thing).__mro__}
         if kinds & {"numpy.generic", "numpy.ndarray"}:
             return self._all(type(thing), numpy.asarray(thing), getattr(thing, "mask", None))
-        if kinds & {"numpy.dtype", "pandas.Interval", "pandas.Period"} or isinstance(
+        if kinds & {"numpy.dtype", "pandas.Interval", "pandas.Period", *_URLS} or isinstance(
             thing, datetime.date | datetime.timedelta
         ):
             return self._all("as text", str(thing))
@@ -438,13 +431,15 @@ class CodeHasher(fingerprints.Hasher):
             return self._all(thing.columns, thing.index, *(_column(one) for _, one in thing.items()))
         if kinds & {"pandas.Series", "pandas.Index"}:
             return self._all(thing.name, getattr(thing, "index", None), _column(thing))
+        if "pandas.ExtensionArray" in kinds:
+            return self._all(_column(thing))
         if kinds & {"polars.DataFrame", "polars.Series"}:
             return self._data(thing.to_arrow())
-        if (
-            kinds & {"pyarrow.Table", "pyarrow.Array", "pyarrow.ChunkedArray"}
-            and thing.nbytes <= ARROW_BYTES_MAX
-        ):
-            return [self._fetched(thing.to_pydict() if "pyarrow.Table" in kinds else thing.to_pylist())]
+        if kinds & {"pyarrow.Table", "pyarrow.RecordBatch"}:
+            return self._all(thing.schema.names, *thing.columns)
+        if kinds & {"pyarrow.Array", "pyarrow.ChunkedArray"}:
+            pieces = (thing.slice(at, ARROW_ROWS_MAX) for at in range(0, len(thing), ARROW_ROWS_MAX))
+            return [b"arrow", *(self._fetched(_arrow_values(one)) for one in pieces)]
         if "torch.Module" in kinds:
             layers = [self._of_subclass(one) for one in thing.modules()]
             return [*self._leave_out(type(thing)), *self._all(dict(thing.state_dict()), layers)]
@@ -462,6 +457,18 @@ def _column(column: Any) -> Any:
     values = values.copy()
     values[sys.modules["pandas"].isna(values)] = None
     return values.tolist()
+
+
+def _arrow_values(column: Any) -> Any:
+    """The buffers will not do: they depend on the chunks, and hold any bytes in place of a null."""
+    pa = sys.modules["pyarrow"]
+    column = column.combine_chunks() if isinstance(column, pa.ChunkedArray) else column
+    if isinstance(column, pa.ListArray | pa.LargeListArray | pa.FixedSizeListArray):
+        if not isinstance(column, pa.MapArray):
+            return column.value_lengths().to_pylist(), _arrow_values(column.flatten())
+    elif pa.types.is_primitive(column.type) or column.type in (pa.string(), pa.large_string()):
+        return [one.to_numpy(zero_copy_only=False) for one in (column.is_null(), column.drop_null())]
+    return column.to_pylist()
 
 
 def _full_name(thing: Any) -> str:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import ast
 import os
 import sys
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache, cached_property
@@ -18,11 +19,13 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from etcray.maps.errors import MapError
-from etcray.maps.identity import declarations, sources, volatile
+from etcray.maps.identity import declarations, sources
 from etcray.maps.identity.code import Code, CodeHasher
 from etcray.maps.identity.fingerprints import hash_of, is_special
+from etcray.maps.identity.statements import Statements
 
 _CHANGING_METHODS: Final = ("append", "appendleft", "extend", "insert", "add", "update", "setdefault", "pop")
+_DEFAULTS: Final = (int, float, str, list, set, dict)
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init", "__setstate__")
 
 
@@ -56,6 +59,11 @@ def values_of(codes: Sequence[Code]) -> Values:
     state = _state_of([function.__code__ for code in codes for function in code.functions])
     places = [(one, name) for one, name in places if not {name, f"{one.rpartition('.')[2]}.{name}"} & state]
     sources.check_constants(places)
+    statements = Statements()
+    found = {(one, name): vars(sys.modules[one]).get(name) for one, name in places}
+    for kind in {id(one): one for one in found.values() if issubclass(type(one), type)}.values():
+        state.update(f"{kind.__name__}.{name}" for name in statements.volatile_attributes(kind))
+    places = [at for at, one in found.items() if callable(one) or not statements.is_volatile(at[1], one)]
     return Values(
         state, {(one, name): _ValueHasher(sys.modules[one], state).of(name) for one, name in places}
     )
@@ -65,6 +73,8 @@ def _state_of(codes: list[CodeType]) -> set[str]:
     """A method that the job never names, such as one that fills in settings, does not count."""
     state: set[str] = set()
     named, functions_in = {"forward"}, cache(sources.functions_in)  # PyTorch calls `forward`
+    calls: list[ast.Call] = []
+    changed_arguments: set[tuple[str, int]] = set()
     waiting = {id(code): code for code in codes}
     while called := [
         one
@@ -75,7 +85,14 @@ def _state_of(codes: list[CodeType]) -> set[str]:
             del waiting[id(code)]
             named.update(*(inner.co_names for inner in sources.nested_codes(code)))
             if function := functions_in(code.co_filename).get(code.co_firstlineno):
-                state.update(_written_by(function, code))
+                state |= (written := set(_written_by(function, code)))
+                calls += (one for one in ast.walk(function) if isinstance(one, ast.Call))
+                arguments = enumerate(code.co_varnames[: code.co_argcount], -bool(_class_of(code)))
+                changed_arguments.update((code.co_name, at) for at, name in arguments if name in written)
+    for call in calls:  # such as `remember(CACHE, key)`; the object of a method has the position -1
+        *owner, name = _path(call.func) or [""]
+        paths = enumerate([owner, *map(_path, call.args)], -1)
+        state.update(".".join(path) for at, path in paths if (name, at) in changed_arguments)
     return state
 
 
@@ -85,21 +102,24 @@ def _class_of(code: CodeType) -> str:
 
 def _written_by(function: ast.AST, code: CodeType) -> Iterator[str]:
     local = code.co_varnames[code.co_argcount + code.co_kwonlyargcount :]
+    aliases: dict[str, list[str]] = {}
     for node in ast.walk(function):
         path = []
         match node:
             case ast.Global(names) | ast.Nonlocal(names):
                 yield from set(names).intersection(sources.assigned_in(function))
-            case ast.Assign([ast.Attribute(ast.Name("self"), name)], source) if volatile.differs_each_time(
-                source
-            ):
-                yield f"{_class_of(code)}.{name}"
+            case ast.Assign([ast.Name(name)], source) if name in local:
+                aliases[name] = _path(source)
+            case ast.Call(ast.Name("setattr"), [target, ast.Constant(str(name)), _]):
+                path = _path(ast.Attribute(target, name))
             case ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
                 path = _path(node)
             case ast.Call(ast.Attribute(target, method)) if method in _CHANGING_METHODS:
                 path = _path(target)
             case ast.Call(ast.Name("next"), [target, *_]) | ast.keyword("out", target):
                 path = _path(target)
+        if path and aliases.get(path[0]):
+            path = aliases[path[0]] + path[1:]
         if not path or path[0] in local or (path[0] == "self" and code.co_name in _CONSTRUCTORS):
             continue
         if path[0] in ("self", "cls") and len(path) > 1:
@@ -150,6 +170,8 @@ class _ValueHasher(CodeHasher):
     def _parts_by_type(self, thing: Any) -> list[Any]:
         if type(thing) is str or isinstance(thing, PurePath):
             return [self._text(str(thing))]
+        if type(thing) is defaultdict:  # reading adds keys
+            thing = {key: one for key, one in thing.items() if type(one) not in _DEFAULTS or one}
         if type(thing) is dict and set(map(type, thing)) == {str}:  # a registry has the order of the imports
             thing = {key: thing[key] for key in sorted(thing)}
         return super()._parts_by_type(thing)

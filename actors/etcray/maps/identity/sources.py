@@ -133,43 +133,19 @@ def _parsed(source: bytes) -> ast.Module:
         return ast.Module([], [])
 
 
-def bindings_in(module: ModuleType) -> list[tuple[ast.AST, list[str]]]:
-    """The statements in a module's file that define globals, each with their names."""
-    return list(_bindings(_parsed(_read(vars(module).get("__file__") or ""))))
+def syntax_of(path: str) -> ast.Module:
+    return _parsed(_read(path))
 
 
 def assigned_in(node: ast.AST) -> list[str]:
     return [one.id for one in ast.walk(node) if isinstance(one, ast.Name) and type(one.ctx) is ast.Store]
 
 
-def statements(modules: Iterable[ModuleType], name: str) -> list[str]:
-    """The syntax of the statements that define a global in these modules, and of the constants in them."""
-    found: set[str] = set()
-    for module in modules:
-        used: set[str] = set()
-        for node, bound in reversed(bindings_in(module)):
-            if name in bound or (not used.isdisjoint(bound) and ast.Call not in map(type, ast.walk(node))):
-                used.update(one.id for one in ast.walk(node) if isinstance(one, ast.Name))
-                with suppress(RecursionError, ValueError):
-                    found.add(ast.dump(node))
-    return sorted(found)
-
-
-def _bindings(block: ast.AST) -> Iterator[tuple[ast.AST, list[str]]]:
-    for node in ast.iter_child_nodes(block):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-            yield node, [node.name]
-        elif isinstance(node, ast.Assign | ast.AnnAssign):
-            yield node, assigned_in(node)
-        elif not isinstance(node, ast.expr):
-            yield from _bindings(node)
-
-
 def functions_in(path: str) -> dict[int, ast.AST]:
     """The functions in a file, by their first line."""
     return {
         min(one.lineno for one in (node, *getattr(node, "decorator_list", ()))): node
-        for node in reversed(list(ast.walk(_parsed(_read(path)))))
+        for node in reversed(list(ast.walk(syntax_of(path))))
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda)
     }
 
@@ -214,7 +190,7 @@ def _codes_in(values: Iterable[Any], *, with_methods: bool = True) -> Iterator[C
 
 def _reassigned(module: ModuleType, path: str) -> set[str]:
     """Globals that the file binds only once, to a constant, and that have another value here."""
-    tree = _parsed(_read(path))
+    tree = syntax_of(path)
     bound: Counter[str] = Counter()
     for node in ast.walk(tree):
         if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable
 from etcray.client import Delete, Put, Range
 from etcray.client.values import prefix_end
 from etcray.maps import records
-from etcray.maps.errors import tell
 from etcray.maps.folder.files import Catalog
 from etcray.maps.identity.fingerprints import ITEM_DIGEST_BYTES
+from etcray.maps.notes import tell
 from etcray.maps.opening import deciding, wording
 from etcray.maps.opening.facts import OtherItem
 from etcray.maps.opening.inputs import Piece

@@ -8,11 +8,12 @@ from msgspec.structs import replace
 
 from etcray.client import Client, Delete
 from etcray.maps import deleting, records, space
-from etcray.maps.errors import MapError, tell, warn
+from etcray.maps.errors import MapError, warn
 from etcray.maps.folder import files
 from etcray.maps.folder.files import Catalog
 from etcray.maps.folder.writer import Writer
 from etcray.maps.identity import fingerprints
+from etcray.maps.notes import tell
 from etcray.maps.opening import deciding, gathering, moving, wording
 from etcray.maps.opening.deciding import Begin, Refuse, Restart, Resume, Source
 from etcray.maps.opening.facts import Facts

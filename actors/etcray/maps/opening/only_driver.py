@@ -16,7 +16,7 @@ from etcray.client.core import calls, steps
 from etcray.client.core.steps import Steps, Wait, when
 from etcray.client.generated.object_base import run
 from etcray.maps import records
-from etcray.maps.errors import tell
+from etcray.maps.notes import tell
 from etcray.maps.records import Driver
 from etcray.support.processes import process_lives, process_started
 

@@ -23,7 +23,8 @@ from etcray.client.core import steps
 from etcray.client.core.requests import Operation
 from etcray.client.generated.object_base import run
 from etcray.maps import records, space
-from etcray.maps.errors import MapError, tell
+from etcray.maps.errors import MapError
+from etcray.maps.notes import tell
 from etcray.maps.opening import gathering, jobs
 from etcray.maps.opening.admitting import Admission
 from etcray.maps.opening.inputs import Entry, Inputs, Piece
