@@ -222,8 +222,8 @@ MODEL, settings, SEEN = os.environ.get("TAGGING_MODEL", "small"), types.SimpleNa
 def by_environment(_): return MODEL
 def by_settings(_): return settings.model
 def noting(item):
-    alias = SEEN
-    alias.append(item)
+    for alias in [SEEN]:
+        alias.append(item)
     return item
 """
 FILLS_IN_SETTINGS = """

@@ -60,7 +60,7 @@ def values_of(codes: Sequence[Code]) -> Values:
     places = [(one, name) for one, name in places if not {name, f"{one.rpartition('.')[2]}.{name}"} & state]
     sources.check_constants(places)
     statements = Statements()
-    found = {(one, name): vars(sys.modules[one]).get(name) for one, name in places}
+    found: dict[tuple[str, str], Any] = {at: vars(sys.modules[at[0]]).get(at[1]) for at in places}
     for kind in {id(one): one for one in found.values() if issubclass(type(one), type)}.values():
         state.update(f"{kind.__name__}.{name}" for name in statements.volatile_attributes(kind))
     places = [at for at, one in found.items() if callable(one) or not statements.is_volatile(at[1], one)]

@@ -28,8 +28,8 @@ from etcray.support.processes import process_started
 
 NOT_RELOADED: Final = "not reloaded"
 """Replaces the hash of a module whose file differs from the code that the driver has loaded."""
-TREES_MAX: Final = 16
-"""Files whose syntax trees are cached."""
+TREES_MAX: Final = 512
+"""Files whose syntax trees are cached while a run is prepared."""
 
 _OWN_PACKAGES: Final = (
     os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep,
@@ -104,6 +104,7 @@ def manifest() -> dict[str, str]:
         is_stale = any(_is_outdated(code, edited.get(code.co_filename, {})) for code in codes)
         is_stale = is_stale or (path in edited and bool(_reassigned(module, path)))
         hashes[name] = NOT_RELOADED if is_stale else _hash(path)
+    _parsed.cache_clear()  # this is the last step that reads them
     return hashes
 
 
