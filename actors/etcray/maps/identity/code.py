@@ -214,6 +214,7 @@ class CodeHasher(fingerprints.Hasher):
         )
 
     def _by_name(self, thing: Any) -> list[bytes]:
+        self.cost += fingerprints.REMEMBERED_COST_MIN  # each of many objects names the function that makes it
         package = owners.package_of(thing)
         module = getattr(thing, "__module__", None) if package in sys.stdlib_module_names else package
         return self._all("typing" if package == "typing_extensions" else module, thing.__name__)
