@@ -50,7 +50,8 @@ def condition_of(record: RunRecord) -> Condition:
         return kinds.LAUNCHER_OUTDATED.found(
             f"{message}, and may be unable to restart its Ray after a failure",
             advice=f"{replace} it when clients can do without the cluster for a moment: run "
-            f"`etcray down --name {record.name}` and then your `etcray up` command, or restart its service",
+            f"`etcray down --name {record.name}` and then your `etcray up` command, or restart its service. "
+            "That ends the programs that use its Ray, such as `map` jobs",
         )
     return kinds.VERSIONS_DIFFER.found(
         message,

@@ -79,6 +79,8 @@ def _preview(
             yield from (f"    {text_of(key)}" for key in own[:most])
         if most is not None and len(own) > most:
             yield f"    and {len(own) - most:,} more; --dry-run lists all"
+    if plan.revision <= 1 and plan.writes:
+        yield "The whole store was still empty then."
     if not plan.writes:
         yield "There is nothing to write."
     elif plan.is_atomic:
