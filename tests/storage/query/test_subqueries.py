@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 
+from etcray_storage.query.views import schema
 from etcray_storage.query.workers.pool import QueryPool
 from tests.history.model import Model, ask, open_store, rows_of
 from tests.storage.query.test_query_cost import run
@@ -72,3 +73,18 @@ def test_a_subquery_refuses_an_unknown_revision_in_plain_words(store):
     answer = ask(store, "FROM kv WHERE NOT EXISTS (FROM kv_at(9) old WHERE old.key = kv.key)")
     assert answer.error_code == "retention"
     assert answer.error_message == "revision 9 is in the future: the newest is 7"
+
+
+@pytest.mark.parametrize("revisions", ["80, 90", "0, 1"])
+def test_correlated_changes_refuse_a_revision_even_without_any_rows(tmp_path, revisions):
+    sql = (
+        f"FROM (VALUES ('a')) given(name) WHERE NOT EXISTS (FROM changes({revisions}) WHERE key_text = name)"
+    )
+    with closing(open_store(tmp_path)) as empty:
+        assert ask(empty, sql).error_code == "retention"
+
+
+@pytest.mark.parametrize("field", ["new_value_json.state", "c.old_value_json.spec.replicas"])
+def test_a_field_of_a_value_is_not_a_column_of_an_outer_query(store, monkeypatch, field):
+    monkeypatch.setattr(schema, "_CORRELATED_KEYS", "not to be used")
+    assert rows_of(ask(store, f"SELECT key FROM changes(6, 7) c WHERE {field} IS NULL")) == [(b"new",)]

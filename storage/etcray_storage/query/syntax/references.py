@@ -125,11 +125,16 @@ def is_correlated(tree: Node, function: str, found: Sequence[Reference]) -> bool
     statement's references."""
     subqueries = [node for node in nodes_in(tree) if "EXISTS" in node.get("subquery_type", "")]
     return any(_table_name(node) == function for node in nodes_in(subqueries)) or any(
-        node.get("class") == "COLUMN_REF" and not column_of(node, one.select)
+        node.get("class") == "COLUMN_REF" and not (column_of(node, one.select) or _is_field_of_change(node))
         for one in found
         if one.table == function and one.select
         for node in nodes_in(one.select["where_clause"])
     )
+
+
+def _is_field_of_change(column: Node) -> bool:
+    """In the syntax tree, `new_value_json.state` looks like a column of another table."""
+    return any(name.lower() in ("old_value_json", "new_value_json") for name in column["column_names"][:-1])
 
 
 def time_use(tree: Node, columns: Set[str], found: Sequence[Reference], sql: str) -> TimeUse:

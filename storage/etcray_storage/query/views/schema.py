@@ -486,8 +486,11 @@ def _main_at(bound: str) -> str:
     return f"CASE WHEN NOT arg_max(tombstone, {main}) THEN max({main}) END"
 
 
-_TOUCHED_KEYS: Final = f"""(SELECT DISTINCT key, old_bound, new_bound
-    FROM (SELECT {_revision_of("from_revision")} AS old_bound, {_revision_of("to_revision")} AS new_bound)
+# The bounds are materialized, so that they are checked even if there are no rows to join them with.
+_TOUCHED_KEYS: Final = f"""(
+    WITH bounds AS MATERIALIZED (SELECT {_revision_of("from_revision")} AS old_bound,
+        {_revision_of("to_revision")} AS new_bound)
+    SELECT DISTINCT key, old_bound, new_bound FROM bounds
     JOIN store.rows ON main > least(old_bound, new_bound) AND main <= greatest(old_bound, new_bound))"""
 
 # A correlated subquery would compute `_CHANGED_KEYS` again for each outer row, but computes this form once.
