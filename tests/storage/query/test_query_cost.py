@@ -119,6 +119,7 @@ def test_times_ranges_and_deletions_give_the_same_rows(tmp_path, monkeypatch, se
         return results[-1]
 
     monkeypatch.setattr(narrowing, "WANTED_ROWS_MAX", 8)
+    monkeypatch.setattr(narrowing, "SCANNED_ROWS_MAX", 100)
     with closing(open_store(tmp_path)) as opened:
         for through in range(20, 201, 20):
             opened.append(model.batch(opened.position, through))
@@ -130,6 +131,11 @@ def test_times_ranges_and_deletions_give_the_same_rows(tmp_path, monkeypatch, se
             assert is_narrowed(results[-1]), source
             monkeypatch.setattr(sandbox.Sandbox, "_narrowed", lambda *_: None)
             assert sorted(found, key=repr) == sorted(rows_of(ask(opened, f"FROM {source}")), key=repr), source
+
+
+def test_a_short_history_is_scanned_without_a_query_for_the_time(store, monkeypatch):
+    monkeypatch.delattr(narrowing.Narrowing, "_first_within_times")
+    assert rows_of(ask(store, "FROM history WHERE committed_at > to_timestamp(1)"))
 
 
 def test_the_newest_changes_warn_only_if_they_reach_a_gap(store):

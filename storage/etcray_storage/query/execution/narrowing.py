@@ -41,12 +41,15 @@ from etcray_storage.query.views.schema import Deletions
 
 WANTED_ROWS_MAX: Final = 10_000
 """The highest LIMIT that is narrowed. Previous values are looked up for this many changes in any history."""
-RANGE_SHARE_MAX: Final = 1 / 4
+RANGE_SHARE_MAX: Final = 1 / 6
 RANGE_ROWS_MAX: Final = 500_000
 """For a range of revisions, they are looked up for this share of the history's changes, up to this number.
 With a larger share, pairing all changes costs no more."""
 FEW_PARTS: Final = 4
 """With at most this many parts, reading all of them costs less than finding out which are needed."""
+SCANNED_PARTS_MAX: Final = 16
+SCANNED_ROWS_MAX: Final = 300_000
+"""Within both limits, comparing the time of every row costs less than the query that evaluates a bound."""
 _GROWTH: Final = 4
 _NO_LIMIT: Final = ("", False, 0)
 
@@ -91,7 +94,9 @@ class Narrowing:
             return Narrowed(reference, run.parts, deletions=_deletions_in(self._select))
         has_previous = reference.table == "history_with_previous"
         is_repeatable = self._is_repeatable()
-        first = max(reference.first, self._first_within_times())
+        first = reference.first
+        if has_previous or self._is_long_scan():
+            first = max(first, self._first_within_times())
         if is_repeatable and (has_previous or run.unknown or len(run.parts) > FEW_PARTS):
             reference = reference._replace(first=max(reference.first, self._oldest_within_limit(first)))
         first = max(first, reference.first)
@@ -152,6 +157,12 @@ class Narrowing:
         ranges = self._run.part_ranges
         start = sum(through < first for _, through in ranges)
         return start, max(start, sum(begin <= last for begin, _ in ranges))
+
+    def _is_long_scan(self) -> bool:
+        """A statement about one key reads only one row group of each part."""
+        start, end = self._covering(self._reference.first, self._reference.last)
+        rows = 0 if self._reference.has_one_key else sum(self._run.part_rows[start:end])
+        return end - start > SCANNED_PARTS_MAX or rows > SCANNED_ROWS_MAX
 
     def _first_within_times(self) -> int:
         """No change before this revision satisfies the lower bounds on `committed_at`, even if a clock was
