@@ -208,7 +208,7 @@ MUTANTS = (
         "M12",
         (
             Edit(
-                "_main_at",
+                "key_index._main_at",
                 "    if position < 0 or history[position] & 1:\n",
                 "    if position < 0:\n",
             ),
