@@ -54,23 +54,27 @@ def status(host: Hosts) -> dict:
     return fetch(host, "/cluster")
 
 
-def ports(host: Hosts, options: str, process: str) -> dict[int, tuple[int, int]]:
-    """By local port, of the sockets of processes whose title begins so: the process and the remote port."""
-    sockets = re.findall(
+def sockets(host: Hosts, options: str, process: str) -> list[tuple[int, int, int]]:
+    """The local port, remote port and process of each socket of the processes whose title begins so."""
+    found = re.findall(
         rf':(\d+) +\S+:(\d+|\*) +users:\(\("{process}[^"]*",pid=(\d+)', host.run(1, "ss", options)
     )
-    return {int(own): (int(pid), int(other.replace("*", "0"))) for own, other, pid in sockets}
+    return [(int(own), int(other.replace("*", "0")), int(pid)) for own, other, pid in found]
 
 
-def drop(host: Hosts, dropped: set[int]) -> None:
-    """All packets from and to these ports, without an answer."""
-    assert dropped
-    listed = ", ".join(map(str, dropped))
-    rules = (
-        CHAIN,
-        *(f"add rule inet lost input tcp {side} {{ {listed} }} drop" for side in ("sport", "dport")),
-    )
-    host.run(1, "nft", "; ".join(rules))
+def drop(host: Hosts, process: str, targets: set[int]) -> None:
+    """All packets of these processes' present connections to the target ports, without an answer.
+
+    The rules name both ports, because Linux may give the same local port to a connection with another target,
+    such as that of Ray's health check."""
+    pairs = [(own, other) for own, other, _ in sockets(host, "-Htnp", process) if other in targets]
+    assert pairs
+    rules = [
+        f"add rule inet lost input tcp sport {source} tcp dport {target} drop"
+        for pair in pairs
+        for source, target in (pair, pair[::-1])
+    ]
+    host.run(1, "nft", "; ".join([CHAIN, *rules]))
 
 
 def test_large_requests_and_replies_do_not_need_the_object_store(host: Hosts) -> None:
@@ -79,8 +83,7 @@ def test_large_requests_and_replies_do_not_need_the_object_store(host: Hosts) ->
 
 def test_silently_dropped_connections_between_all_actors_are_replaced(host: Hosts) -> None:
     before = status(host)
-    listening = ports(host, "-Hltnp", "ray::")
-    drop(host, {own for own, (_, other) in ports(host, "-Htnp", "ray::").items() if other in listening})
+    drop(host, "ray::", {own for own, _, _ in sockets(host, "-Hltnp", "ray::")})
     host.run(1, *PROGRAMS, "put", ENDPOINT)
 
     def is_well() -> bool:
@@ -101,10 +104,10 @@ def test_silently_dropped_connections_between_all_actors_are_replaced(host: Host
 def cut_gateway_from(host: Hosts, members: list[dict]) -> None:
     """The other members and the supervisor keep their connections."""
     processes = {member["process_id"] for member in members}
-    cut = {own for own, (process, _) in ports(host, "-Hltnp", "ray::Member").items() if process in processes}
+    cut = {own for own, _, process in sockets(host, "-Hltnp", "ray::Member") if process in processes}
     for port in cut:
         host.run(1, "nft", f"{CHAIN}; add rule inet lost input tcp dport {port} tcp flags == syn drop")
-    drop(host, {own for own, (_, other) in ports(host, "-Htnp", "ray::Gateway").items() if other in cut})
+    drop(host, "ray::Gateway", cut)
 
 
 def cut_gateway_from_leader(host: Hosts) -> dict | None:
