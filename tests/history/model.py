@@ -17,6 +17,7 @@ from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, History
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.query.execution.sandbox import Sandbox
 from etcray_storage.query.messages import Query, QueryAnswer, Run
+from etcray_storage.query.postgres.adapter import dialect_of
 from etcray_storage.query.views.schema import may_use_times
 from etcray_storage.timeline import Timeline
 
@@ -26,7 +27,7 @@ KEYS = (b"/a/x", b"/a/y", b"/b/x/1", b"/b/x/2", b"plain", b"\xff\x00", b"/a", b"
 
 @cache
 def _sandbox() -> Sandbox:
-    return Sandbox()
+    return Sandbox(dialect_of)
 
 
 class Row(NamedTuple):

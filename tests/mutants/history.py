@@ -16,7 +16,7 @@ MUTANTS = (
     Mutant(
         "leases of other keys are shown",
         "A7",
-        (Edit("Sandbox._readable", 'if "leases" in names:', "if False:"),),
+        (Edit("Instances._readable", 'if "leases" in names:', "if False:"),),
         (_READABLE + "::test_leases_are_those_of_his_keys",),
     ),
     Mutant(

@@ -8,7 +8,6 @@ Each of these imports only from those below it:
     execution    runs one query in a worker, and builds its answer
     changes      searches the changes in pieces, for `change_log` and `kubernetes_history`
     checking     rewrites a statement, and checks it against the allow list
-    postgres     gives the statements of the PostgreSQL port their PostgreSQL meaning
     views        the tables and functions that a query sees
     syntax       reads the tokens and the syntax tree of a statement
 

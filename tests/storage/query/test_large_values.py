@@ -13,7 +13,7 @@ from etcray_storage.history.rows import HistoryBatch
 from etcray_storage.limits import KIB, MIB, REQUEST_BYTES_MAX
 from etcray_storage.lineage import DROPPED_VALUE
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
-from etcray_storage.query.execution import large_values, sandbox
+from etcray_storage.query.execution import instances, large_values
 from etcray_storage.query.workers.pool import QueryPool
 from etcray_storage.query_limits import QueryLimits
 from tests.examples.blocks import examples
@@ -73,7 +73,7 @@ def test_values_of_twice_the_memory_are_compared_without_spilling(tmp_path):
 
 
 def test_large_values_elsewhere_do_not_change_the_plan(tmp_path, monkeypatch):
-    monkeypatch.delattr(sandbox, "ValueLookup")
+    monkeypatch.delattr(instances, "ValueLookup")
     with closing(write_large(tmp_path, MIB, 20, 1)) as opened:
         last = opened.position
         rows = [Row(last + n, 0, b"/jobs/1", b"1", last + 1, n, 0, False, last + n, "") for n in (1, 2)]
@@ -119,7 +119,7 @@ def check_lookups(monkeypatch, opened, sql, slice_bytes=2_000, **options):
 
     with monkeypatch.context() as patch:
         patch.setattr(large_values.ValueLookup, "values", recording)
-        patch.setattr(sandbox.Sandbox, "_with_either_plan", second_plan)
+        patch.setattr(instances.Instances, "with_either_plan", second_plan)
         patch.setattr(large_values, "SLICE_SHARE_MAX", slice_bytes / (256 * MIB))
         patch.setattr(large_values, "CACHE_SHARE_MAX", 1e-3)
         found = rows_of(ask(opened, sql, **options))

@@ -15,7 +15,7 @@ from etcray_storage.history import erasing
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
-from etcray_storage.query.execution import narrowing, sandbox
+from etcray_storage.query.execution import gathering, instances, narrowing
 from etcray_storage.query.messages import Query
 from etcray_storage.query.workers.pool import QueryPool
 from etcray_storage.query_limits import QueryLimits
@@ -75,16 +75,16 @@ def store(tmp_path_factory):
     ],
 )
 def test_fewer_parts_give_the_same_rows(store, monkeypatch, sql, parts_max, readable):
-    opened, with_tables = [], sandbox.Sandbox._with_tables
+    opened, with_tables = [], instances.Instances.with_tables
 
     def counting(self, run, *arguments):
         opened.append(len(run.parts))
         return with_tables(self, run, *arguments)
 
-    monkeypatch.setattr(sandbox.Sandbox, "_with_tables", counting)
+    monkeypatch.setattr(instances.Instances, "with_tables", counting)
     found = rows_of(ask(store, sql, readable=readable))
     assert opened[-1] <= parts_max
-    monkeypatch.setattr(sandbox.Sandbox, "_narrowed", lambda *_: None)
+    monkeypatch.setattr(gathering.Gatherer, "narrowed", lambda *_: None)
     assert sorted(found, key=repr) == sorted(rows_of(ask(store, sql, readable=readable)), key=repr)
     assert found or readable
 
@@ -112,7 +112,7 @@ def test_times_ranges_and_deletions_give_the_same_rows(tmp_path, monkeypatch, se
         "lifetimes WHERE lease_expired": lambda one: one.deletions,
         "lifetimes WHERE lease_expired OR is_current": lambda one: not one.deletions,
     }
-    results, narrowed = [], sandbox.Sandbox._narrowed
+    results, narrowed = [], gathering.Gatherer.narrowed
 
     def recording(*arguments):
         results.append(narrowed(*arguments))
@@ -126,10 +126,10 @@ def test_times_ranges_and_deletions_give_the_same_rows(tmp_path, monkeypatch, se
             opened.seal()
         opened.append(model.batch(200, 201))
         for source, is_narrowed in expected.items():
-            monkeypatch.setattr(sandbox.Sandbox, "_narrowed", recording)
+            monkeypatch.setattr(gathering.Gatherer, "narrowed", recording)
             found = rows_of(ask(opened, f"FROM {source}"))
             assert is_narrowed(results[-1]), source
-            monkeypatch.setattr(sandbox.Sandbox, "_narrowed", lambda *_: None)
+            monkeypatch.setattr(gathering.Gatherer, "narrowed", lambda *_: None)
             assert sorted(found, key=repr) == sorted(rows_of(ask(opened, f"FROM {source}")), key=repr), source
 
 

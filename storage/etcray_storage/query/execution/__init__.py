@@ -1,11 +1,13 @@
 """Runs one query inside a worker, and builds its answer.
 
-`sandbox` has the statement checked, defines the views that it needs in a new DuckDB instance, runs it, and
-returns an Arrow stream. The other modules are its steps:
+`sandbox` has the statement checked, and then takes three steps:
+
+1. Gather. `gathering` runs small queries about the statement. With them, `narrowing` finds the parts that
+   the statement needs, and `completeness` the revisions that it asks for and the history lacks.
+2. Decide. `deciding` chooses what the statement runs on, and its warnings. `wording` has the sentences.
+3. Act. `instances` defines the views in a new DuckDB instance, and `results` writes the Arrow stream.
 
     readable        hides the rows that the user may not read
-    narrowing       leaves out the parts that the statement does not need
     large_values    reads the values that are too large for DuckDB's joins
     raft_log        finds the entries of the members' logs that `raft_log()` needs
-    completeness    warns if the history lacks revisions that the statement asks for
 """

@@ -15,7 +15,7 @@ import os
 import queue
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -25,6 +25,7 @@ import pyarrow as pa
 from etcray_storage.history.requests import REQUESTS
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, empty_sides
 from etcray_storage.kubernetes.table import table as kubernetes_table
+from etcray_storage.query.checking.dialect import Dialect
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.query.execution.sandbox import Sandbox
 from etcray_storage.query.messages import Kind, Query, QueryAnswer, Run, read_frame, write_frame
@@ -63,10 +64,10 @@ class TailCache:
 class Worker:
     """Answers one query after the other until its input ends."""
 
-    def __init__(self, source: BinaryIO, sink: BinaryIO) -> None:
+    def __init__(self, source: BinaryIO, sink: BinaryIO, dialect_of: Callable[[Query], Dialect]) -> None:
         self._source = source
         self._sink = sink
-        self._sandbox = Sandbox()
+        self._sandbox = Sandbox(dialect_of)
         self._tail = TailCache()
         self._runs: queue.SimpleQueue[tuple[Run, bytes]] = queue.SimpleQueue()
         """The queue holds at most one run: the pool sends the next query only when it has the answer to the
@@ -133,11 +134,11 @@ def warm_up(memory_mib: int) -> None:
     relations = dict(zip(RELATIONS, (*tables, LOG_ROWS_SCHEMA.empty_table()), strict=True))
     query = Query("", "SELECT *, now() FROM history WHERE value_json->>'a' = key_text ORDER BY committed_at")
     run = Run(query, 1, [], [], 0, [], memory_mib)
-    answer: QueryAnswer = Sandbox().run(run, relations)
+    answer: QueryAnswer = Sandbox(lambda _: Dialect()).run(run, relations)
     assert not answer.error_code, f"the first query: {answer.error_message}"
 
 
-def main() -> None:
+def main(dialect_of: Callable[[Query], Dialect]) -> None:
     directory, memory_mib = Path(sys.argv[1]), int(sys.argv[2])
     pa.set_cpu_count(1)
     pa.set_io_thread_count(1)
@@ -157,4 +158,4 @@ def main() -> None:
         spill=Path(spill) if spill else None,
         spill_bytes=int(spill_bytes),
     )
-    Worker(source, sink).serve()
+    Worker(source, sink, dialect_of).serve()

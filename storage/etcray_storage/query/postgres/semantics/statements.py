@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from etcray_storage.query.checking.dialect import Describe
 from etcray_storage.query.engine import Failure, Parser, PythonFunction, QueryFailedError, QueryParameters
 from etcray_storage.query.postgres.dialect import OPERATORS
 from etcray_storage.query.postgres.semantics import documents, patterns
@@ -24,9 +25,6 @@ from etcray_storage.query.postgres.semantics.values import (
 )
 from etcray_storage.query.syntax.references import Node, nodes_in
 from etcray_storage.query.views.schema import NAMES
-
-Describe = Callable[[str, int | None], Sequence[tuple[str, str]]]
-"""The names and DuckDB types of the columns of a table, or of a table function with so many arguments."""
 
 
 def _strict(function: Callable[..., str | None]) -> PythonFunction:

@@ -1,0 +1,78 @@
+"""Decides what a statement runs on, and what its result warns of. Nothing here runs a query."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+import msgspec
+import pyarrow as pa
+
+from etcray_storage.history import erasures
+from etcray_storage.lineage import UnknownTime
+from etcray_storage.query.checking.preparing import Prepared
+from etcray_storage.query.execution import wording
+from etcray_storage.query.execution.narrowing import Narrowed
+from etcray_storage.query.execution.raft_log import macro
+from etcray_storage.query.messages import Query, Run
+from etcray_storage.query.views.schema import LAST_TIME_MS, OF_TIMES, Deletions
+from etcray_storage.timeline import CLOCK_SKEW_MS
+
+
+class Scope(NamedTuple):
+    """What the instance of a statement gets."""
+
+    run: Run
+    """It has only the parts that the statement needs."""
+    relations: Mapping[str, pa.Table]
+    definitions: list[str]
+    deletions: Deletions | None = None
+    limited_first: int = 0
+    """See `TableUse`."""
+
+
+def unknown_times(run: Run, prepared: Prepared, now_ms: int) -> list[UnknownTime]:
+    """The times for which the statement cannot know the state."""
+    if not prepared.tables & OF_TIMES:
+        return []
+    future = UnknownTime(now_ms + CLOCK_SKEW_MS, LAST_TIME_MS, wording.IN_THE_FUTURE)
+    return [future, *run.timeline.unknown_times]
+
+
+def needs_gap_times(query: Query, prepared: Prepared) -> bool:
+    if "change_log" in prepared.tables or any(one.has_times for one in prepared.references):
+        return True
+    return query.readable is not None and bool(prepared.tables & OF_TIMES)
+
+
+def scope_of(
+    run: Run, relations: Mapping[str, pa.Table], prepared: Prepared, narrowed: Narrowed | None
+) -> Scope:
+    definitions = [erasures.view(run.erasures)] if "erasures" in prepared.tables else []
+    definitions += prepared.definitions
+    if prepared.allowed.log_calls:
+        definitions.append(macro(run.has_payloads))
+    if narrowed is None:
+        return Scope(run, relations, definitions)
+    if narrowed.pairs is not None:
+        relations = {**relations, "pairs": narrowed.pairs}
+    run = with_parts(run, narrowed.parts)
+    return Scope(run, relations, definitions, narrowed.deletions, narrowed.reference.first)
+
+
+def with_parts(run: Run, parts: Sequence[str]) -> Run:
+    """The run over only these of its parts. It is not narrowed again, so it needs no rows and times."""
+    ranges = dict(zip(run.parts, run.part_ranges, strict=True))
+    return msgspec.structs.replace(
+        run, parts=list(parts), part_ranges=[ranges[path] for path in parts], part_rows=[], part_times=[]
+    )
+
+
+def warnings_of_cluster(run: Run, prepared: Prepared, *, reads_the_present: bool) -> Iterator[str]:
+    """Those about missing revisions come from `completeness`."""
+    if run.query.warning and reads_the_present:
+        yield run.query.warning
+    if "kv" in prepared.tables and any(run.position == gap.last for gap in run.imports):
+        yield wording.BEING_COPIED
+    if "requests" in prepared.allowed.names and not run.keeps_requests:
+        yield wording.NO_AUDIT_LOG
