@@ -11,7 +11,7 @@ from etcray_storage.hidden_packages import hide
 
 if __name__ == "__main__":
     hide("numpy", "pandas")
-    from etcray_storage.query.postgres.adapter import dialect_of
+    from etcray_storage.addons.postgres.adapter import dialect_of
     from etcray_storage.query.workers.worker import main
 
     main(dialect_of)

@@ -27,11 +27,11 @@ from etcray.client import (
 from etcray.client.core import caching, watching
 from etcray.protocol.spec import ClientAuth
 from etcray_bench.etcd import EtcdCluster, free_ports
+from tests.addons.migration.support import Proxy
 from tests.client.conftest import bare
 from tests.etcd_tools import distributions, require_etcd
 from tests.gateway.served_members import ServedByCalls
 from tests.gateway.serving import ServingGateway
-from tests.operations.migration.support import Proxy
 from tests.waiting import wait_for
 
 HOUR = 3_600

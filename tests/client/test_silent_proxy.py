@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from etcray.client import EtcrayError
-from tests.operations.migration.support import Proxy
+from tests.addons.migration.support import Proxy
 from tests.waiting import wait_for
 
 

@@ -12,10 +12,10 @@ import pytest
 
 from etcray_bench import failures
 from etcray_storage import versions
+from tests.addons.postgres.serving import program
 from tests.etcd_tools import require_etcdctl
 from tests.examples.blocks import example, examples
 from tests.examples.machine import ADDRESS, Machine
-from tests.gateway.postgres.serving import program
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]

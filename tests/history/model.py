@@ -12,12 +12,12 @@ import pyarrow as pa
 import pyarrow.parquet
 
 from etcray.support.tick_clock import wall_ms
+from etcray_storage.addons.postgres.adapter import dialect_of
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, HistoryBatch, empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.query.execution.sandbox import Sandbox
 from etcray_storage.query.messages import Query, QueryAnswer, Run
-from etcray_storage.query.postgres.adapter import dialect_of
 from etcray_storage.query.views.schema import may_use_times
 from etcray_storage.timeline import Timeline
 

@@ -22,8 +22,8 @@ from etcray.errors import OptionsError
 from etcray.history.maintenance.erasing import erase_directory
 from etcray_storage.lineage import DROPPED_VALUE
 from etcray_storage.query.changes import search
+from tests.addons.postgres.serving import serving
 from tests.examples.blocks import examples
-from tests.gateway.postgres.serving import serving
 from tests.history.copied import at, copy_of
 from tests.history.model import Model, ask, open_store, table_of
 from tests.manual.markdown import DOCS

@@ -27,7 +27,7 @@ from etcray_storage.history import erasing
 from etcray_storage.history.retention import Retention
 from etcray_storage.query.views import schema
 from etcray_storage.query.workers.pool import QueryPool
-from tests.gateway.postgres.serving import serving
+from tests.addons.postgres.serving import serving
 from tests.history.model import KEY_COLUMNS, Model, open_store
 from tests.history.test_users import served  # noqa: F401
 from tests.history.test_wrong_clocks import BOOT_IN_1970, HOUR, YEAR, World, text_of

@@ -16,7 +16,7 @@ from etcray.cli.main import app
 from etcray.client.errors import SqlError
 from etcray_storage.errors import Code
 from etcray_storage.kubernetes.digest import LAST_APPLIED
-from tests.gateway.console.served import served_console
+from tests.addons.console.served import served_console
 from tests.history.test_change_log import settings, stored, web
 from tests.storage.kubernetes import samples
 from tests.storage.kubernetes.samples import field

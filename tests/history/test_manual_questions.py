@@ -18,8 +18,8 @@ from etcray import Client
 from etcray.cli.history.tables import render
 from etcray.cli.main import app
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
+from tests.addons.postgres.serving import serving
 from tests.examples.blocks import examples
-from tests.gateway.postgres.serving import serving
 from tests.history.model import Model, open_store
 from tests.history.test_export import shell
 from tests.manual.markdown import DOCS

@@ -14,11 +14,11 @@ from datetime import UTC, datetime
 import duckdb
 import pytest
 
+from etcray.addons.migration.migrator import Migration
 from etcray.client import AccessDeniedError, Client, HistoryChangedError, HistoryGapError, SqlError
 from etcray.config.option_table import LaunchOptions
 from etcray.errors import CommandFailedError
 from etcray.launching.restoring import BackupMoment
-from etcray.operations.migration.migrator import Migration
 from etcray.protocol.erasing import EraseRequest
 from tests.gateway.serving import ServingGateway
 from tests.history.served import serving

@@ -25,7 +25,7 @@ from etcray.client import (
     restoring,
 )
 from etcray.client.generated.restore import known_revision
-from tests.gateway.postgres.serving import serving as serving_store
+from tests.addons.postgres.serving import serving as serving_store
 from tests.history.model import Model, open_store
 from tests.history.served import serving
 from tests.suites import seeds

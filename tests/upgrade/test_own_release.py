@@ -27,7 +27,7 @@ for path in (*old.rglob("*.py"), old / "etcray/sources.zip", old / "etcray/added
     new = site / path.relative_to(old)
     new.parent.mkdir(parents=True, exist_ok=True)
     new.write_text("raise SystemExit(f'{__name__} is of the new release')")
-(old / "etcray/gateway/console/static").rename(site / "etcray/gateway/console/static")
+(old / "etcray/addons/console/static").rename(site / "etcray/addons/console/static")
 
 import etcray.maps.running.driver, etcray.client.blocking
 from etcray.testing import LocalServer

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import urlsplit
 
-from etcray.gateway.console.pages import find_page
+from etcray.addons.console.pages import find_page
 from etcray.gateway.grpc.router import PlainHandler
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, error_response, text_response
 from etcray.gateway.json.gateway import HTTP_STATUSES

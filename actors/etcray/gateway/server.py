@@ -7,6 +7,7 @@ import random
 from collections.abc import Mapping
 from contextlib import suppress
 
+from etcray.addons.postgres.server import PostgresServer
 from etcray.gateway.api.health_checks import HealthChecks, add_health, serve_version
 from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.api.tree import TreeApi
@@ -26,7 +27,6 @@ from etcray.gateway.metrics.pages import MetricsPages
 from etcray.gateway.operations.feed import Feed
 from etcray.gateway.operations.pages import ClusterPages
 from etcray.gateway.operations.status import StatusApi
-from etcray.gateway.postgres.server import PostgresServer
 from etcray.gateway.refusals import Refusals
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.services.auth import AuthService

@@ -79,7 +79,7 @@ from etcray_storage.query.messages import (
 from etcray_storage.types import NOBODY, MemberId
 
 if TYPE_CHECKING:
-    from etcray.history.source import SourceThread
+    from etcray.addons.following import SourceThread
 
 HISTORY_FRESH_SECONDS: Final = 10.0
 """How long a query waits for the history to reach the revision that it needs."""
@@ -108,7 +108,7 @@ class HistoryService:
         self._scheduling = threading.Lock()
         self._source: SourceThread | None = None
         if cluster.source.endpoints:  # now, because an upgrade may replace the files before a takeover
-            import_module("etcray.history.source")
+            import_module("etcray.addons.following")
         self._links = MemberLinks()
         self._role = ActiveRole(self._links, is_alone=is_alone)
         self._reads = ClusterReads(self._links, is_copy=bool(cluster.source.endpoints))
@@ -198,7 +198,7 @@ class HistoryService:
                 opened.backups.set_plan(plan, active_from or 0.0)
             follows = active_from is not None and bool(self._cluster.source.endpoints)
             if opened is not None and follows and self._source is None:
-                from etcray.history.source import SourceThread  # imports the client
+                from etcray.addons.following import SourceThread  # imports the client
 
                 self._source = SourceThread(
                     self._cluster, self._reads, self._role, self.fail, opened.log.note

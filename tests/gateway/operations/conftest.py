@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.gateway.console.conftest import browser
+from tests.addons.console.conftest import browser
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor
 from tests.transport.conftest import own_run_directory

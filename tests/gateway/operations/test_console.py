@@ -11,7 +11,7 @@ from etcray import Client
 from etcray.protocol.goals import Add, Replace
 from etcray.runtime.log_readers import LocalLogs
 from etcray.support.event_log import EventLog
-from tests.gateway.console.browser import Browser, Page
+from tests.addons.console.browser import Browser, Page
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor
 

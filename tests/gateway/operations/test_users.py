@@ -11,7 +11,7 @@ import pytest
 
 from etcray.client import Client
 from etcray.runtime.log_readers import LocalLogs
-from tests.gateway.console.browser import Browser
+from tests.addons.console.browser import Browser
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor
 

@@ -4,7 +4,7 @@ import tempfile
 from pathlib import Path
 
 from etcray import Client
-from tests.gateway.console.served import served_console
+from tests.addons.console.served import served_console
 from tests.storage.kubernetes.api_server import api_server
 from tests.storage.kubernetes.scenario import play, save
 

@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
-from tests.gateway.postgres.serving import serving
+from tests.addons.postgres.serving import serving
 from tests.history.model import Model, open_store
 
 KEY = "/registry/example.com/widgets/shop/w"

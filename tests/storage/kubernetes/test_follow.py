@@ -14,7 +14,7 @@ import pytest
 from etcray import Client, Cluster
 from etcray.client import SqlError
 from etcray_bench.etcd import EtcdCluster, find_etcd
-from tests.operations.migration.test_follow import STATE, state_of
+from tests.addons.migration.test_follow import STATE, state_of
 from tests.storage.kubernetes.api_server import api_server
 from tests.storage.kubernetes.scenario import OBJECTS
 from tests.waiting import wait_for

@@ -11,8 +11,8 @@ from typer.testing import CliRunner
 
 from etcray import Client
 from etcray.cli.main import app
+from tests.addons.console.served import served_console
 from tests.examples.blocks import example, examples
-from tests.gateway.console.served import served_console
 from tests.history.model import ask, table_of
 from tests.manual.markdown import DOCS
 from tests.storage.kubernetes.scenario import recorded

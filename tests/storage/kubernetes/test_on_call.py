@@ -8,8 +8,8 @@ import shutil
 import pytest
 
 from etcray import Client, Cluster
-from tests.gateway.console.browser import find_browser, launched
-from tests.gateway.console.test_time import rows_of
+from tests.addons.console.browser import find_browser, launched
+from tests.addons.console.test_time import rows_of
 from tests.storage.kubernetes.api_server import api_server
 from tests.storage.kubernetes.controllers import NODE, controller_manager, run_pods
 from tests.waiting import wait_for

@@ -17,7 +17,7 @@ from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.query.views.json_paths import JSON_DEPTH_MAX
 from etcray_storage.query.views.schema import EXPORT_COLUMNS, NAMES, statements
-from tests.gateway.console.served import served_console
+from tests.addons.console.served import served_console
 from tests.history.model import Model, ask, open_store, rows_of, table_of
 from tests.storage.machine_driver import MachineDriver
 from tests.storage.tables_model import flush

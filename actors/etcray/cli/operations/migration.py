@@ -1,15 +1,15 @@
-"""The output of `etcray migrate`. The work is done by the package `etcray.operations.migration`."""
+"""The output of `etcray migrate`. The work is done by the package `etcray.addons.migration`."""
 
 from __future__ import annotations
 
 import sys
 from typing import Final
 
+from etcray.addons.migration import REVISION_GAP_MAX
+from etcray.addons.migration.migrator import Migration, Status, Verified
 from etcray.cli.interrupts import until_interrupted
 from etcray.cli.output import print_json
 from etcray.client import Client
-from etcray.operations.migration import REVISION_GAP_MAX
-from etcray.operations.migration.migrator import Migration, Status, Verified
 from etcray.support.terminal import say
 
 _HOW_TO_MOVE: Final = """to move the clients:

@@ -1,0 +1,1 @@
+"""The optional parts: the PostgreSQL port, the console, and following or migrating another etcd."""

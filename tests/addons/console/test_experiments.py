@@ -1,0 +1,87 @@
+"""Experiments: a report of the laboratory is opened, and two of its runs are seen side by side."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from etcray_bench.commands import running
+from etcray_bench.report import comparison
+from etcray_bench.report.contents import report_json
+from etcray_bench.results.records import Run, Sample
+from tests.addons.console.browser import Page
+from tests.benchmarks.laboratory.synthetic import point, repeated, run_of, sample, write_run
+
+pytestmark = pytest.mark.slow
+
+
+def measured(rates: dict[int, float], retries: float) -> Run:
+    """Four gateways have one repetition, and eight failed."""
+
+    def samples(gateways: int) -> list[Sample]:
+        figures = {"machine.other_cores": 1.0, "retries": retries * (gateways - 1), "share": 0.004 / retries}
+        return repeated(rates[gateways], figures=figures)[: 1 if gateways == 4 else 3]
+
+    run = run_of([{"gateways": count} for count in rates], lambda each: samples(each["gateways"]), "gateways")
+    return replace(run, points=(*run.points, point({"gateways": 8}, [], "LoadError: <lost>")))
+
+
+def open_experiments(page: Page) -> None:
+    page.click("nav a", "Experiments")
+    page.wait("!!document.querySelector('input[type=file]')")
+
+
+def test_the_console_shows_what_the_report_says_and_compares_as_the_command_does(
+    page: Page, tmp_path: Path
+) -> None:
+    runs = [
+        measured({1: 1000, 2: 2000, 3: 2500, 4: 3000}, 2),
+        measured({1: 1010, 2: 1500, 3: 3500, 4: 4000}, 5),
+    ]
+    files = [tmp_path / "before.json", tmp_path / "after.json"]
+    for file, run in zip(files, runs, strict=True):
+        file.write_bytes(report_json([run], file.name))
+    open_experiments(page)
+    page.choose_files("input[type=file]", *files)
+    page.wait("document.images.length === 4 && [...document.images].every(one => one.naturalWidth > 0)")
+    text = page.text(".runs")
+    assert "[object" not in text
+    assert text.count("Failed at gateways 8: LoadError: <lost>") == 2
+    for file in files:
+        (report,) = json.loads(file.read_bytes())["runs"]
+        warnings = [f"{one['title']} {one['text']}" for one in report["warnings"]]
+        assert len(warnings) == 2
+        places = [text.index(one) for one in (*warnings, *(plot["title"] for plot in report["plots"][:1]))]
+        assert places == sorted(places)
+    shown = page.run(
+        "[...document.querySelectorAll('.comparison-of-runs tbody tr')]"
+        ".map(row => [...row.cells].map(cell => cell.innerText))"
+    )
+    found = comparison.compare(runs[:1], runs[1:])
+    assert {row.verdict for row in found.rows} == comparison.VERDICTS.keys()
+    assert shown == [list(row[1:]) for row in comparison.table(found).rows]
+    assert comparison.headline(found) in text
+
+
+def test_a_database_is_refused_and_a_report_of_an_older_version_opens(page: Page, tmp_path: Path) -> None:
+    results, file = tmp_path / "results.duckdb", tmp_path / "report.json"
+    for _ in range(2):
+        write_run(results, "start", [{"keys": 0}], lambda _: [replace(sample(0), latency_ms={})])
+    running.report(str(results), file)
+    report = json.loads(file.read_bytes())
+    del report["comparison"]
+    for run in report["runs"]:
+        del run["warnings"], run["headlines"]
+        run["plots"] = [
+            {"title": "An old title", "note": "", "svg": "<svg xmlns='http://www.w3.org/2000/svg'/>"}
+        ]
+    file.write_text(json.dumps(report))
+    open_experiments(page)
+    page.choose_files("input[type=file]", results)
+    page.wait_for_text("results.duckdb is a results database, not a report")
+    page.choose_files("input[type=file]", file)
+    page.wait_for_text("An old title")
+    page.wait_for_text("report.json has no confidence intervals")

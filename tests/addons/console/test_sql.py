@@ -1,0 +1,95 @@
+"""The SQL tab: writing, running, plotting, saving and cancelling a query."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from etcray import Client
+from tests.addons.console.browser import Browser, Page
+from tests.addons.console.served import served_console
+from tests.gateway.metrics.served_cluster import ServedCluster
+from tests.history.endless import ENDLESS
+
+pytestmark = pytest.mark.slow
+
+PREFIX = "/etcray/console/queries/"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedCluster]:
+    with served_console(tmp_path_factory.mktemp("sql")) as serving:
+        Client(serving.address).put("/jobs/17/state", "<i>queued</i>")
+        yield serving
+
+
+@pytest.fixture
+def page(browser: Browser, cluster: ServedCluster) -> Iterator[Page]:
+    page = browser.open(f"http://{cluster.address}/#/sql")
+    yield page
+    page.close()
+    assert not page.errors
+
+
+def ask(page: Page, query: str) -> None:
+    page.type(query, "textarea")
+    page.click("button", "Run")
+
+
+def test_a_query_is_completed_run_saved_and_loaded_again(page: Page, cluster: ServedCluster) -> None:
+    page.wait_for_text("history_of(key)")
+    page.type("SELECT value_t", "textarea")
+    page.wait_for_text("value_text", ".completion")
+    page.press("Tab")
+    page.type(" FROM history")
+    page.press("Escape")
+    page.click("button", "Run")
+    page.wait_for_text("<i>queued</i>", ".grid")
+    page.click("button", "Save")
+    page.type("states", "dialog input")
+    page.click("dialog button", "Save")
+    page.wait_for_text("states", ".saved")
+    saved = Client(cluster.address).get(f"{PREFIX}states")
+    assert saved.text == "SELECT value_text FROM history"
+    page.go(f"http://{cluster.address}/#/keys")
+    page.go(f"http://{cluster.address}/#/sql")
+    page.click(".saved button", "states")
+    page.wait_for_text("<i>queued</i>", ".grid")
+
+
+def test_late_completions_are_not_shown(browser: Browser, cluster: ServedCluster) -> None:
+    """After the query has run, suggestions would cover it and capture the next Enter."""
+    page = browser.open(f"http://{cluster.address}/#/keys")
+    page.run(
+        "(real => { window.fetch = (...what) => new Promise((done) => setTimeout(done, 1000))"
+        ".then(() => real(...what)); })(window.fetch)"
+    )
+    page.run("location.hash = '#/sql'")
+    page.type("SELECT 41 + 1 AS history", "textarea")
+    page.click("button", "Run")
+    page.wait_for_text("42", ".grid")
+    page.wait_for_text("history_of(key)")
+    assert page.run("document.querySelector('.completion').hidden")
+    page.close()
+
+
+def test_a_hundred_thousand_rows_are_scrolled_through(page: Page) -> None:
+    ask(page, "SELECT range AS number, 'row ' || range AS name, sqrt(range) AS root FROM range(100000)")
+    page.wait_for_text("100,000 rows")
+    page.wait_for_text("row 3", ".grid")
+    page.run("document.querySelector('.grid').scrollTop = 1e9")
+    page.wait_for_text("row 99999", ".grid")
+    assert page.run("document.querySelectorAll('.grid .row').length") < 100
+    page.click("button", "Plot")
+    page.wait("document.querySelector('.chart polyline')?.getAttribute('points').length > 1000")
+
+
+def test_a_slow_query_is_cancelled(page: Page) -> None:
+    ask(page, ENDLESS)
+    page.click("button", "Cancel")
+    page.wait_for_text("Cancelled")
+    ask(page, "SELEC 1")
+    page.wait_for_text('syntax error at or near "SELEC"')
+    ask(page, "SELECT 40 + 2 AS answer")
+    page.wait_for_text("42", ".grid")
