@@ -18,7 +18,7 @@ from hypothesis.internal.conjecture import providers
 
 from etcray.runtime.ray_settings import prepare_offline_home
 from etcray_bench.etcd import EtcdCluster, EtcdNotFoundError
-from etcray_storage.compiled import is_compiled
+from etcray_storage.support.compiled import is_compiled
 from tests import environment, sharing, suites
 from tests.etcd_tools import etcd_program
 

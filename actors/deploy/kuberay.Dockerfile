@@ -18,7 +18,7 @@ FROM ${RAY_IMAGE}
 COPY --from=build --chown=ray /tmp/wheel /tmp/wheel
 # etcray needs a newer protobuf than the image has; the image's other packages were not built for version 7.
 RUN pip install --no-cache-dir /tmp/wheel/*.whl 'protobuf<7'
-RUN python -c "from etcray_storage.compiled import is_compiled; assert is_compiled()"
+RUN python -c "from etcray_storage.support.compiled import is_compiled; assert is_compiled()"
 # An older Ray does not drain its node on SIGTERM, so a deleted pod would not hand over its leadership.
 RUN python -c "from ray._private.ray_constants import RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S"
 # KubeRay's probes need Ray's dashboard agent.

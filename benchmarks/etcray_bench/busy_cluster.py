@@ -11,7 +11,7 @@ import pyarrow as pa
 from etcray_storage.history import HistoryBatch, HistoryStore
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.kubernetes import MAGIC
-from etcray_storage.timeline import DAY_MS
+from etcray_storage.revisions.timeline import DAY_MS
 
 OBJECTS: Final = 2_000
 NAMESPACES: Final = 20

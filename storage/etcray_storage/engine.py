@@ -41,7 +41,7 @@ import pyarrow as pa
 
 from etcray_storage.errors import StorageMemoryError
 from etcray_storage.files.file_errors import failure, is_damage, is_full, refusal
-from etcray_storage.hidden_packages import hidden
+from etcray_storage.support.hidden_packages import hidden
 
 Row = tuple[Any, ...]
 _Batch = TypeVar("_Batch", list[Row], pa.RecordBatch)

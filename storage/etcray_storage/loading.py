@@ -9,7 +9,7 @@ from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.rows import LoadedRows
 from etcray_storage.mvcc.tables.tables import Tables
-from etcray_storage.progress import Job
+from etcray_storage.support.progress import Job
 
 
 def load_machine(

@@ -28,9 +28,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import pyarrow as pa
 
-from etcray_storage import urls
 from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError
+from etcray_storage.files import urls
 from etcray_storage.limits import MIB
 
 TEMPORARY: Final = ".etcray-upload-"

@@ -7,7 +7,7 @@ time, and 40 MB. A worker needs neither, so this module hides them.
 
 from __future__ import annotations
 
-from etcray_storage.hidden_packages import hide
+from etcray_storage.support.hidden_packages import hide
 
 if __name__ == "__main__":
     hide("numpy", "pandas")

@@ -136,7 +136,7 @@ def test_it_serves_outside_of_the_checkout(installed: Path, tmp_path: Path) -> N
 @pytest.mark.timeout(1200)
 def test_compiled_modules_pass_the_tests_of_the_sources(installed: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join((str(installed), str(ROOT)))}
-    asked = [sys.executable, "-c", "from etcray_storage.compiled import is_compiled as f; print(f())"]
+    asked = [sys.executable, "-c", "from etcray_storage.support.compiled import is_compiled as f; print(f())"]
     assert subprocess.check_output(asked, env=environment, text=True) == "True\n"
     command = [
         sys.executable,

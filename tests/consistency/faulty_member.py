@@ -22,7 +22,7 @@ from etcray.gateway.actor import GatewayActor
 from etcray.member import opened, storage
 from etcray.member.actor import MemberActor
 from etcray.protocol.spec import decode_spec
-from etcray_storage.compiled import is_compiled
+from etcray_storage.support.compiled import is_compiled
 from tests.consistency.fault_files import (
     ENTRIES_KEPT,
     FAULTS_VARIABLE,

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from etcray.protocol.tuning import RELAY_ABOVE_GATEWAYS
-from etcray_storage.compiled import is_compiled
+from etcray_storage.support.compiled import is_compiled
 from tests.consistency import campaign, kill_cycles
 from tests.suites import REPEAT
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from etcray.health import kinds
 from etcray.health.starting import HAND_OVER_SECONDS, START_SECONDS, HandOvers, Start
 from etcray.health.supervised import STALLED_SECONDS, with_delays
-from etcray_storage.progress import Progress
+from etcray_storage.support.progress import Progress
 from tests.health.failures import Cluster, end_all, restart_ray, restart_supervisor
 from tests.simulation.control_plane.actors import Gateway, Member
 

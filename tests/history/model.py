@@ -19,7 +19,7 @@ from etcray_storage.history.store import HistoryStore
 from etcray_storage.query.execution.sandbox import Sandbox
 from etcray_storage.query.messages import Query, QueryAnswer, Run
 from etcray_storage.query.views.schema import may_use_times
-from etcray_storage.timeline import Timeline
+from etcray_storage.revisions.timeline import Timeline
 
 KEY_COLUMNS = ("key", "value", "mod_revision", "create_revision", "version", "lease")
 KEYS = (b"/a/x", b"/a/y", b"/b/x/1", b"/b/x/2", b"plain", b"\xff\x00", b"/a", b"")

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from etcray_storage.lineage import NO_TIME_MS
-from etcray_storage.timeline import LATE_MAX, Stretch, timeline_of
+from etcray_storage.revisions.timeline import LATE_MAX, Stretch, timeline_of
 from tests.history.copied import at, copy_of, warning_of
 from tests.history.model import ask, rows_of
 

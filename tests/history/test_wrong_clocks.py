@@ -23,7 +23,7 @@ from etcray_storage.history.times import COLUMNS, stretches_in
 from etcray_storage.lineage import Ancestor
 from etcray_storage.machine.clock import Clock
 from etcray_storage.query.result_types import WARNING
-from etcray_storage.timeline import DAY_MS, SUSPECTS_MAX, Stretch, Timeline, timeline_of
+from etcray_storage.revisions.timeline import DAY_MS, SUSPECTS_MAX, Stretch, Timeline, timeline_of
 from tests.history.model import Model, ask, open_store, rows_of, table_of
 from tests.storage.backup.test_backups import back_up
 from tests.suites import seeds

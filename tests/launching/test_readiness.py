@@ -20,7 +20,7 @@ from etcray.launching.readiness import (
 from etcray.protocol.conditions import Condition, Severity
 from etcray.protocol.history import SourceStatus
 from etcray.protocol.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
-from etcray_storage.progress import Progress
+from etcray_storage.support.progress import Progress
 from etcray_storage.types import NOBODY, ClusterId, Index, MemberId, Term
 
 

@@ -51,7 +51,7 @@ DESCRIPTIONS = {
     "`next` of the previous page. Bytes are in base64. A `size` is an estimate unless `is_exact`. Watch the "
     "returned `ranges` to keep a listing up to date.",
     "/diff": "Compare the texts `old` and `new`, of up to 3 MiB together. Returns the `rows` of "
-    "[`side_by_side`](../../../storage/etcray_storage/field_changes.py).",
+    "[`side_by_side`](../../../storage/etcray_storage/query/changes/field_changes.py).",
     "/kubernetes/decode": "Return the Kubernetes protobuf in `value` (base64) "
     "[as JSON](../kubernetes-history.md#what-is-decoded), or `null` for any other value. The optional "
     "`revision` becomes its `resourceVersion`.",

@@ -11,7 +11,7 @@ import pytest
 from etcray.member.member import Member
 from etcray_storage.mvcc.rows import LoadedRows
 from etcray_storage.mvcc.tables.tables import Tables
-from etcray_storage.progress import Job
+from etcray_storage.support.progress import Job
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for
 

@@ -9,7 +9,13 @@ import msgspec
 import pytest
 
 from etcray.cli.history.key_log import field_lines
-from etcray_storage.field_changes import CHARACTERS_MAX, FIELDS_MAX, LINES_MAX, compare, side_by_side
+from etcray_storage.query.changes.field_changes import (
+    CHARACTERS_MAX,
+    FIELDS_MAX,
+    LINES_MAX,
+    compare,
+    side_by_side,
+)
 
 LEAVES = (0, 1, 1.0, True, None, "", "1", "a", "a\nb", "a\nb\n", "\ud800", "\ud800\n", "é")
 

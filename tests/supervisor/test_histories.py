@@ -24,7 +24,7 @@ from etcray.supervisor.placement.machines import Machines
 from etcray.supervisor.records import members_of, records_of
 from etcray.supervisor.report import make_report
 from etcray.supervisor.spec_store import SpecStore
-from etcray_storage.extents import EVERYTHING, Extent, continues
+from etcray_storage.revisions.extents import EVERYTHING, Extent, continues
 from tests.member.local_cluster import make_spec
 
 A, B, C = "history", "history-2", "history-3"

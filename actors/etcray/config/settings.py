@@ -18,7 +18,7 @@ from etcray.errors import OptionsError
 from etcray.protocol.spec import BackupPlan, ClusterSpec, Launch, Settings, cluster_directory, stored_history
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.support.quantities import OFF, show_seconds
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 SETTINGS: Final = tuple(row for row in OPTIONS.values() if row.stored and row.name != "nodes")
 """The options that `Settings` holds. The log has the number of members in its member list."""

@@ -53,7 +53,8 @@ from etcray.protocol.spec import BackupPlan, ClusterSpec, stored_history
 from etcray.support.event_log import FILE_NAME, own_output
 from etcray.support.quantities import show_key
 from etcray.transport.link import Link
-from etcray_storage import urls, versions
+from etcray_storage import versions
+from etcray_storage.files import urls
 from etcray_storage.files.disk_space import directory_bytes, free_bytes
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.receiving import extent_in

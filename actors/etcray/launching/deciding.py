@@ -28,7 +28,7 @@ from etcray.protocol.logged_settings import is_complete, shown_in
 from etcray.protocol.spec import ClusterSpec, HistorySpec, Settings, cluster_directory
 from etcray.runtime import identity
 from etcray.runtime.identity import Reason
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 if TYPE_CHECKING:
     from etcray_storage.backup.manifests import Backup

@@ -26,7 +26,7 @@ from etcray.launching.gathering import previous_launch
 from etcray.protocol.spec import Settings
 from etcray.runtime import ray_connection, ray_runtime, run_file, state_file
 from etcray.runtime.reporting_tasks import run_reporting
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 
 def is_used(address: str | None) -> bool:

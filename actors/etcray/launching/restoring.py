@@ -34,8 +34,8 @@ from etcray.runtime import state_file
 from etcray.support.job_paths import is_object_url, location_to_read, to_read
 from etcray.support.quantities import show_time
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import urls
 from etcray_storage.errors import DataDirectoryError, ForeignFileError, StorageCorruptError, StorageFullError
+from etcray_storage.files import urls
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.lineage import NO_TIME_MS, Lineage
 from etcray_storage.machine.members import ListedMember

@@ -14,7 +14,7 @@ from etcray.maps import records, space
 from etcray.maps.errors import MapError
 from etcray.maps.folder import folders
 from etcray.maps.records import Definition
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 
 def delete(

@@ -65,8 +65,8 @@ from etcray_storage.limits import APPENDS_IN_FLIGHT_BYTES_MAX, DISK_FREE_LOW_BYT
 from etcray_storage.log import LogWriter
 from etcray_storage.log.table import read_piece
 from etcray_storage.machine.machine import StateMachine
-from etcray_storage.progress import Job
 from etcray_storage.proto.rpc_pb2 import CORRUPT
+from etcray_storage.support.progress import Job
 from etcray_storage.types import NOBODY, Entry, Index, MemberId, Membership
 
 APPEND_DELAY_SECONDS: Final = {Transport.DIRECT: 0.025, Transport.RAY: 0.075}

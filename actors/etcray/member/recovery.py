@@ -35,7 +35,7 @@ from etcray_storage.log import SEGMENT_FORMAT_BLOB, Log, Record
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.tables.tables import Tables
-from etcray_storage.progress import Job
+from etcray_storage.support.progress import Job
 from etcray_storage.types import NOBODY, HardState, Index, Membership, Term
 
 

@@ -21,7 +21,6 @@ from etcray.protocol.spec import ClusterSpec
 from etcray_storage.errors import StorageFullError
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.files.disk_space import Ballast
-from etcray_storage.histogram import Histogram, disk_histogram
 from etcray_storage.limits import (
     BALLAST_BYTES,
     DISK_FREE_ENOUGH_BYTES,
@@ -36,6 +35,7 @@ from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables.space import NOTHING_UNREAD, QUOTA_TIGHT_SHARE
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.mvcc.tables.verification import Verifier
+from etcray_storage.support.histogram import Histogram, disk_histogram
 from etcray_storage.types import Index
 from etcray_storage.versions import LOG_COLUMNS
 

@@ -36,12 +36,13 @@ from etcray.protocol.spec import (
 from etcray.runtime import state_file
 from etcray.runtime.state_file import copy_directories
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import recover, urls
+from etcray_storage import recover
 from etcray_storage.backup.heartbeat import last_sent_ms
 from etcray_storage.backup.manifests import Backup
 from etcray_storage.backup.restoring import copy_history, inherit_erasures
 from etcray_storage.control import Control, ErasureRecord
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, OperatingError
+from etcray_storage.files import urls
 from etcray_storage.history.manifest import NAME, Manifest, read_checked, write_manifest
 from etcray_storage.history.pruning import read_prunings, record_pruning
 from etcray_storage.history.retention import Retention

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from etcray.support.process_usage import ProcessUsage
-from etcray_storage.histogram import Histogram
+from etcray_storage.support.histogram import Histogram
 from etcray_storage.types import MemberId
 
 

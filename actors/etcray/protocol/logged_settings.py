@@ -14,7 +14,8 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from etcray.protocol.spec import NO_UPKEEP, ClusterSpec, Hints, HistorySpec, Identity, Overrides, Settings
-from etcray_storage import control, urls
+from etcray_storage import control
+from etcray_storage.files import urls
 
 FORMAT: Final = 2
 PROGRESS: Final = ("history_copies", "last_history_copy", "intents")

@@ -13,7 +13,7 @@ from etcray.protocol.methods import Kind
 from etcray_storage import versions
 from etcray_storage.commands import BatchAnswer, By
 from etcray_storage.machine.members import ListedMember as ClusterMember
-from etcray_storage.progress import Progress
+from etcray_storage.support.progress import Progress
 from etcray_storage.types import NOBODY, Incarnation, Index, MemberId, Membership, Term
 
 

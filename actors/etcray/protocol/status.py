@@ -13,7 +13,7 @@ from etcray.protocol.history import BackupStatus, SourceStatus
 from etcray.protocol.spec import ClientTls
 from etcray.protocol.tuning import Tuning
 from etcray.support.older_pickles import UpdatesKeywords
-from etcray_storage.progress import Progress
+from etcray_storage.support.progress import Progress
 from etcray_storage.types import NOBODY, ClusterId, Index, MemberId, Term
 
 

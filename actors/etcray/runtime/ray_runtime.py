@@ -21,7 +21,7 @@ from etcray.runtime import actor_settings, ray_private
 from etcray.runtime.actor_classes import portable
 from etcray.runtime.client_handles import with_positional_arguments
 from etcray.support.processes import wait_until_gone
-from etcray_storage.hidden_packages import hidden, hide
+from etcray_storage.support.hidden_packages import hidden, hide
 
 STATUS_SECONDS: Final = 30.0
 """A killed supervisor restarts well within this time."""

@@ -20,7 +20,7 @@ from types import FrameType
 from typing import Final
 
 from etcray.runtime import idle_agent, ray_private
-from etcray_storage.hidden_packages import hidden
+from etcray_storage.support.hidden_packages import hidden
 
 CHANGED_BY_RAY: Final = ("PYTHONBREAKPOINT", "RAY_AUTH_MODE", "RAY_USAGE_STATS_ENABLED")
 

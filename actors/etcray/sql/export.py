@@ -32,7 +32,7 @@ from etcray_storage.lineage import BEHIND_SOURCE, IMPORT_MARKER, Lineage, Unknow
 from etcray_storage.query.result_types import LINEAGE, PERMISSIONS, WARNING, timeline_in
 from etcray_storage.query.views import exported
 from etcray_storage.query.views.schema import EXPORT_COLUMNS, LAST_TIME_MS
-from etcray_storage.timeline import Timeline, timeline_of
+from etcray_storage.revisions.timeline import Timeline, timeline_of
 
 ROWS_PER_FILE: Final = 500_000
 BYTES_PER_FILE: Final = 32 * MIB

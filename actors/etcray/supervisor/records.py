@@ -38,8 +38,8 @@ from etcray.supervisor.sickness import Sickness
 from etcray.supervisor.supervision import ActorState, Phase
 from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
-from etcray_storage import urls
-from etcray_storage.progress import Progress
+from etcray_storage.files import urls
+from etcray_storage.support.progress import Progress
 from etcray_storage.types import Term
 
 MEMBER_CONCURRENCY: Final = 16

@@ -16,7 +16,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from etcray.errors import OptionsError
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 _CACHES: Final = frozenset(
     ("runtime_resources", kind) for kind in ("working_dir_files", "py_modules_files", "pip", "uv", "conda")

@@ -22,7 +22,7 @@ from etcray_bench.results.reading import read_runs
 from etcray_bench.results.records import Plan, Run, Value, canonical
 from etcray_bench.results.store import ResultsWriter
 from etcray_bench.systems.spec import ETCD
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 WARMUP_SECONDS: Final = 2.0
 QUICK_WARMUP_SECONDS: Final = 0.5

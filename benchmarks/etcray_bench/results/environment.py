@@ -12,7 +12,7 @@ from typing import Final
 import psutil
 
 from etcray_bench.results.records import Environment
-from etcray_storage.compiled import is_compiled
+from etcray_storage.support.compiled import is_compiled
 
 PACKAGES: Final = ("etcray", "ray", "duckdb", "uvloop", "httpunk")
 

@@ -16,7 +16,7 @@ import duckdb
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.results.records import Environment, Plan, Point, Sample, Variables, canonical
 from etcray_bench.results.schema import CONDITIONS, SCHEMA_VERSION, TABLES
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 LOCK_SECONDS_MAX: Final = 15.0
 """How long to wait for another process to close the file."""

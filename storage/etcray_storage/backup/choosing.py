@@ -22,7 +22,7 @@ from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.rows import Gap
 from etcray_storage.history.times import dated, stretches_in, times_in
-from etcray_storage.timeline import CLOCK_SKEW_MS, timeline_of
+from etcray_storage.revisions.timeline import CLOCK_SKEW_MS, timeline_of
 
 KEYS_NAMED_MAX: Final = 5
 ATTEMPTS: Final = 3

@@ -18,9 +18,9 @@ from typing import Any, Final
 import msgspec
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage import urls
 from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
+from etcray_storage.files import urls
 from etcray_storage.files.atomic import publish
 from etcray_storage.files.disk_space import check_free_space
 from etcray_storage.files.locks import open_lock_file, take_lock

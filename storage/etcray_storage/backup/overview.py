@@ -6,12 +6,12 @@ import tempfile
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from etcray_storage import urls
 from etcray_storage.backup.directories import open_directory
 from etcray_storage.backup.generations import Generations, SupersededError
 from etcray_storage.backup.heartbeat import Heartbeat, read_heartbeat
 from etcray_storage.backup.manifests import Backup, newest_part_number
 from etcray_storage.errors import DataDirectoryError
+from etcray_storage.files import urls
 
 RECENT_MS: Final = 600_000
 """A heartbeat that is older than this by the reader's clock is not watched. It allows for clock skew."""

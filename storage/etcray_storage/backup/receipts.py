@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage import urls
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError, StorageFullError
+from etcray_storage.files import urls
 from etcray_storage.history.manifest import RECEIPTS, read_checked, write_checked
 
 FORMAT: Final = 1

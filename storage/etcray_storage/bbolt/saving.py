@@ -13,9 +13,9 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage.child_environment import child_environment
 from etcray_storage.errors import StorageFullError
 from etcray_storage.machine.members import ListedMember
+from etcray_storage.support.child_environment import child_environment
 
 DATABASE: Final = "db"
 SAVE_SECONDS_MAX: Final = 3_600.0

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from etcray_storage.extents import EVERYTHING, Extent
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import Part
 from etcray_storage.history.rows import Compaction, Gap
+from etcray_storage.revisions.extents import EVERYTHING, Extent
 
 
 class Offer(msgspec.Struct, frozen=True):

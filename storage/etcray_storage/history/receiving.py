@@ -18,7 +18,6 @@ from zlib_ng import zlib_ng as zlib
 
 from etcray_storage.engine import translated
 from etcray_storage.errors import StorageFullError
-from etcray_storage.extents import EVERYTHING, Extent
 from etcray_storage.files.atomic import publish
 from etcray_storage.files.disk_space import check_free_space
 from etcray_storage.files.syncing import sync_file
@@ -29,6 +28,7 @@ from etcray_storage.history.rows import ROWS_SCHEMA, Gap
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.history.tail import above
 from etcray_storage.limits import MIB
+from etcray_storage.revisions.extents import EVERYTHING, Extent
 
 PIECE_BYTES: Final = 2 * MIB
 """The bytes of a part that either side holds in memory."""

@@ -15,7 +15,7 @@ import msgspec
 from etcray_storage.history.manifest import Part
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import ALL_REVISIONS
-from etcray_storage.timeline import CLOCK_SKEW_MS, Stretch, timeline_of
+from etcray_storage.revisions.timeline import CLOCK_SKEW_MS, Stretch, timeline_of
 
 
 class Retention(msgspec.Struct, frozen=True):

@@ -37,7 +37,7 @@ from etcray_storage.history.tail import Tail, above
 from etcray_storage.history.times import StretchCache
 from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.lineage import Ancestor, Lineage
-from etcray_storage.timeline import CLOCK_SKEW_MS, Stretch, Timeline, timeline_of
+from etcray_storage.revisions.timeline import CLOCK_SKEW_MS, Stretch, Timeline, timeline_of
 
 HISTORY_COMPACTIONS_MAX: Final = 10_000
 """The history remembers this many of the newest compactions."""

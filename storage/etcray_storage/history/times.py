@@ -1,4 +1,4 @@
-"""Reads the times of rows as the stretches that `etcray_storage.timeline` works on."""
+"""Reads the times of rows as the stretches that `etcray_storage.revisions.timeline` works on."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from etcray_storage.errors import StorageCorruptError
 from etcray_storage.history.manifest import Part
 from etcray_storage.history.parts import row_groups
 from etcray_storage.mvcc.rows import LATE_AUTHOR
-from etcray_storage.timeline import Stretch, Timeline
+from etcray_storage.revisions.timeline import Stretch, Timeline
 
 PAUSES_MAX: Final = 32
 """The rows of one file are split at every step back, around late revisions, and at this many of their longest

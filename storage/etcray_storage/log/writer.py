@@ -17,9 +17,9 @@ from typing import Final, NamedTuple, final
 
 from etcray_storage import limits
 from etcray_storage.errors import StorageFullError
-from etcray_storage.histogram import disk_histogram
 from etcray_storage.log.log import Log
 from etcray_storage.log.record import Record, merge
+from etcray_storage.support.histogram import disk_histogram
 from etcray_storage.types import HardState, Index, Term
 
 LOG_QUEUE_RECORDS_MAX: Final = 65_536

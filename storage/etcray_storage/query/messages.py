@@ -24,7 +24,7 @@ from etcray_storage.limits import (
     MIB,
 )
 from etcray_storage.lineage import Lineage
-from etcray_storage.timeline import Timeline
+from etcray_storage.revisions.timeline import Timeline
 
 INVALID: Final = "invalid"
 REFUSED: Final = "refused"

@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.timeline import Timeline
+from etcray_storage.revisions.timeline import Timeline
 
 REVISION: Final = b"etcray.revision"
 """This key of a result's schema metadata holds the revision at which the query was answered."""

@@ -11,9 +11,9 @@ import pytest
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.query.limits import QueryLimits
 from etcray_storage.query.messages import Query, QueryAnswer
 from etcray_storage.query.workers.pool import QueryPool
-from etcray_storage.query_limits import QueryLimits
 from tests.history.model import Model, open_store, rows_of
 from tests.storage.query.hostile import Hostile, corpus
 

@@ -14,8 +14,8 @@ from etcray_storage.limits import KIB, MIB, REQUEST_BYTES_MAX
 from etcray_storage.lineage import DROPPED_VALUE
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from etcray_storage.query.execution import instances, large_values
+from etcray_storage.query.limits import QueryLimits
 from etcray_storage.query.workers.pool import QueryPool
-from etcray_storage.query_limits import QueryLimits
 from tests.examples.blocks import examples
 from tests.history.model import Row, ask, open_store, rows_of, rows_table
 from tests.storage.kubernetes.generated import generate, store_of

@@ -16,9 +16,9 @@ from etcray_storage.history.rows import empty_sides
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from etcray_storage.query.execution import gathering, instances, narrowing
+from etcray_storage.query.limits import QueryLimits
 from etcray_storage.query.messages import Query
 from etcray_storage.query.workers.pool import QueryPool
-from etcray_storage.query_limits import QueryLimits
 from tests.history.local_history import ask_sql, serving_history
 from tests.history.model import Model, ask, open_store, rows_of
 from tests.member.local_cluster import LocalCluster

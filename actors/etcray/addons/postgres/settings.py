@@ -15,7 +15,7 @@ from etcray_storage.limits import (
     HISTORY_RESULT_ROWS,
     HISTORY_RESULT_ROWS_MAX,
 )
-from etcray_storage.query_limits import SECONDS_MAX
+from etcray_storage.query.limits import SECONDS_MAX
 
 VALUE_CHARACTERS_MAX: Final = 256
 

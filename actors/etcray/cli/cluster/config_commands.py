@@ -17,7 +17,7 @@ from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, options_fr
 from etcray.config.sources import AROUND, Setting
 from etcray.errors import OptionsError
 from etcray.support.job_paths import persistent_path
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 app = Commands()
 config_app = Commands(help="Show or change the configuration of a cluster.", no_args_is_help=True)

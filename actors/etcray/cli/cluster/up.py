@@ -48,7 +48,7 @@ from etcray.runtime import run_file, state_file
 from etcray.runtime.ray_connection import RayDiedError
 from etcray.support.disk_thread import DiskThread, LossyOutput
 from etcray.support.job_paths import persistent_path
-from etcray_storage.compiled import is_compiled
+from etcray_storage.support.compiled import is_compiled
 
 LOG_NAME: Final = "up.log"
 REFRESH_SECONDS: Final = 1.0

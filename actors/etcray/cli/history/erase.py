@@ -23,7 +23,7 @@ from etcray.protocol.history import SyncReply, encode
 from etcray.protocol.status import HistoryReport
 from etcray.support.quantities import show_key
 from etcray.support.times import parse_time
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 
 def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running) -> None:

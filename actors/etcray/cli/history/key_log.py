@@ -21,8 +21,8 @@ from etcray.cli.output import print_json
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
-from etcray_storage.field_changes import Field, compare
 from etcray_storage.kubernetes import MAGIC, object_json
+from etcray_storage.query.changes.field_changes import Field, compare
 from etcray_storage.query.views.change_log import no_revision
 
 VALUE_CHARACTERS: Final = 60

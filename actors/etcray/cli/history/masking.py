@@ -9,9 +9,9 @@ import json
 import re
 from typing import Any, Final
 
-from etcray_storage.field_changes import Field
 from etcray_storage.kubernetes import object_json
 from etcray_storage.kubernetes.digest import LAST_APPLIED
+from etcray_storage.query.changes.field_changes import Field
 
 MASK: Final = "***"
 BEFORE: Final = f"{MASK} (before)"

@@ -13,9 +13,9 @@ from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.services.context import ServiceContext
 from etcray.support.documents import decode_json
 from etcray_storage.commands import Right
-from etcray_storage.field_changes import side_by_side
 from etcray_storage.kubernetes import object_json
 from etcray_storage.limits import MIB
+from etcray_storage.query.changes.field_changes import side_by_side
 
 BODY_BYTES_MAX: Final = 3 * MIB
 REQUESTS_MAX: Final = 16

@@ -12,7 +12,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from etcray_storage.errors import Code
-from etcray_storage.histogram import Histogram
+from etcray_storage.support.histogram import Histogram
 
 UNARY: Final = "unary"
 SERVER_STREAM: Final = "server_stream"

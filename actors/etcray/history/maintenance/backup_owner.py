@@ -13,12 +13,12 @@ from time import sleep
 from typing import Final
 
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import urls
 from etcray_storage.backup.directories import open_directory
 from etcray_storage.backup.generations import Generations
 from etcray_storage.backup.heartbeat import HEARTBEAT_SECONDS, Heartbeat
 from etcray_storage.backup.overview import Overview, overview_from
 from etcray_storage.errors import DataDirectoryInUseError
+from etcray_storage.files import urls
 
 WATCH_SECONDS: Final = 1.0
 """The pause between two looks at the location."""

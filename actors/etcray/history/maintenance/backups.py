@@ -34,7 +34,6 @@ from etcray.protocol.history import BackupReply, BackupStatus
 from etcray.protocol.spec import BackupPlan
 from etcray.runtime.state_file import is_copy_of
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import urls
 from etcray_storage.backup.directories import Directory, open_directory
 from etcray_storage.backup.generations import Generations, SupersededError
 from etcray_storage.backup.heartbeat import HEARTBEAT_SECONDS, Heartbeat, read_heartbeat, write_heartbeat
@@ -51,6 +50,7 @@ from etcray_storage.errors import (
     StorageCorruptError,
     StorageFullError,
 )
+from etcray_storage.files import urls
 from etcray_storage.history.store import HistoryStore, Snapshot
 from etcray_storage.machine.alarms import SUPERSEDED
 

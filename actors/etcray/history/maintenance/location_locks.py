@@ -7,8 +7,8 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from etcray_storage import urls
 from etcray_storage.backup.receipts import key_of
+from etcray_storage.files import urls
 
 
 class LocationLocks:

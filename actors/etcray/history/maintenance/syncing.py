@@ -27,11 +27,11 @@ from etcray.history.replication.peers import (
 )
 from etcray.support.event_log import Note, nothing
 from etcray_storage.backup.receipts import Receipts
-from etcray_storage.extents import has_more_than
 from etcray_storage.history.copying import newest_erasure
 from etcray_storage.history.pruning import due_prunings, read_prunings
 from etcray_storage.history.receiving import extent_in, make_offer, read_piece
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.revisions.extents import has_more_than
 
 SYNC_SECONDS: Final = 10.0
 """The interval between steps. A change of the copies or of the control records triggers one at once."""

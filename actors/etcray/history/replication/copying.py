@@ -14,12 +14,12 @@ from typing import Final
 from etcray.history.replication.peers import Description, Peers, PeerUnreachableError
 from etcray.support.event_log import Note, nothing
 from etcray.support.quantities import show_size
-from etcray_storage.extents import EVERYTHING, Extent, continues, repairs
 from etcray_storage.files.disk_space import DISK_FREE_WARNING_BYTES, check_free_space
 from etcray_storage.history.copying import newest_erasure
 from etcray_storage.history.pruning import missed_prunings, read_prunings
 from etcray_storage.history.receiving import DamagedTransferError, Receiver, extent_in
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.revisions.extents import EVERYTHING, Extent, continues, repairs
 
 WAIT_SECONDS_MAX: Final = 60.0
 """How long to wait for another copy that is starting, silent, or erasing values."""

@@ -23,7 +23,7 @@ from zlib_ng import zlib_ng
 from etcray.errors import OptionsError
 from etcray.maps.errors import MapError
 from etcray.support import job_paths
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 T = TypeVar("T")
 

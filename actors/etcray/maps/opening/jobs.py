@@ -20,7 +20,7 @@ from etcray.maps.opening.facts import Facts
 from etcray.maps.opening.gathering import Call, Found
 from etcray.maps.opening.opened import OpenJob
 from etcray.maps.records import FILES_FORMAT, FOLDER_FORMAT, OLDER_FILES_FORMAT, STORE_FORMAT, Definition
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 
 def open_job(client: Client, call: Call) -> OpenJob:

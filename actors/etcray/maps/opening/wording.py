@@ -11,7 +11,7 @@ from etcray.maps.errors import MapChangedError, MapError
 from etcray.maps.opening import deciding
 from etcray.maps.opening.facts import OtherItem, OtherItems
 from etcray.maps.records import Definition
-from etcray_storage import urls
+from etcray_storage.files import urls
 
 NAMES_SHOWN_MAX: Final = 5
 LEFT_OUT_SHOWN_MAX: Final = 20

@@ -36,8 +36,8 @@ from etcray.protocol.methods import Kind
 from etcray.raft.messages import AppendRequest, Message, PreVoteRequest, TimeoutNow, VoteRequest
 from etcray.support import timers
 from etcray.transport.link import Address, MemberUnreachableError, PeerTransport
-from etcray_storage.histogram import Histogram
 from etcray_storage.limits import OUTBOX_MESSAGES_MAX, STREAM_REQUEST_BYTES_MAX
+from etcray_storage.support.histogram import Histogram
 from etcray_storage.types import NOBODY, MemberId
 
 PEERS_MAX: Final = 64

@@ -35,7 +35,7 @@ from etcray.supervisor.records import ActorRecord, HistoryRecord, members_of
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
 from etcray.support.event_log import Note
-from etcray_storage.extents import Extent
+from etcray_storage.revisions.extents import Extent
 
 BEHIND_SECONDS: Final = 10.0
 """A copy is unusable if it lacks revisions of this age, or has been erasing for this long."""

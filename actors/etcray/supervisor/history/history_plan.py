@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from etcray.protocol.spec import NodePin
-from etcray_storage.extents import Extent, has_all_of
+from etcray_storage.revisions.extents import Extent, has_all_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

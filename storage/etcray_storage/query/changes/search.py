@@ -18,7 +18,6 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
 
-from etcray_storage.field_changes import compare
 from etcray_storage.history.merge import spans
 from etcray_storage.history.rows import LOST_DELETION_SUB, Gap
 from etcray_storage.kubernetes import MAGIC, object_json
@@ -28,6 +27,7 @@ from etcray_storage.kubernetes.managers import CONTROLLER_MANAGERS, repeating_ma
 from etcray_storage.limits import MIB
 from etcray_storage.lineage import ALL_REVISIONS, NO_TIME_MS
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
+from etcray_storage.query.changes.field_changes import compare
 from etcray_storage.query.changes.filters import REJECTED, SHOWN, Filter, Filters, user_of
 from etcray_storage.query.changes.pieces import (
     Piece,

@@ -24,7 +24,7 @@ from etcray_storage.query.syntax.references import (
     integer_of,
 )
 from etcray_storage.query.views.schema import OF_REVISIONS, TIME_COLUMNS, WITH_TIMES, GapTime
-from etcray_storage.timeline import Late
+from etcray_storage.revisions.timeline import Late
 
 GAPS_LISTED_MAX: Final = 5
 PROBES_MAX: Final = 4

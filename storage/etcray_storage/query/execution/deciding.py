@@ -16,7 +16,7 @@ from etcray_storage.query.execution.narrowing import Narrowed
 from etcray_storage.query.execution.raft_log import macro
 from etcray_storage.query.messages import Query, Run
 from etcray_storage.query.views.schema import LAST_TIME_MS, OF_TIMES, Deletions
-from etcray_storage.timeline import CLOCK_SKEW_MS
+from etcray_storage.revisions.timeline import CLOCK_SKEW_MS
 
 
 class Scope(NamedTuple):

@@ -15,7 +15,7 @@ from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import UnknownTime
 from etcray_storage.query.syntax.sql_tokens import literal
 from etcray_storage.query.views import schema
-from etcray_storage.timeline import Suspect, Timeline
+from etcray_storage.revisions.timeline import Suspect, Timeline
 
 Connection: TypeAlias = duckdb.DuckDBPyConnection
 DuckDbError = duckdb.Error

@@ -38,7 +38,7 @@ from etcray_storage.query.syntax.sql_tokens import literal
 from etcray_storage.query.views import change_log, json_paths
 from etcray_storage.query.views.kubernetes_view import kubernetes_history, objects
 from etcray_storage.query.views.value_lookup import WithValues, joined
-from etcray_storage.timeline import Suspect, Timeline
+from etcray_storage.revisions.timeline import Suspect, Timeline
 
 RETENTION_MARK: Final = "etcray history: "
 WITHHELD_MARK: Final = "etcray values: "

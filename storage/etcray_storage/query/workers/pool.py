@@ -29,6 +29,7 @@ from etcray_storage.limits import (
     HISTORY_RESULT_BYTES_MAX,
     HISTORY_RESULT_ROWS_MAX,
 )
+from etcray_storage.query.limits import QueryLimits
 from etcray_storage.query.messages import (
     BUSY,
     CANCELLED,
@@ -42,7 +43,6 @@ from etcray_storage.query.messages import (
     QueryAnswer,
 )
 from etcray_storage.query.workers.worker_process import NotBegunError, WorkerProcess
-from etcray_storage.query_limits import QueryLimits
 
 _DEFAULT_LIMITS: Final = QueryLimits()
 

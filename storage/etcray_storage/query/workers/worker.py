@@ -28,9 +28,9 @@ from etcray_storage.kubernetes.table import table as kubernetes_table
 from etcray_storage.query.checking.dialect import Dialect
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.query.execution.sandbox import Sandbox
+from etcray_storage.query.limits import THREAD_ADDRESS_SPACE_MIB
 from etcray_storage.query.messages import Kind, Query, QueryAnswer, Run, read_frame, write_frame
 from etcray_storage.query.workers.confinement import confine
-from etcray_storage.query_limits import THREAD_ADDRESS_SPACE_MIB
 
 HISTORY_QUERY_ADDRESS_SPACE_MIB: Final = 1_536
 """The address space that a worker may map beyond its size when ready. It bounds the allocations that DuckDB

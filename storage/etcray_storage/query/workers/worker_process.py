@@ -14,7 +14,6 @@ from typing import BinaryIO, Final, cast
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.child_environment import child_environment
 from etcray_storage.history.erasures import visible
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, SideTables
@@ -25,6 +24,7 @@ from etcray_storage.limits import (
     MIB,
 )
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA
+from etcray_storage.query.limits import THREAD_ADDRESS_SPACE_MIB, QueryLimits
 from etcray_storage.query.messages import (
     FrameError,
     Kind,
@@ -35,8 +35,8 @@ from etcray_storage.query.messages import (
     write_frame,
 )
 from etcray_storage.query.views.schema import may_use_times
-from etcray_storage.query_limits import THREAD_ADDRESS_SPACE_MIB, QueryLimits
-from etcray_storage.timeline import Timeline
+from etcray_storage.revisions.timeline import Timeline
+from etcray_storage.support.child_environment import child_environment
 
 HISTORY_QUERY_LEFTOVER_MIB: Final = 512
 """A worker that keeps more address space than this after a query is replaced. Allocators keep what they have
