@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from etcray.addons.following import SourceThread
 from etcray.gateway.api.sql import HistoryUnreachableError
 from etcray.history.fetcher import Fetcher
 from etcray.history.links import MemberLinks
@@ -229,7 +230,7 @@ def serving_history(
     """The whole history but for Ray: store, follower, and a pool of workers."""
     history = HistorySpec(directory=str(directory), backups=backups, audit_bytes=audit_bytes)
     spec = msgspec.structs.replace(cluster.spec, history=history, source=source or SourceSpec())
-    service = HistoryService(spec)
+    service = HistoryService(spec, SourceThread)
     service.open()
     try:
         service.set_links({member.id: LocalLink(cluster, member.id) for member in cluster.spec.members})

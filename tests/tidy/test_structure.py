@@ -195,13 +195,30 @@ def imports_between_packages(imports: Mapping[str, Set[str]]) -> dict[str, set[s
     return found
 
 
+ADDONS = ("etcray.addons", "etcray_storage.addons")
+OPTIONAL = (*ADDONS, "etcray.maps")
+ENTRY_POINTS = ("etcray.gateway.actor", "etcray.history.actor", "etcray_storage.query_worker")
+"""They hand the add-ons in. They cannot move to a higher layer, because their names are released."""
+
+
+def imports_by_layer(module):
+    imports = source_of(MODULES[module]).imports
+    return {one for one in imports if not (module in ENTRY_POINTS and one.startswith(ADDONS))}
+
+
+def test_the_core_never_imports_what_is_optional():
+    users = (*OPTIONAL, "etcray.cli", "etcray.cluster", "etcray.testing", "etcray_bench")
+    core = [module for module in MODULES if not module.startswith(users)]
+    assert not [(one, other) for one in core for other in imports_by_layer(one) if other.startswith(OPTIONAL)]
+
+
 WITH_PACKAGE_CYCLES = ("etcray.member.",)
 """`member.consensus` holds the whole path of a put. So it has both `calls`, which uses the other folders, and
 the driver and the applier, which they use. Its modules have no cycle."""
 
 
 def test_there_is_no_cycle_between_packages() -> None:
-    imports = {module: source_of(path).imports for module, path in MODULES.items()}
+    imports = {module: imports_by_layer(module) for module in MODULES}
     found = imports_in_cycles(imports_between_packages(imports))
     assert not [one for one in found if not one.startswith(WITH_PACKAGE_CYCLES)]
 
@@ -220,13 +237,13 @@ def test_a_package_cycle_is_found_although_its_modules_have_none() -> None:
 
 LAYERS = (
     "cli testing",
+    "addons",
     "cluster spec status tuning",
     "operations",
     "launching maps",
     "supervisor",
     "config",
     "gateway history member",
-    "mirror",
     "client",
     "sql transport",
     "runtime",
@@ -242,8 +259,8 @@ def test_packages_import_only_from_lower_layers() -> None:
     layer = {name: number for number, names in enumerate(LAYERS) for name in names.split()}
     imports = {
         (module.split(".")[1], other.split(".")[1], module)
-        for module, path in MODULES.items()
-        for other in source_of(path).imports
+        for module in MODULES
+        for other in imports_by_layer(module)
         if module.startswith("etcray.") and other.startswith("etcray.")
     }
     assert not [(module, to) for home, to, module in imports if home != to and layer[home] >= layer[to]]
@@ -297,7 +314,9 @@ def test_the_top_level_holds_only_what_belongs_there() -> None:
 
 
 def test_who_has_no_tables_starts_without_duckdb_and_arrow() -> None:
-    modules = "etcray.cli.cluster.up, etcray.supervisor.actor, etcray.gateway.server"
+    modules = (
+        "etcray.cli.cluster.up, etcray.supervisor.actor, etcray.gateway.server, etcray.addons.postgres.server"
+    )
     program = f"import sys, {modules}; print(*sys.modules)"
     imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert not {"duckdb", "pyarrow"} & set(imported)

@@ -12,7 +12,7 @@ The path of a request
 ---------------------
 1. `http` parses requests and writes responses. It knows neither gRPC nor etcd.
 2. `grpc` turns a request into a unary or streaming call. `routes` dispatches the other paths: to `json`,
-   which maps a POST to the gRPC call, and to `api`, `operations`, `metrics` and the web `console`.
+   which maps a POST to the gRPC call, and to `api`, `operations`, `metrics` and the web console.
 3. `services` has one module per etcd service. It runs the stateless checks and passes the client's bytes to
    `dispatch`. Response bytes are returned unchanged, with the header prepended.
 4. `dispatch` batches the requests that arrive while earlier batches are in flight, and retries each batch
@@ -22,7 +22,7 @@ Other modules
 -------------
     server, actor            `server` assembles a gateway, and `actor` is its Ray shell
     watch/                   serves all watchers from one event stream from the leader
-    postgres/                serves SQL over the PostgreSQL protocol, on ports of its own
+    addon_interfaces         how `actor` hands in the console and the PostgreSQL port
     history_channel          carries queries to the history's active copy
     tls/, auth/              certificates; passwords and tokens
     request_limits           the configured limits on requests

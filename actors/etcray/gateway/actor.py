@@ -108,7 +108,8 @@ class GatewayActor:
         raise_open_files_limit()
         self._cluster: ClusterSpec = decode_spec(spec)
         self.fixed_settings = msgspec.msgpack.encode(fixed_in(self._cluster))
-        import_module("etcray.gateway.server")  # now, because `open` comes only when the settings are known
+        for module in ("gateway.server", "addons.console.pages", "addons.postgres.server"):
+            import_module(f"etcray.{module}")  # now, because `open` comes only when the settings are known
         self._spec: GatewaySpec = next(g for g in self._cluster.gateways if g.index == index)
         self._server: GatewayServer | None = None
         self._links = Links(transport_of(self._cluster).async_link)
@@ -132,6 +133,8 @@ class GatewayActor:
         """
         if self._endpoint:
             return self._endpoint
+        from etcray.addons.console.pages import find_page
+        from etcray.addons.postgres.server import PostgresServer
         from etcray.gateway.server import GatewayServer
 
         LIMITS.configure(self._cluster.client_api)
@@ -150,6 +153,8 @@ class GatewayActor:
                 client_tls=self._cluster.client_tls,
                 client_auth=self._cluster.client_auth,
                 listener=None if self._requests is None else self._requests.add,
+                find_page=find_page,
+                create_sql_server=PostgresServer,
             )
             server.dispatcher.is_read_only = bool(self._cluster.source.endpoints)
         except (TlsFileError, OptionsError) as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import urlsplit
 
-from etcray.addons.console.pages import find_page
+from etcray.gateway.addon_interfaces import FindPage
 from etcray.gateway.grpc.router import PlainHandler
 from etcray.gateway.http.messages import HttpRequest, HttpResponse, error_response, text_response
 from etcray.gateway.json.gateway import HTTP_STATUSES
@@ -23,8 +23,9 @@ class HttpRoutes:
     json_api: PlainHandler
     """The handler of the JSON API. It must be set before the first request."""
 
-    def __init__(self, *, only_added: bool = False) -> None:
-        """With `only_added`, neither the JSON API nor the console is served."""
+    def __init__(self, find_page: FindPage | None = None, *, only_added: bool = False) -> None:
+        """With `only_added`, the JSON API is not served."""
+        self._find_page = find_page
         self._only_added = only_added
         self._handlers: dict[str, tuple[str, PlainHandler]] = {}
         self.request_count = 0
@@ -45,7 +46,7 @@ class HttpRoutes:
         path = urlsplit(request.target).path
         found = self._handlers.get(path) or self._handlers.get(path[: path.find("/", 1) + 1])
         if found is None:
-            page = None if self._only_added else find_page(request)
+            page = None if self._find_page is None else self._find_page(request)
             return page or _refusal(path, 404, "404 page not found")
         methods, handler = found
         if request.method not in methods.split(", "):

@@ -7,7 +7,7 @@ import random
 from collections.abc import Mapping
 from contextlib import suppress
 
-from etcray.addons.postgres.server import PostgresServer
+from etcray.gateway.addon_interfaces import CreateSqlServer, FindPage, SqlServer
 from etcray.gateway.api.health_checks import HealthChecks, add_health, serve_version
 from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.api.tree import TreeApi
@@ -68,6 +68,8 @@ class GatewayServer:
         client_tls: ClientTls | None = None,
         client_auth: ClientAuth = DEFAULT_AUTH,
         listener: Listener | None = None,
+        find_page: FindPage | None = None,
+        create_sql_server: CreateSqlServer | None = None,
     ) -> None:
         """`listener` audits all requests. Raises TlsFileError, or OptionsError for an unusable JWT key."""
         self._tls = None if client_tls is None else ServerTls(client_tls)
@@ -75,7 +77,7 @@ class GatewayServer:
         tokens = web_tokens(client_auth.token)
         callers = Callers(self.dispatcher, client_auth.token_ttl_seconds, tokens)
         self.context = ServiceContext(cluster_id, self.dispatcher, endpoints, callers)
-        self._routes = routes = HttpRoutes()
+        self._routes = routes = HttpRoutes(find_page)
         plain: PlainHandler = routes.handle
         if listener is not None:
             plain = with_audit(plain, listener, self.context.caller_of)
@@ -128,7 +130,11 @@ class GatewayServer:
         HealthService().register(self._router)
         self._passwords = Passwords(client_auth.bcrypt_cost)
         AuthService(self.context, self._passwords).register(self._router)
-        self.postgres = PostgresServer(self.context, self.sql, self._passwords, traffic, self._tls, listener)
+        self.sql_server: SqlServer | None = None
+        if create_sql_server is not None:
+            self.sql_server = create_sql_server(
+                self.context, self.sql, self._passwords, traffic, self._tls, listener
+            )
         self._http = HttpServer(self._router, traffic, self._tls)
         self._others: list[HttpServer] = []
         """The servers at further addresses."""
@@ -152,7 +158,9 @@ class GatewayServer:
     async def open_extra(self, address: ListenAddress) -> int:
         """Serve at a further address. Returns the port; raises `ListenError`."""
         if address.is_sql:
-            return await self.postgres.listen(address)
+            if self.sql_server is None:
+                raise ListenError("this gateway was created without a server for SQL ports")
+            return await self.sql_server.listen(address)
         router = self._router
         if address.is_metrics:
             routes = HttpRoutes(only_added=True)
@@ -182,7 +190,7 @@ class GatewayServer:
         self.watches.stop()
         others = asyncio.gather(
             self.member_ports.close_others((), grace_seconds),
-            self.postgres.stop(grace_seconds),
+            *(() if self.sql_server is None else (self.sql_server.stop(grace_seconds),)),
             *(one.stop(grace_seconds) for one in self._others),
         )
         await self._http.stop(grace_seconds)  # now, so that clients get GOAWAY before their watches end
@@ -199,8 +207,9 @@ class GatewayServer:
         servers = self.http_servers
         peers = (connection.peer for server in servers for connection in server.connections)
         has_clients = any(peer.address and not peer.is_monitor for peer in peers)  # a TCP probe has none
+        sql_connections = 0 if self.sql_server is None else len(self.sql_server.connections)
         return GatewayCounters(
-            connections=sum(len(server.connections) for server in servers) + len(self.postgres.connections),
+            connections=sum(len(server.connections) for server in servers) + sql_connections,
             calls=self._router.call_count,
             commands=proposals.command_count,
             command_batches=proposals.batch_count,
@@ -211,5 +220,5 @@ class GatewayServer:
             watchers=self.watches.hub.watcher_count,
             watch_streams=len(self.watches.hub.streams),
             requests=self._router.call_count + self._routes.request_count,
-            has_clients=has_clients or bool(self.postgres.connections or self.watches.hub.streams),
+            has_clients=has_clients or bool(sql_connections or self.watches.hub.streams),
         )

@@ -29,11 +29,20 @@ from etcray.transport.selection import transport_of
 from etcray_storage.types import MemberId
 
 if TYPE_CHECKING:
+    from etcray.history.addon_interfaces import StartSource
     from etcray.history.service import HistoryService
 
 ADDRESS_CALLS_MAX: Final = 4
 """Unanswered requests for the address of one copy. Ray would queue them without bound, but only a further
 call reveals a dropped connection."""
+
+
+def _source_of(cluster: ClusterSpec) -> StartSource | None:
+    if not cluster.source.endpoints:
+        return None
+    from etcray.addons.following import SourceThread  # imports the client
+
+    return SourceThread
 
 
 class _Peer:
@@ -90,7 +99,7 @@ class HistoryActor:
 
         self._cluster = cluster = decode_spec(spec)
         self.fixed_settings = msgspec.msgpack.encode(fixed_in(cluster))
-        self._service: HistoryService = HistoryService(cluster)
+        self._service: HistoryService = HistoryService(cluster, _source_of(cluster))
         self._listener = HistoryListener(cluster, self._service, own_address())
         self._peers: dict[str, _Peer] = {}
         self._links = Links(transport_of(cluster).link)

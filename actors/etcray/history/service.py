@@ -20,13 +20,13 @@ import traceback
 from collections import deque
 from collections.abc import Mapping
 from functools import partial
-from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from etcray.history.active_role import ActiveRole
+from etcray.history.addon_interfaces import Source, StartSource
 from etcray.history.cluster_reads import STALE_TIMEOUT_SECONDS, ClusterReads, Present
 from etcray.history.links import MemberLinks, NoAnswerError
 from etcray.history.maintenance.control import ControlCache
@@ -79,9 +79,6 @@ from etcray_storage.query.messages import (
 )
 from etcray_storage.types import NOBODY, MemberId
 
-if TYPE_CHECKING:
-    from etcray.addons.following import SourceThread
-
 HISTORY_FRESH_SECONDS: Final = 10.0
 """How long a query waits for the history to reach the revision that it needs."""
 
@@ -98,7 +95,7 @@ EXIT_FATAL: Final = 70
 class HistoryService:
     """The history's service. It is opened once, and called from any thread; each query holds a thread."""
 
-    def __init__(self, cluster: ClusterSpec) -> None:
+    def __init__(self, cluster: ClusterSpec, start_source: StartSource | None = None) -> None:
         assert cluster.history is not None, f"cluster {cluster.name} has no history"
         self._cluster = cluster
         self._directory = Path(cluster.history.directory)
@@ -107,9 +104,8 @@ class HistoryService:
         self._active_from = 0.0 if is_alone else None
         """The time from which this copy may make scheduled backups; None while another copy makes them."""
         self._scheduling = threading.Lock()
-        self._source: SourceThread | None = None
-        if cluster.source.endpoints:  # now, because an upgrade may replace the files before a takeover
-            import_module("etcray.addons.following")
+        self._start_source = start_source
+        self._source: Source | None = None
         self._links = MemberLinks()
         self._role = ActiveRole(self._links, is_alone=is_alone)
         self._reads = ClusterReads(self._links, is_copy=bool(cluster.source.endpoints))
@@ -199,9 +195,8 @@ class HistoryService:
                 opened.backups.set_plan(plan, active_from or 0.0)
             follows = active_from is not None and bool(self._cluster.source.endpoints)
             if opened is not None and follows and self._source is None:
-                from etcray.addons.following import SourceThread  # imports the client
-
-                self._source = SourceThread(
+                assert self._start_source is not None, "a cluster that follows needs `start_source`"
+                self._source = self._start_source(
                     self._cluster, self._reads, self._role, self.fail, opened.log.note
                 )
             elif (opened is None or not follows) and self._source is not None:

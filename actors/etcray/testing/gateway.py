@@ -15,6 +15,8 @@ from contextlib import suppress
 from typing import Any, Final, Self
 from weakref import WeakSet
 
+from etcray.addons.console.pages import find_page
+from etcray.addons.postgres.server import PostgresServer
 from etcray.gateway.server import GatewayServer
 from etcray.protocol.spec import ClientTls
 from etcray.testing.loop_thread import LoopThread
@@ -64,7 +66,14 @@ class LocalGateway:
     async def _open(self) -> None:
         urls: list[str] = []
         self.server = GatewayServer(
-            self._cluster_id, self._connect(), urls, random.Random(1), client_tls=self.tls, **self._options
+            self._cluster_id,
+            self._connect(),
+            urls,
+            random.Random(1),
+            client_tls=self.tls,
+            find_page=find_page,
+            create_sql_server=PostgresServer,
+            **self._options,
         )
         self.port = await self.server.open(self.host, 0)
         _serving.add(self.server)

@@ -146,7 +146,7 @@ def test_a_cancel_request_needs_the_secret(port):
         key = raw.bodies["K"]
         raw.socket.sendall(message(b"Q", text(f"SET statement_timeout = 0; {ENDLESS}")))
         wait_for(lambda: bool(port.channel.running))
-        queries = port.gateway.server.postgres.connections[int.from_bytes(key[:4])].queries
+        queries = port.gateway.server.sql_server.connections[int.from_bytes(key[:4])].queries
         for secret, is_cancelled in ((bytes(byte ^ 1 for byte in key[4:]), False), (key[4:], True)):
             with Raw(port, struct.pack(">ii", 16, CANCEL_REQUEST) + key[:4] + secret) as other:
                 assert (other.kinds, queries.is_cancelled) == ("", is_cancelled)
@@ -155,7 +155,7 @@ def test_a_cancel_request_needs_the_secret(port):
 
 
 def test_sessions_and_their_statements_are_limited(port, monkeypatch):
-    connections = port.gateway.server.postgres.connections
+    connections = port.gateway.server.sql_server.connections
     wait_for(lambda: not connections)
     monkeypatch.setattr(server, "CONNECTIONS_MAX", 2)
     monkeypatch.setattr(session, "STATEMENTS_MAX", 2)

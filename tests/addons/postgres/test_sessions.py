@@ -103,9 +103,9 @@ def test_a_cursor_gives_a_large_result_in_pieces_and_then_frees_it(port):
             assert cursor.fetchmany(2) == [(0, [{"n": 0}]), (1, [{"n": 1}])]
             cursor.scroll(114_998)
             assert [number for number, _ in cursor.fetchall()] == list(range(115_000, 120_000))
-            assert port.gateway.server.postgres.shared.held_bytes > 1_000_000
-        assert port.gateway.server.postgres.shared.held_bytes < 1_000
-    wait_for(lambda: port.gateway.server.postgres.shared.held_bytes == 0)
+            assert port.gateway.server.sql_server.shared.held_bytes > 1_000_000
+        assert port.gateway.server.sql_server.shared.held_bytes < 1_000
+    wait_for(lambda: port.gateway.server.sql_server.shared.held_bytes == 0)
     assert port.psql("-At", "-vFETCH_COUNT=2", "-c", "SELECT * FROM range(5)").split() == list("01234")
 
 

@@ -58,7 +58,7 @@ def test_psql_logs_in_with_a_password(port):
 def test_logins_need_the_password_and_are_in_the_audit_log(port, served):  # noqa: F811
     with pytest.raises(psycopg.OperationalError, match="no password supplied"):
         port.connect()
-    wait_for(lambda: not port.gateway.server.postgres.connections)
+    wait_for(lambda: not port.gateway.server.sql_server.connections)
     served.heard.clear()
     for user in ("ann", "nobody"):
         with pytest.raises(psycopg.OperationalError, match=f'authentication failed for user "{user}"'):
