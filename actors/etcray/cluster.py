@@ -37,11 +37,12 @@ from etcray.errors import (
 )
 from etcray.health import kinds
 from etcray.health.supervised import with_conditions
-from etcray.launching import environments, finding, ray_client
+from etcray.launching import finding, ray_client
 from etcray.launching import launch as launching
 from etcray.launching.facts import Action
 from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_of, places
-from etcray.launching.readiness import Waiting, notes_of_copy
+from etcray.launching.nodes import environments
+from etcray.launching.serving.readiness import Waiting, notes_of_copy
 from etcray.maps import calls
 from etcray.maps.calls import Programs
 from etcray.operations import redactions

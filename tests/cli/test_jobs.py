@@ -18,9 +18,12 @@ from etcray.cli.options import Running
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import applied, in_force
 from etcray.errors import ClusterRunningError, NodeError, OptionsError
-from etcray.launching import deciding, environments, gathering, probing, survivors
+from etcray.launching import survivors
 from etcray.launching.facts import Running as StillRunning
+from etcray.launching.inspection import gathering, probing
 from etcray.launching.launch import accepted, checked
+from etcray.launching.nodes import environments
+from etcray.launching.rules import deciding
 from etcray.protocol.spec import NodePin, Settings
 from etcray.runtime import ray_connection, ray_runtime, run_file
 from etcray.support import release

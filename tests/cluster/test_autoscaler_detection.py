@@ -13,9 +13,11 @@ import pytest
 
 from etcray.config.option_table import LaunchOptions
 from etcray.errors import NotReadyError
-from etcray.launching import awaiting_nodes, environments, launch, preparing
+from etcray.launching import launch
 from etcray.launching.decisions import Start, Wait
-from etcray.launching.inquiry import Inquiry
+from etcray.launching.inspection.inquiry import Inquiry
+from etcray.launching.nodes import awaiting_nodes, environments
+from etcray.launching.preparation import preparing
 from etcray.runtime import autoscaler, ray_runtime
 from etcray.runtime.ray_connection import RaySession
 

@@ -22,8 +22,10 @@ from typer.testing import CliRunner
 from etcray.cli.main import app
 from etcray.config.option_table import LaunchOptions
 from etcray.errors import ClusterRunningError
-from etcray.launching import deciding, gathering, launch
+from etcray.launching import launch
 from etcray.launching.facts import Running
+from etcray.launching.inspection import gathering
+from etcray.launching.rules import deciding
 from tests.cluster.host_programs import Observer
 from tests.cluster.hosts import PROGRAMS, Hosts
 from tests.manual.markdown import ROOT

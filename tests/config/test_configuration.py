@@ -14,7 +14,7 @@ from etcray.config import sources
 from etcray.config.options import LaunchOptions
 from etcray.config.sources import ALIASES, NAMES
 from etcray.errors import OptionsError
-from etcray.launching import environments
+from etcray.launching.nodes import environments
 from tests.cli.parsing import parse
 
 

@@ -18,8 +18,9 @@ from etcray.config.options import LaunchOptions, check_options, in_force, notes
 from etcray.config.settings import changed, settings_of
 from etcray.config.sources import variable_of
 from etcray.errors import OptionsError
-from etcray.launching import launch, preflight
+from etcray.launching import launch
 from etcray.launching.launch import checked
+from etcray.launching.preparation import preflight
 from etcray.runtime import state_file
 from tests.cli.parsing import parse
 from tests.config.test_configuration import options

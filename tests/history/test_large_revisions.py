@@ -11,7 +11,7 @@ from pyarrow import parquet
 
 from etcray.config.option_table import LaunchOptions
 from etcray.history import fetcher
-from etcray.launching.restoring import BackupMoment
+from etcray.launching.preparation.restoring import BackupMoment
 from etcray.member.feeds import row_feed
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.history import merge, parts

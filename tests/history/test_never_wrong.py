@@ -18,7 +18,7 @@ from etcray.addons.migration.migrator import Migration
 from etcray.client import AccessDeniedError, Client, HistoryChangedError, HistoryGapError, SqlError
 from etcray.config.option_table import LaunchOptions
 from etcray.errors import CommandFailedError
-from etcray.launching.restoring import BackupMoment
+from etcray.launching.preparation.restoring import BackupMoment
 from etcray.protocol.erasing import EraseRequest
 from tests.gateway.serving import ServingGateway
 from tests.history.served import serving

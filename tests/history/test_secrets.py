@@ -18,7 +18,7 @@ from etcray.history import cluster_reads, fetcher, service
 from etcray.history.maintenance import control, current_values
 from etcray.history.maintenance.erasing import erase_directory
 from etcray.history.service import HistoryService
-from etcray.launching.restoring import BackupMoment
+from etcray.launching.preparation.restoring import BackupMoment
 from etcray.protocol.erasing import EraseRequest
 from etcray.protocol.spec import NO_UPKEEP, HistorySpec, Upkeep
 from etcray_storage.backup.manifests import read_backups

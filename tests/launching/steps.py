@@ -6,9 +6,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 from etcray.config.option_table import LaunchOptions
-from etcray.launching import deciding, gathering, launch, preparing, wording
+from etcray.launching import launch
 from etcray.launching.decisions import Start
 from etcray.launching.facts import Facts
+from etcray.launching.inspection import gathering
+from etcray.launching.preparation import preparing
+from etcray.launching.rules import deciding, wording
 from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import inventory
 

@@ -19,10 +19,11 @@ from msgspec.structs import replace
 from etcray.cli.cluster.drills import options_of_drill
 from etcray.config.option_table import LaunchOptions, options_from
 from etcray.config.options import check_options, merged
-from etcray.launching import deciding, gathering
 from etcray.launching.decisions import Refuse, Start, Wait
 from etcray.launching.facts import Action, Disks, Facts, Running
-from etcray.launching.wording import error_for, notes_of
+from etcray.launching.inspection import gathering
+from etcray.launching.rules import deciding
+from etcray.launching.rules.wording import error_for, notes_of
 from etcray.protocol.logged_settings import command_for
 from etcray.protocol.spec import ClusterSpec, stored_history
 from etcray.runtime.run_file import RunRecord

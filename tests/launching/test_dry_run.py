@@ -20,9 +20,11 @@ from msgspec.structs import replace
 from etcray.cli.cluster.drills import options_of_drill
 from etcray.config.option_table import LaunchOptions, options_from
 from etcray.errors import ClusterError, OptionsError
-from etcray.launching import deciding, launch, preflight, wording
+from etcray.launching import launch
 from etcray.launching.decisions import Refuse
 from etcray.launching.facts import Action
+from etcray.launching.preparation import preflight
+from etcray.launching.rules import deciding, wording
 from etcray.protocol.spec import BackupPlan, HistorySpec
 from etcray.runtime import ray_connection, ray_runtime, run_file, state_file
 from etcray.support.processes import boot_id, process_started

@@ -9,7 +9,7 @@ import pytest
 
 from etcray.cli.cluster import screen
 from etcray.errors import NotReadyError
-from etcray.launching.readiness import (
+from etcray.launching.serving.readiness import (
     FOLLOW_SECONDS,
     OTHER_MEMBERS_SECONDS,
     RETRYING_SECONDS,

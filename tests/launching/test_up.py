@@ -19,8 +19,8 @@ from etcray.config.options import LaunchOptions
 from etcray.errors import ClusterError, ClusterNotFoundError, NotReadyError
 from etcray.health import kinds
 from etcray.health.supervised import conclude
-from etcray.launching.readiness import describe_missing
-from etcray.launching.systemd import Notifier
+from etcray.launching.serving.readiness import describe_missing
+from etcray.launching.serving.systemd import Notifier
 from etcray.runtime import ray_private, ray_settings, run_file
 from etcray.runtime.ray_connection import RayDiedError
 from tests.cli.test_running_clusters import STATUS

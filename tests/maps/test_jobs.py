@@ -28,7 +28,7 @@ from typer.testing import CliRunner
 from etcray.cli.main import app
 from etcray.client import CodecError, CompactedError
 from etcray.config.option_table import LaunchOptions
-from etcray.launching.claiming import claim_name
+from etcray.launching.inspection.claiming import claim_name
 from etcray.launching.launch import first_facts
 from etcray.maps import MapChangedError, MapError, space
 from etcray.maps.identity import format1, format2

@@ -11,7 +11,7 @@ import pytest
 
 from etcray import Client, Cluster
 from etcray.client import AccessDeniedError
-from etcray.launching.restoring import BackupMoment
+from etcray.launching.preparation.restoring import BackupMoment
 from etcray.runtime import state_file
 from etcray_storage import versions
 from tests.upgrade import objects, stored

@@ -125,7 +125,7 @@ def up(
     flags: UpFlags,
 ) -> None:
     """Start a new or stored cluster, and show its status until Ctrl-C."""
-    from etcray.launching.platforms import check_platform
+    from etcray.launching.nodes.platforms import check_platform
 
     check_platform()
     from etcray.cli.cluster import detaching, drills

@@ -21,22 +21,16 @@ from etcray.config.option_table import LaunchOptions
 from etcray.config.options import check_options, in_force
 from etcray.config.settings import changes
 from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
-from etcray.launching import (
-    claiming,
-    deciding,
-    environments,
-    gathering,
-    preflight,
-    preparing,
-    reasons,
-    restoring,
-    wording,
-)
+from etcray.launching import reasons
 from etcray.launching.decisions import Decision, Refuse, Start
 from etcray.launching.facts import Action, Facts, Running
 from etcray.launching.finding import find_supervisor
-from etcray.launching.inquiry import Inquiry, join_ray
-from etcray.launching.platforms import check_platform
+from etcray.launching.inspection import claiming, gathering
+from etcray.launching.inspection.inquiry import Inquiry, join_ray
+from etcray.launching.nodes import environments
+from etcray.launching.nodes.platforms import check_platform
+from etcray.launching.preparation import preflight, preparing, restoring
+from etcray.launching.rules import deciding, wording
 from etcray.protocol.spec import (
     ClusterSpec,
     encode_spec,

@@ -18,11 +18,13 @@ import msgspec
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import applied
 from etcray.errors import OptionsError, RayError
-from etcray.launching import claiming, environments, launch
+from etcray.launching import launch
 from etcray.launching.decisions import Decision
 from etcray.launching.facts import Action
 from etcray.launching.finding import find_supervisor
-from etcray.launching.gathering import previous_launch
+from etcray.launching.inspection import claiming
+from etcray.launching.inspection.gathering import previous_launch
+from etcray.launching.nodes import environments
 from etcray.protocol.spec import Settings
 from etcray.runtime import ray_connection, ray_runtime, run_file, state_file
 from etcray.runtime.reporting_tasks import run_reporting

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 
 from etcray.client.core import sockets
 from etcray.client.core.tls import TlsOptions
-from etcray.launching.probing import Probe, probe_all
-from etcray.launching.wording import RESTART_RAY
+from etcray.launching.inspection.probing import Probe, probe_all
+from etcray.launching.rules.wording import RESTART_RAY
 from etcray.protocol.spec import ClientTls, ClusterSpec
 from etcray.runtime import gateway_records, run_file, state_file
 from etcray.support.job_paths import is_cached

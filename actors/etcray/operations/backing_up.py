@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from etcray.errors import CommandFailedError, OptionsError
-from etcray.launching.gathering import location_of
+from etcray.launching.inspection.gathering import location_of
 from etcray.protocol.history import BackupReply, decode_backup_reply
 from etcray.protocol.spec import (
     HISTORY_NAME,

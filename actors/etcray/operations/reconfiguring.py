@@ -9,10 +9,11 @@ from etcray.config import history_options
 from etcray.config.option_table import LaunchOptions
 from etcray.config.settings import changed, encode_changes
 from etcray.errors import CommandFailedError, NotReadyError
-from etcray.launching import gathering, wording
 from etcray.launching.facts import Disks, Facts
-from etcray.launching.inquiry import Inquiry
+from etcray.launching.inspection import gathering
+from etcray.launching.inspection.inquiry import Inquiry
 from etcray.launching.launch import accepted
+from etcray.launching.rules import wording
 from etcray.operations import redactions
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec, stored_history
 from etcray.protocol.status import ClusterStatus

@@ -20,10 +20,11 @@ import msgspec
 from etcray.config.history_options import redacting
 from etcray.config.option_table import LaunchOptions
 from etcray.errors import OptionsError
-from etcray.launching import gathering, wording
 from etcray.launching.facts import Disks
-from etcray.launching.inquiry import Inquiry
+from etcray.launching.inspection import gathering
+from etcray.launching.inspection.inquiry import Inquiry
 from etcray.launching.launch import accepted
+from etcray.launching.rules import wording
 from etcray.member.recovery import founders_of
 from etcray.protocol import logged_settings
 from etcray.protocol.spec import (

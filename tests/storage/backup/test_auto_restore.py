@@ -10,10 +10,11 @@ import pytest
 from etcray.config.option_table import LaunchOptions, options_from
 from etcray.config.options import check_options, in_force
 from etcray.errors import OptionsError
-from etcray.launching import auto_restore, gathering, restoring
 from etcray.launching.facts import Action
+from etcray.launching.inspection import gathering
 from etcray.launching.launch import checked
-from etcray.launching.wording import notes_of
+from etcray.launching.preparation import auto_restore, restoring
+from etcray.launching.rules.wording import notes_of
 from etcray.protocol.spec import ClusterSpec
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find

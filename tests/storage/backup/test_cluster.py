@@ -8,7 +8,7 @@ import pytest
 
 from etcray import Cluster
 from etcray.client import CompactedError
-from etcray.launching.restoring import BackupMoment
+from etcray.launching.preparation.restoring import BackupMoment
 from etcray_storage.backup.manifests import path_of
 from etcray_storage.history.store import HistoryStore
 from tests.history.model import Model

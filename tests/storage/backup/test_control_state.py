@@ -13,9 +13,10 @@ from etcray.config.option_table import LaunchOptions
 from etcray.config.options import merged
 from etcray.errors import ClusterRunningError, OptionsError
 from etcray.history.maintenance import backups
-from etcray.launching import gathering, launch
+from etcray.launching import launch
 from etcray.launching.facts import Action, Disks
-from etcray.launching.inquiry import Inquiry
+from etcray.launching.inspection import gathering
+from etcray.launching.inspection.inquiry import Inquiry
 from etcray.operations import reconfiguring
 from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import BackupPlan, HistorySpec, stored_history

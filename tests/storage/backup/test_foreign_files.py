@@ -12,7 +12,7 @@ import pytest
 
 from etcray.cli.history import tables
 from etcray.gateway.tls import own_certificate
-from etcray.launching import restoring
+from etcray.launching.preparation import restoring
 from etcray.protocol.spec import ClientTls
 from etcray.runtime import authority, state_file
 from etcray.support.tls_files import TlsFileError

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from etcray.errors import OptionsError
-from etcray.launching.wording import notes_of
+from etcray.launching.rules.wording import notes_of
 from etcray.protocol.spec import BackupPlan, HistorySpec, MinimumState
 from etcray.runtime import identity
 from etcray_storage import recover

@@ -14,9 +14,9 @@ from typer.testing import CliRunner
 from etcray.cli.main import app
 from etcray.config.options import LaunchOptions, check_options
 from etcray.errors import OptionsError
-from etcray.launching import restoring
 from etcray.launching.launch import launch
-from etcray.launching.restoring import BackupMoment
+from etcray.launching.preparation import restoring
+from etcray.launching.preparation.restoring import BackupMoment
 from etcray.protocol.spec import ClusterSpec, Timing
 from etcray.runtime import state_file
 from etcray_storage.backup import Point

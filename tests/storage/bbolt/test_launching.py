@@ -10,9 +10,9 @@ import pytest
 
 from etcray.config.options import LaunchOptions
 from etcray.errors import OptionsError
-from etcray.launching import restoring
 from etcray.launching.launch import launch
-from etcray.launching.restoring import BackupMoment
+from etcray.launching.preparation import restoring
+from etcray.launching.preparation.restoring import BackupMoment
 from etcray.protocol.spec import ClusterSpec, NodePin, Timing
 from etcray.runtime import state_file
 from etcray_storage.errors import DataDirectoryError, QuarantinedError

@@ -18,7 +18,7 @@ from etcray.config.option_table import OPTIONS, UNSET, LaunchOptions, value_of, 
 from etcray.config.options import check_options
 from etcray.config.restore_options import DRILLS
 from etcray.errors import OptionsError
-from etcray.launching.gathering import location_of
+from etcray.launching.inspection.gathering import location_of
 from etcray.runtime import inventory, state_file
 from etcray.support.job_paths import persistent_path
 from etcray.support.quantities import OFF

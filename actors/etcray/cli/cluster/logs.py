@@ -108,7 +108,7 @@ def _lines_of(place: Place, until_done: ExitStack) -> Lines:
 def _everywhere(place: Place, until_done: ExitStack) -> Lines:
     """Raises ClusterError if the cluster is not running."""
     from etcray.cluster import Cluster
-    from etcray.launching.environments import code_of
+    from etcray.launching.nodes.environments import code_of
     from etcray.runtime import ray_runtime
     from etcray.runtime.log_readers import ClusterLogs
 

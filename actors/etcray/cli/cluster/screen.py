@@ -12,7 +12,7 @@ import msgspec
 
 from etcray.cli.output import columns
 from etcray.health import kinds
-from etcray.launching.readiness import describe_missing
+from etcray.launching.serving.readiness import describe_missing
 from etcray.protocol.conditions import Condition, Severity
 from etcray.protocol.history import BackupStatus
 from etcray.protocol.spec import ClientTls

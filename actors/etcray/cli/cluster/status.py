@@ -33,7 +33,8 @@ from etcray.client.sql import answer_of
 from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, OptionsError, RayError
 from etcray.health import kinds, supervised, unsupervised
 from etcray.health.alarms import KIND_OF_ALARM
-from etcray.launching import probing, survivors
+from etcray.launching import survivors
+from etcray.launching.inspection import probing
 from etcray.launching.survivors import Survivors
 from etcray.operations import launchers, listing
 from etcray.protocol import gateway_view

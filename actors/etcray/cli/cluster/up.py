@@ -39,10 +39,11 @@ from etcray.config.option_table import LaunchOptions
 from etcray.config.options import check_options
 from etcray.config.settings import settings_of
 from etcray.errors import ClusterNotFoundError, NotReadyError
-from etcray.launching import launch, ray_client, resuming, wording
+from etcray.launching import launch, ray_client, resuming
 from etcray.launching.decisions import Refuse, Start, Wait
-from etcray.launching.platforms import check_platform
-from etcray.launching.systemd import Notifier
+from etcray.launching.nodes.platforms import check_platform
+from etcray.launching.rules import wording
+from etcray.launching.serving.systemd import Notifier
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import run_file, state_file
 from etcray.runtime.ray_connection import RayDiedError

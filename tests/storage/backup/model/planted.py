@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from unittest import mock
 
 from etcray.history.maintenance import backup_schedule
-from etcray.launching import deciding
+from etcray.launching.rules import deciding
 from etcray_storage.backup.divergence import Comparer
 from etcray_storage.backup.location import Location
 from etcray_storage.backup.writing import Content

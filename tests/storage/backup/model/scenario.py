@@ -33,8 +33,9 @@ from etcray.config.options import in_force
 from etcray.errors import OptionsError
 from etcray.history.maintenance import backup_schedule
 from etcray.history.maintenance import backups as backups_module
-from etcray.launching import auto_restore, gathering, restoring
 from etcray.launching.facts import Action
+from etcray.launching.inspection import gathering
+from etcray.launching.preparation import auto_restore, restoring
 from etcray_storage.backup import Point, choosing, directories, writing
 from etcray_storage.backup import restoring as storage_restoring
 from etcray_storage.backup.choosing import Found, find

@@ -21,8 +21,8 @@ import msgspec
 
 from etcray.config.option_table import OPTIONS, LaunchOptions, without
 from etcray.config.restore_options import BackupMoment
-from etcray.launching import restoring
-from etcray.launching.gathering import location_of
+from etcray.launching.inspection.gathering import location_of
+from etcray.launching.preparation import restoring
 from etcray.protocol.spec import HISTORY_NAME, ClusterSpec
 from etcray.runtime import spec_secrets, state_file
 from etcray.runtime.reporting_tasks import run_reporting

@@ -17,9 +17,9 @@ from etcray.config.option_table import NODES_DEFAULT, LaunchOptions
 from etcray.config.options import merged, restore_source
 from etcray.config.restore_options import DRILLS, BackupMoment
 from etcray.errors import OptionsError
-from etcray.launching import deciding
 from etcray.launching.facts import Disks, Facts, Neighbour, Running
 from etcray.launching.finding import find_supervisor
+from etcray.launching.rules import deciding
 from etcray.protocol.spec import (
     ClusterSpec,
     cluster_directory,

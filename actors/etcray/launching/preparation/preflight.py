@@ -18,10 +18,11 @@ from etcray.config.options import in_force, notes, restore_source
 from etcray.config.restore_options import DRILLS, BackupMoment
 from etcray.config.settings import for_launch
 from etcray.errors import OptionsError, PortInUseError
-from etcray.launching import reasons, restoring
+from etcray.launching import reasons
 from etcray.launching.decisions import Refuse, Start
 from etcray.launching.facts import Action, Facts
-from etcray.launching.gathering import location_of
+from etcray.launching.inspection.gathering import location_of
+from etcray.launching.preparation import restoring
 from etcray.protocol.spec import ClusterSpec, GatewaySpec, gateway_actor_name
 from etcray.protocol.tuning import WRITTEN_WARNING, Durability
 from etcray.runtime import ray_runtime

@@ -8,10 +8,11 @@ from typing import NamedTuple
 
 from etcray.config.option_table import LaunchOptions
 from etcray.config.options import restore_source
-from etcray.launching import auto_restore, preflight, restoring, wording
 from etcray.launching.decisions import Start
 from etcray.launching.facts import Action, Facts
-from etcray.launching.gathering import nodes_of
+from etcray.launching.inspection.gathering import nodes_of
+from etcray.launching.preparation import auto_restore, preflight, restoring
+from etcray.launching.rules import wording
 from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import (
     identity,

@@ -10,8 +10,10 @@ from typing import Final
 
 import msgspec
 
-from etcray.launching import gathering, reasons, wording
+from etcray.launching import reasons
 from etcray.launching.facts import Facts
+from etcray.launching.inspection import gathering
+from etcray.launching.rules import wording
 from etcray.runtime import ray_directory, run_file, state_file
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.run_file import RunRecord

@@ -8,10 +8,13 @@ from typing import Final
 
 from etcray.config.options import applied
 from etcray.errors import NotReadyError, RayError
-from etcray.launching import awaiting_nodes, deciding, environments, gathering, reasons, wording
+from etcray.launching import reasons
 from etcray.launching.decisions import Decision, Wait
 from etcray.launching.facts import Facts
 from etcray.launching.finding import find_supervisor, refuse_older_release
+from etcray.launching.inspection import gathering
+from etcray.launching.nodes import awaiting_nodes, environments
+from etcray.launching.rules import deciding, wording
 from etcray.protocol.spec import Placement, member_actor_name
 from etcray.runtime import inventory, ray_connection, ray_runtime
 from etcray.runtime.ray_connection import RaySession

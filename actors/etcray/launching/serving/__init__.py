@@ -1,0 +1,1 @@
+"""The end of a start: `readiness` decides how long to wait for the cluster, and `systemd` reports it."""
