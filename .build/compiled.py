@@ -158,6 +158,19 @@ def archive_sources(packages: list[Path], path: Path) -> None:
                 archive.writestr(member, source.read_bytes(), zipfile.ZIP_DEFLATED)
 
 
+def files_of_running_gateways(root: Path, into: Path) -> dict[str, str]:
+    """Between an installation and its restart, a gateway of 3668e8d9 or earlier still reads the console's
+    files, and imports one module, from their former places. Returns each copy with its path in the wheel."""
+    addons = root / "actors/etcray/addons"
+    static = shutil.copytree(addons / "console/static", into / "static")
+    source = (addons / "postgres/results.py").read_text()
+    (into / "results.py").write_text(source.replace("etcray.addons.", "etcray.gateway."))
+    return {
+        str(static): "etcray/gateway/console/static",
+        str(into / "results.py"): "etcray/gateway/postgres/results.py",
+    }
+
+
 class CompiledModules(BuildHookInterface[Any]):
     """Hatchling's way to add something to a wheel."""
 
@@ -170,6 +183,7 @@ class CompiledModules(BuildHookInterface[Any]):
             [Path(self.root, one) for one in ("actors/etcray", "storage/etcray_storage")], archive
         )
         build_data["force_include"][str(archive)] = f"etcray/{archive.name}"
+        build_data["force_include"].update(files_of_running_gateways(Path(self.root), archive.parent))
         if reason := why_not_compile():
             self.app.display_warning(f"not compiling: {reason}. etcray works without that, but slower")
             return

@@ -20,13 +20,13 @@ Packages
 --------
     config        the table of options, their sources, and how they are merged with the stored settings
     launching     starts or joins Ray, stores the cluster's spec, creates the supervisor
-    operations    backs up, restores, recovers, restarts and reconfigures a cluster; migrates an etcd into one
+    operations    backs up, restores, recovers, restarts and reconfigures a cluster
     supervisor    a detached actor that Ray restarts; creates and restarts all others, changes the membership
     member        one Ray actor each: `raft` for consensus, the package `etcray_storage` for the disk
     gateway       stateless Ray actors that serve clients
     history       a Ray actor with a copy of the revisions, which runs SQL
-    mirror        copies another etcd, for `etcray up --follow` and `etcray migrate`
-    maps          `Cluster.map`: Ray tasks that resume after a crash
+    addons        optional: the PostgreSQL port, the console, and following or migrating another etcd
+    maps          optional: `Cluster.map`: Ray tasks that resume after a crash
     client, cli   the Python client and the `etcray` command; `sql` converts query results for both
     testing       a store in a test's own process, and its pytest fixture
     transport     carries the messages between the actors, which `protocol` defines
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 __all__ = ["AsyncClient", "Client", "Cluster"]
 
 own_release.keep()
-sys.meta_path.append(Importer())
+sys.meta_path.insert(0, Importer())
 
 
 def __getattr__(name: str) -> Any:

@@ -43,6 +43,38 @@ MOVED = {
     "etcray.client.requests": "etcray.client.core.requests",
     "etcray.client.tls": "etcray.client.core.tls",
     "etcray.client.watching": "etcray.client.core.watching",
+    # The layout up to 3668e8d9. A package's entry also covers the modules below it.
+    "etcray.gateway.console": "etcray.addons.console",
+    "etcray.gateway.postgres": "etcray.addons.postgres",
+    "etcray.history.source": "etcray.addons.following",
+    "etcray.launching.auto_restore": "etcray.launching.preparation.auto_restore",
+    "etcray.launching.awaiting_nodes": "etcray.launching.nodes.awaiting_nodes",
+    "etcray.launching.claiming": "etcray.launching.inspection.claiming",
+    "etcray.launching.deciding": "etcray.launching.rules.deciding",
+    "etcray.launching.environments": "etcray.launching.nodes.environments",
+    "etcray.launching.gathering": "etcray.launching.inspection.gathering",
+    "etcray.launching.inquiry": "etcray.launching.inspection.inquiry",
+    "etcray.launching.platforms": "etcray.launching.nodes.platforms",
+    "etcray.launching.preflight": "etcray.launching.preparation.preflight",
+    "etcray.launching.preparing": "etcray.launching.preparation.preparing",
+    "etcray.launching.probing": "etcray.launching.inspection.probing",
+    "etcray.launching.readiness": "etcray.launching.serving.readiness",
+    "etcray.launching.restoring": "etcray.launching.preparation.restoring",
+    "etcray.launching.systemd": "etcray.launching.serving.systemd",
+    "etcray.launching.wording": "etcray.launching.rules.wording",
+    "etcray.mirror": "etcray.addons.mirror",
+    "etcray.operations.migration": "etcray.addons.migration",
+    "etcray_storage.child_environment": "etcray_storage.support.child_environment",
+    "etcray_storage.compiled": "etcray_storage.support.compiled",
+    "etcray_storage.extents": "etcray_storage.revisions.extents",
+    "etcray_storage.field_changes": "etcray_storage.query.changes.field_changes",
+    "etcray_storage.hidden_packages": "etcray_storage.support.hidden_packages",
+    "etcray_storage.histogram": "etcray_storage.support.histogram",
+    "etcray_storage.progress": "etcray_storage.support.progress",
+    "etcray_storage.query.postgres": "etcray_storage.addons.postgres",
+    "etcray_storage.query_limits": "etcray_storage.query.limits",
+    "etcray_storage.timeline": "etcray_storage.revisions.timeline",
+    "etcray_storage.urls": "etcray_storage.files.urls",
 }
 _FORMER = {new: old for old, new in MOVED.items()}
 # Not in _FORMER: e5b45ba8 has stored hashes with the new name.
@@ -73,11 +105,20 @@ def former_name(module: str) -> str:
     return _FORMER.get(module, module)
 
 
+def present_name(module: str) -> str | None:
+    """None for a module that has not moved."""
+    moved = module
+    while moved and moved not in MOVED:
+        moved = moved.rpartition(".")[0]
+    return MOVED[moved] + module.removeprefix(moved) if moved else None
+
+
 class Importer:
-    """The last finder of `sys.meta_path`, and the loader of what it finds."""
+    """A finder, and the loader of what it finds. It comes before Python's own finders, which would load a
+    second copy of each module in a moved package."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if name in MOVED or name in REMOVED else None  # type: ignore[arg-type]
+        return ModuleSpec(name, self) if present_name(name) or name in REMOVED else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None
@@ -85,4 +126,4 @@ class Importer:
     def exec_module(self, module: ModuleType) -> None:
         if module.__name__ in REMOVED:
             raise upgrade_error(module.__name__)
-        sys.modules[module.__name__] = import_module(MOVED[module.__name__])
+        sys.modules[module.__name__] = import_module(str(present_name(module.__name__)))

@@ -16,7 +16,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Final
 
-from etcray.moved import MOVED, upgrade_error
+from etcray.moved import upgrade_error
 
 ARCHIVE: Final = "sources.zip"
 """In this package's directory; `.build/compiled.py` writes it."""
@@ -50,7 +50,7 @@ class _Finder:
             return True
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if name.partition(".")[0] not in PACKAGES or name in MOVED or not self._is_replaced():
+        if name.partition(".")[0] not in PACKAGES or not self._is_replaced():
             return None
         import zipfile
         from importlib.util import spec_from_file_location

@@ -7,17 +7,17 @@ Layers, from the disk up:
 - `log`: the durable Raft log: a journal, segments in DuckDB, a checksum chain and a high-water mark.
 - `mvcc`: the revisions of all keys: the in-memory index, and the tables that hold old values.
 - `machine`: the replicated state machine, without I/O. `loading` restores it from the tables.
-- `history`: the revisions that outlive compaction. `extents` compares the revisions of its copies, and
-  `lineage` says which clusters they come from.
+- `history`: the revisions that outlive compaction. `revisions` describes them without their rows.
 - `query`: users' SQL over the history, in sandboxed processes whose entry point is `query_worker`.
-  `query_limits` says what one query may use.
-- `backup`: copies of the history's files, and restoring a cluster from them. `object_store` and `urls`
-  give access to S3, GCS and Azure.
+- `backup`: copies of the history's files, and restoring a cluster from them. `object_store` gives access to
+  S3, GCS and Azure.
 - `bbolt`: etcd's snapshot format. `kubernetes`: the objects that Kubernetes stores, decoded to JSON.
+- `addons`: PostgreSQL's SQL dialect, which is optional.
 
-`commands`, `types`, `errors`, `limits`, `versions`, `wire` and `proto` are shared definitions. `recover`
-turns one member's directory into a one-member cluster after the loss of a quorum. The small helpers are
-`child_environment`, `compiled`, `gil`, `histogram` and `progress`.
+`commands`, `control`, `errors`, `limits`, `lineage`, `recency`, `types`, `versions`, `wire` and `proto` are
+definitions that several layers share, and `support` and `gil` are small helpers. `recover` turns one member's
+directory into a one-member cluster after the loss of a quorum. Do not move these modules: after an upgrade,
+running processes of 3668e8d9 and earlier still import or unpickle them by these names.
 
 The log is the truth: an entry that is in the log of a majority has happened. The tables hold the result of
 applying the log. They are written in the background, each time together with the index of the last entry that

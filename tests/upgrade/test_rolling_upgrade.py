@@ -240,6 +240,9 @@ def upgrade_beside_a_program(machine, release):
         assert "etcray.supervisor.actor:Supervisor" in machine.unpickled()
         assert machine.unpickled() - set(recorded) == set()
         machine.install_this_version()
+        if os.environ.get("ETCRAY_TEST_WHEEL"):  # only a wheel has the files at their former place
+            with urllib.request.urlopen(f"http://{machine.status()['endpoints'][0]}/", timeout=60) as page:
+                assert b"<title>" in page.read()
         told = machine.etcray("restart", "--hold-cluster-version")
         printed, _ = program.communicate("go on\n", timeout=280)
     results = json.loads(re.search(r"(?m)^results (.*)", printed)[1])

@@ -109,3 +109,9 @@ def test_without_effect_lists_unused_choices_and_checks_the_transport() -> None:
 @pytest.mark.parametrize("old", MOVED)
 def test_a_moved_module_is_the_same_module_by_its_old_name(old: str) -> None:
     assert import_module(old) is import_module(MOVED[old])
+
+
+def test_the_modules_of_a_moved_package_are_not_loaded_twice():
+    assert import_module("etcray.mirror.plan") is import_module("etcray.addons.mirror.plan")
+    with pytest.raises(ModuleNotFoundError):
+        import_module("etcray.mirror.missing")

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 import pytest
 
+from etcray.moved import present_name
+
 if TYPE_CHECKING:
     from etcray.testing.server import LocalServer
 
@@ -29,7 +31,9 @@ class _PlainImporter:
     with a plugin, which takes seconds, and makes code that is pickled for Ray depend on pytest."""
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> ModuleSpec | None:
-        return PathFinder.find_spec(name, path) if name.partition(".")[0] in PACKAGES else None
+        if name.partition(".")[0] not in PACKAGES or present_name(name):
+            return None
+        return PathFinder.find_spec(name, path)
 
 
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:

@@ -2,5 +2,5 @@
 
 `atomic` replaces files, `locks` excludes other processes, and `syncing` makes files and directories durable.
 `disk_space` measures free space, and `file_errors` classifies I/O errors. `data_directory` is a member's
-directory, with its identity and lock.
+directory, with its identity and lock. `urls` tells URLs from paths.
 """

@@ -6,7 +6,7 @@ gets the latest time seen. That time is replicated state: a member that lost it 
 next revision differently from its peers.
 
 An entry with a much earlier time sets the clock back, because one of the two clocks was wrong, and it may
-have been the first. Readers find the step in the rows: see `etcray_storage.revisions.timeline`. Below the cluster
+have been the first. Readers find the step in the rows: see `revisions.timeline`. Below the cluster
 version `CLOCK_STEPS` the clock never goes back.
 """
 

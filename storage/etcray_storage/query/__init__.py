@@ -12,7 +12,7 @@ Each of these imports only from those below it:
     syntax       reads the tokens and the syntax tree of a statement
 
 `messages` is the protocol between the pool and a worker, `engine` is the locked DuckDB of one query, and
-`result_types` maps the types of its result to Arrow.
+`result_types` maps the types of its result to Arrow. `limits` says what one query may use.
 
 SQL is untrusted code and DuckDB has no internal isolation, so there are four independent layers of defence:
 

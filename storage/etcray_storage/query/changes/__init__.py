@@ -8,4 +8,6 @@ filters by the stored digests (`history.digests`), and reads only the values of 
     filters    the filters on namespaces, kinds and managers, and the names that the history has
     search     `change_log`: counts what is hidden, and compares the values of the rest
     limited    finds the rows that a `kubernetes_history` with ORDER BY and LIMIT returns
+
+`field_changes` compares two values field by field. Gateways and commands use it too.
 """
