@@ -112,17 +112,7 @@ class GatewayServer:
         self.feed = Feed(self.context, self._router.tallies, self.counters)
         self._status = StatusApi(self.context, self.sql, self.feed, self.metrics)
         self.feed.conditions = self.metrics.conditions = self._status.conditions
-        cluster = ClusterPages(self.feed, self.context)
-        self._add_monitoring(routes)
-        routes.add("GET, HEAD", "/version", serve_version)
-        routes.add("POST", "/sql", self.sql.handle)
-        routes.add("POST", "/tree", TreeApi(self.context, listener).handle)
-        ValuesApi(self.context).add_to(routes)
-        routes.add("GET", "/watchers", WatchersApi(self.context, self.watches.hub).handle)
-        routes.add("GET", "/cluster", cluster.show)
-        routes.add("GET", "/cluster/status", self._status.handle)
-        routes.add("GET", "/cluster/source", self._status.handle_source)
-        routes.add("POST", "/cluster/changes", cluster.change)
+        self._add_routes(routes, listener)
         self.member_ports = MemberPorts(self._router, self.context, self.metrics, traffic, self._tls)
         self.members = ClusterService(self.context, self.member_ports)
         self.members.register(self._router)
@@ -138,6 +128,19 @@ class GatewayServer:
         self._http = HttpServer(self._router, traffic, self._tls)
         self._others: list[HttpServer] = []
         """The servers at further addresses."""
+
+    def _add_routes(self, routes: HttpRoutes, listener: Listener | None) -> None:
+        cluster = ClusterPages(self.feed, self.context)
+        self._add_monitoring(routes)
+        routes.add("GET, HEAD", "/version", serve_version)
+        routes.add("POST", "/sql", self.sql.handle)
+        routes.add("POST", "/tree", TreeApi(self.context, listener).handle)
+        ValuesApi(self.context).add_to(routes)
+        routes.add("GET", "/watchers", WatchersApi(self.context, self.watches.hub).handle)
+        routes.add("GET", "/cluster", cluster.show)
+        routes.add("GET", "/cluster/status", self._status.handle)
+        routes.add("GET", "/cluster/source", self._status.handle_source)
+        routes.add("POST", "/cluster/changes", cluster.change)
 
     def _add_monitoring(self, routes: HttpRoutes) -> None:
         add_health(routes, HealthChecks(self.context), self._status.conditions)
