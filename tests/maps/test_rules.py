@@ -274,6 +274,8 @@ def hook(): return str("WORD")
 MODEL, PROMPT = str("WORD"), str("WORD")
 URL = "WORD"
 CLIENT = library.Client("WORD", URL, hook)
+def register(client): client.on_error = lambda: str("WORD")
+register(CLIENT)
 OPTIONS = library.Options(MODEL)
 class Answer(library.Schema):
     text = library.Client("WORD")
