@@ -4,7 +4,6 @@ from collections.abc import Collection
 from typing import Final
 
 from etcray_bench.catalog.sick import Matrix
-from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot
 from etcray_bench.experiments.schedule import kill, slow_disk, slow_peer
 from etcray_bench.experiments.trial import Trial
@@ -16,13 +15,6 @@ MARGIN_SECONDS_MAX: Final = 0.3
 
 def _fault_times(trial: Trial) -> list[float]:
     return [event.at_seconds for event in trial.sample.events if event.name not in (ELECTION, PLACES)]
-
-
-def failed_puts(trial: Trial) -> float:
-    """Raises LaboratoryError if the pause had not ended when the measurement did."""
-    if not trial.rate(killed := _fault_times(trial)[0], trial.seconds):
-        raise LaboratoryError(f"no write was answered for {trial.seconds - killed:.0f} s")
-    return trial.sample.failures
 
 
 class _Failover(Experiment):
@@ -39,15 +31,18 @@ FAILOVER = _Failover(
     sets={"writers": "clients"},
     options={"request_seconds_max": 1.0},
     faults=[kill("leader", at="33.3%")],
-    measures={"failed_puts": failed_puts},
+    measures={"failed_puts": lambda trial: trial.sample.failures},
     repetitions=50,
     quick_repetitions=2,
-    seconds_min=6.0,
+    seconds=6.0,
+    seconds_min=3.0,
     plots=[
         Plot("timeline", lines=("system",)),
         Plot("distribution", lines=("system",), y="pause_ms", y_label="write pause, ms"),
     ],
-    caption="Each repetition is one kill; the pause is the longest interval without an acknowledged write.",
+    caption="Each repetition is one kill, on a new cluster. The pause is the longest interval in which no "
+    "probe's write was acknowledged. A timeline shows the writers instead, who wait for a lost put until it "
+    "times out. etcray notices a crash at once, while etcd waits for its election timeout.",
 )
 
 

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from etcray_bench.catalog.faults import failed_puts
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Settings, Variable
 from etcray_bench.experiments.schedule import Fault, kill, pause
@@ -16,8 +15,7 @@ from etcray_bench.results.records import Value
 from etcray_bench.systems.spec import ETCD, TRANSPORTS
 
 CLUSTERS: Final = (ETCD, *(f"{transport}-{gateways}" for transport in TRANSPORTS for gateways in (1, 3, 16)))
-FAULT_SECONDS_MIN: Final = 12.0
-"""This leaves time for several split votes, each of which takes etcd up to 2 s."""
+FAULT_SECONDS_MIN: Final = 3.0
 
 
 class Row(NamedTuple):
@@ -74,7 +72,7 @@ def _options(point: PointValues) -> dict[str, Value]:
 
 
 def _of_fault(trial: Trial) -> dict[str, float]:
-    return {"failed_puts": failed_puts(trial)} if ROWS[trial.point["row"]].fault else {}
+    return {"failed_puts": trial.sample.failures} if ROWS[trial.point["row"]].fault else {}
 
 
 class _Performance(Experiment):

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from threading import Event as Flag
+from collections.abc import Callable, Mapping, Sequence
 from time import perf_counter
 from typing import Final
 
@@ -19,8 +15,15 @@ from etcray_bench.catalog.sick_rows import ALL, FAULTS, WHO, is_row, why_not
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
 from etcray_bench.load import Load
-from etcray_bench.load.availability import KINDS, LEASE_SECONDS, TICK_SECONDS, Prober, longest_pause
-from etcray_bench.load.loops import run_loop
+from etcray_bench.load.availability import (
+    KINDS,
+    LEASE_SECONDS,
+    TICK_SECONDS,
+    Pause,
+    Prober,
+    await_pauses,
+    probing,
+)
 from etcray_bench.results.records import HEALED, Event, Sample, Value
 from etcray_bench.results.store import now
 from etcray_bench.systems import machines
@@ -99,30 +102,28 @@ class Matrix(Experiment):
                 endpoint: [client.lease(LEASE_SECONDS).id for _ in range(LEASES_PER_ENDPOINT)]
                 for endpoint in system.endpoints
             }
-            with _probing(leases) as probers:
+            probers = {endpoint: Prober(endpoint, own) for endpoint, own in leases.items()}
+            with probing(list(probers.values())):
                 sickness = sick_faults.plan(system, who, fault)
                 well = [probers[endpoint] for endpoint in sickness.well]
                 term, before, begun = client.status().raft_term, system.readings(load), perf_counter()
                 tell("the fault is active")
-                events = _suffer(system, sickness, who, fault, settings.seconds)
-                healed, after = perf_counter(), system.readings(load)
+                system.is_spent = True
+                services = [[one.served[kind]] for one in well for kind in KINDS]
+                events, pauses = _suffer(
+                    system, sickness, point, settings.seconds, lambda: await_pauses(services, begun)
+                )
+                after = system.readings(load)
                 tell("waiting for the cluster to recover")
                 system.await_whole()
-                _await(lambda: all(one.has_served_since(healed) for one in well), "clients are not served")
+                later = await_pauses(services, begun)  # the sick process may disturb the others on its return
+                pauses = [new if old.has_ended else old for old, new in zip(pauses, later, strict=True)]
                 ended = perf_counter()
                 with system.client(endpoints=sickness.well) as asked:  # a sick member of etcd may be behind
                     alive, elections = set(asked.leases()), asked.status().raft_term - term
-            figures = {
-                f"{kind}_pause_ms": 1e3 * max(longest_pause(one.served[kind], begun, ended) for one in well)
-                for kind in KINDS
-            }
+            figures = _worst(pauses)
             figures["lost_leases"] = sum(lease not in alive for one in sickness.well for lease in leases[one])
             figures["elections"] = elections
-        # For a minute, etcray is more patient after an election or a stall, and avoids a relay that failed.
-        has_stalled = any(event.detail == kinds.MEMBER_STALLED.name for event in events)
-        system.is_spent = system.name == ETCRAY and bool(
-            figures["elections"] or has_stalled or who == "relay"
-        )
         return Sample(
             system=system.name,
             started_at=started_at,
@@ -132,10 +133,26 @@ class Matrix(Experiment):
         )
 
 
+def _worst(pauses: Sequence[Pause]) -> dict[str, float]:
+    """The figures, from the pause of each of the KINDS at one endpoint after the other."""
+    figures: dict[str, float] = {}
+    for place, kind in enumerate(KINDS):
+        own = pauses[place :: len(KINDS)]
+        worst = Pause(max(one.seconds for one in own), all(one.has_ended for one in own))
+        figures |= worst.as_figure(f"{kind}_pause_ms")
+    return figures
+
+
 def _suffer(
-    system: System, sickness: sick_faults.Sickness, who: str, fault: str, seconds: float
-) -> list[Event]:
-    """Keep the fault for `seconds` from its first effect. Raises LaboratoryError if it has none."""
+    system: System,
+    sickness: sick_faults.Sickness,
+    point: PointValues,
+    seconds: float,
+    await_service: Callable[[], list[Pause]],
+) -> tuple[list[Event], list[Pause]]:
+    """Keep the fault for `seconds` from its first effect, and then during `await_service`. Raises
+    LaboratoryError if it has no effect."""
+    who, fault = str(point["who"]), str(point["fault"])
     for victim in sickness.victims:
         failures.expect("died", process=victim.process)  # the supervisor may restart it
     names = [victim.name for victim in sickness.victims]
@@ -154,33 +171,13 @@ def _suffer(
                 if one.needs_person or (one.subject and is_named):
                     text = f"{one.name} of another" if one.subject and not is_named else one.name
                     shown.setdefault(text, perf_counter() - begun)
-    return [
+        pauses = await_service()
+    events = [
         Event(at_seconds=0.0, name=fault, detail=names[0]),
         *(Event(at_seconds=at, name=STATUS, detail=name) for name, at in shown.items()),
         Event(at_seconds=perf_counter() - begun, name=HEALED),
     ]
-
-
-@contextmanager
-def _probing(leases: Mapping[str, Sequence[int]]) -> Iterator[dict[str, Prober]]:
-    """Run a prober for each endpoint, on another thread. The block begins when all of them are served."""
-    probers, is_over = {endpoint: Prober(endpoint, own) for endpoint, own in leases.items()}, Flag()
-
-    async def run() -> None:
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(prober.run()) for prober in probers.values()]
-            await asyncio.to_thread(is_over.wait)
-            for task in tasks:
-                task.cancel()
-
-    with ThreadPoolExecutor(1, "probers") as thread:
-        running, warm = thread.submit(run_loop, run()), perf_counter() + 3 * TICK_SECONDS
-        try:
-            _await(lambda: all(one.has_served_since(warm) for one in probers.values()), "nothing is served")
-            yield probers
-        finally:
-            is_over.set()
-            running.result()
+    return events, pauses
 
 
 def _await(is_done: Callable[[], bool], problem: str, seconds_max: float = HEAL_SECONDS_MAX) -> None:

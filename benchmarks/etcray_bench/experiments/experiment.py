@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import KW_ONLY, dataclass, replace
 from itertools import product
 from math import prod
@@ -20,9 +20,10 @@ from etcray_bench.experiments.trial import Reporter as Reporter
 from etcray_bench.experiments.trial import Settings as Settings
 from etcray_bench.experiments.trial import Trial
 from etcray_bench.load import own
+from etcray_bench.load.availability import probing, write_probers
 from etcray_bench.network import Network, network_of
 from etcray_bench.results.frames import COLUMNS
-from etcray_bench.results.records import Point, Sample, Value, canonical
+from etcray_bench.results.records import PAUSE, PROBE_INTERVAL, Point, Sample, Value, canonical
 from etcray_bench.results.store import now
 from etcray_bench.systems import throttling
 from etcray_bench.systems.spec import SystemSpec
@@ -83,6 +84,7 @@ def shown(value: Value) -> str:
 
 
 KINDS: Final = ("scaling", "bars", "heatmap", "tradeoff", "percentiles", "timeline", "distribution", "ratios")
+X_LABELS: Final = {"rate": "offered requests per second", "election_timeout": "election timeout, ms"}
 LABELS: Final = {"latency_ms_p50": "p50, ms", "latency_ms_p99": "p99, ms"}
 
 
@@ -116,7 +118,7 @@ class Plot:
 
     @property
     def x_label(self) -> str:
-        return "offered requests per second" if self.x == "rate" else self.x.replace("_", " ")
+        return X_LABELS.get(self.x, self.x.replace("_", " "))
 
 
 class Experiment:
@@ -357,7 +359,8 @@ class Experiment:
 
         if faults:
             system.await_whole()
-        with Schedule(faults, trial) as schedule:
+        probers = write_probers(system.endpoints) if self.load(point).get("tolerate_failures") else []
+        with probing(probers) if probers else nullcontext(), Schedule(faults, trial, probers) as schedule:
             sample = measure_load(
                 system,
                 {**self.load(point), "seconds": trial.seconds},
@@ -371,13 +374,17 @@ class Experiment:
                 limits=lambda: throttling.limited(system.processes(), self.options_at(point)),
             )
         if faults or partitions:
+            system.is_spent = True
             trial.tell("waiting for the cluster to recover")
             system.begin_healing()
             system.await_whole()
-        more = {
+        more: dict[str, Value] = {
             "workload": str(trial.point["workload"]) if function else "",
             "faults": "; ".join(fault.describe(trial.seconds) for fault in faults),
         }
+        if schedule.pause is not None:
+            sample = replace(sample, figures={**sample.figures, **schedule.pause.as_figure(PAUSE)})
+            more[PROBE_INTERVAL] = round(1e3 * probers[0].tick_seconds)
         return replace(sample, conditions={**sample.conditions, **{k: v for k, v in more.items() if v}})
 
     def _compute_measures(self, trial: Trial) -> None:

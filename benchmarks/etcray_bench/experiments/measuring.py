@@ -104,6 +104,8 @@ def measure_load(
         raise LoadError("one repetition has filled the store: raise quota_backend_bytes, or measure less")
     if result.limit and result.failed:  # the cluster may still be working on requests that have timed out
         system.is_spent = True
+    if raft.elections:  # etcray is more patient after an election, which would lengthen a later pause
+        system.is_spent = True
     happened = [
         replace(event, at_seconds=min(max(0.0, event.at_seconds - result.started_monotonic), result.seconds))
         for event in (*events, *raft.elections)
@@ -130,10 +132,9 @@ def _figures_of(result: LoadResult, parts: Sequence[Part]) -> dict[str, float]:
     figures: Counter[str] = Counter()
     for part in parts:
         figures.update(part.counts)
-    pause = {"pause_ms": result.longest_pause_ms} if result.load.tolerate_failures else {}
     busiest = max(part.cpu_seconds / part.seconds for part in parts)
     counts = flow.as_figures(result.flow, result.limit)
-    return {**figures, **pause, **counts, f"{machines.PREFIX}generator_share": busiest}
+    return {**figures, **counts, f"{machines.PREFIX}generator_share": busiest}
 
 
 class RaftWatcher:

@@ -12,7 +12,7 @@ from rich.progress import Progress as Bar
 
 from etcray_bench.experiments.experiment import PointValues, shown
 from etcray_bench.load import flow
-from etcray_bench.results.records import Point, Sample
+from etcray_bench.results.records import AT_LEAST, PAUSE, Point, Sample
 from etcray_bench.systems.machines import PREFIX
 
 LINE_SECONDS: Final = 20.0
@@ -86,7 +86,7 @@ def describe(sample: Sample) -> str:
         f"{share} {sample.latency_ms[share]:.2f} ms" for share in ("p50", "p99") if share in sample.latency_ms
     ]
     parts += [
-        f"{name} {value:,.4g}"
+        _figure(name, value)
         for name, value in sample.figures.items()
         if not name.startswith((PREFIX, flow.PREFIX))
     ]
@@ -97,3 +97,8 @@ def describe(sample: Sample) -> str:
     if sample.failures:
         parts.append(f"{sample.failures:,} FAILED ({sample.first_failure})")
     return ", ".join(parts)
+
+
+def _figure(name: str, value: float) -> str:
+    words = f"{name.removesuffix(AT_LEAST)} at least" if name.endswith(PAUSE + AT_LEAST) else name
+    return f"{words} {value:,.0f}" if abs(value) >= 1_000 else f"{words} {value:.4g}"

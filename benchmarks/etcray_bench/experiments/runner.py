@@ -19,7 +19,7 @@ from etcray_bench.experiments.shipping import pickled
 from etcray_bench.experiments.sweep import sweep
 from etcray_bench.results.environment import describe_environment
 from etcray_bench.results.reading import read_runs
-from etcray_bench.results.records import Plan, Run, Value, canonical
+from etcray_bench.results.records import CODE, Plan, Run, Value, canonical
 from etcray_bench.results.store import ResultsWriter
 from etcray_bench.systems.spec import ETCD
 from etcray_storage.files import urls
@@ -64,7 +64,7 @@ class Request:
 
 def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]], request: Request) -> Run:
     """Sweep over all points, and return the run as it is stored. Raises LaboratoryError before anything
-    starts, and KeyboardInterrupt after everything has stopped."""
+    starts or if the code changes, and KeyboardInterrupt after everything has stopped."""
     experiment = experiment.variant(chosen)
     checking.check_names(experiment, chosen)
     points = experiment.points(chosen, quick=request.quick)
@@ -76,7 +76,8 @@ def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]]
         if urls.scheme_of(str(request.data_dir)):
             raise LaboratoryError("--data-dir takes a local path, not a URL")
         request.data_dir.mkdir(parents=True, exist_ok=True)
-    writer = ResultsWriter.begin(request.results, plan, describe_environment(etcd=etcd), fresh=request.fresh)
+    environment = describe_environment(etcd=etcd)
+    writer = ResultsWriter.begin(request.results, plan, environment, fresh=request.fresh)
     number = f"run {writer.run_id} in {request.results}"
     with (
         Progress() as progress,
@@ -88,11 +89,12 @@ def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]]
         else:
             progress.line(f"{experiment.name}: {len(points)} point{'s' if len(points) > 1 else ''}, {number}")
         if writer.left_behind is not None:
-            progress.line(f"run {writer.left_behind} was interrupted at another commit, and is not resumed")
+            progress.line(f"run {writer.left_behind} was begun with other code, and is not resumed")
         for note in checking.notes(experiment, points, settings):
             progress.line(note)
         try:
-            sweep(experiment, points, replace(settings, etcd=etcd, directory=directory), writer, progress)
+            settings = replace(settings, etcd=etcd, directory=directory)
+            sweep(experiment, points, settings, writer, progress, environment.versions[CODE])
         except KeyboardInterrupt:
             progress.line("interrupted; run the same command to resume")
             raise

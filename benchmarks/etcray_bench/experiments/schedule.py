@@ -12,6 +12,7 @@ from typing import Final
 
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.trial import Trial
+from etcray_bench.load.availability import WRITE, Pause, Prober, await_pauses
 from etcray_bench.load.own import describe_error
 from etcray_bench.results.records import HEALED, Event, Value
 from etcray_bench.systems.system import Process
@@ -34,7 +35,7 @@ class Fault:
     _: KW_ONLY
     at: Time
     stop: Action | None = None
-    """This undoes the fault at `until`, or else at the end of the measurement."""
+    """This undoes the fault at `until`, or else when the measured time and any pause have ended."""
     until: Time | None = None
     detail: str = ""
     options: Mapping[str, Value] = field(default_factory=_TOLERANT.copy)
@@ -117,10 +118,14 @@ def _slow(name: str, role: str, disk_ms: float, peer_ms: float, at: Time, until:
 
 
 class Schedule:
-    """Injects the faults of one trial, one at a time: a slow action delays those after it."""
+    """Injects the faults of one trial, one at a time: a slow action delays those after it.
 
-    def __init__(self, faults: Sequence[Fault], trial: Trial) -> None:
+    With running `probers`, it measures the `pause`. A fault without `until` stays until that has ended."""
+
+    def __init__(self, faults: Sequence[Fault], trial: Trial, probers: Sequence[Prober] = ()) -> None:
         self._faults, self._trial = faults, trial
+        self._writes = [one.served[WRITE] for one in probers]
+        self.pause: Pause | None = None
         self._thread = threading.Thread(target=self._run, name="faults", daemon=True)
         self._cancelled = threading.Event()
         self._error = ""
@@ -133,32 +138,46 @@ class Schedule:
             self._thread.start()
         else:
             self._thread.join()
+            if self.pause is not None and not self.pause.has_ended:  # the verification needs a quorum
+                self._trial.system.begin_healing()
 
     def _run(self) -> None:
         begun = time.perf_counter()
         times = [fault.times(self._trial.seconds) for fault in self._faults]
         steps = [(begin, True, number) for number, (begin, _) in enumerate(times)]
-        steps += [(end, False, number) for number, (_, end) in enumerate(times)]
+        steps += [(times[at][1], False, at) for at, one in enumerate(self._faults) if one.until is not None]
         active: set[int] = set()
         for due, is_start, number in sorted(steps):
-            fault = self._faults[number]
-            action = fault.start if is_start else fault.stop if number in active else None
-            if action is None:
-                continue
-            if self._cancelled.wait(max(0.0, begun + due - time.perf_counter())) and is_start:
-                continue
-            at = time.perf_counter()
-            try:
+            is_cancelled = self._wait_until(begun + due)
+            if is_start and not is_cancelled and self._act(self._faults[number], is_start=True):
+                active.add(number)
+            elif not is_start and number in active:
+                active.remove(number)
+                self._act(self._faults[number], is_start=False)
+        if (active or self._writes) and not self._wait_until(begun + self._trial.seconds) and self._writes:
+            (self.pause,) = await_pauses([self._writes], begun, self._cancelled.wait)
+        for number in sorted(active):
+            self._act(self._faults[number], is_start=False)
+
+    def _wait_until(self, moment: float) -> bool:
+        """Returns whether the schedule is cancelled."""
+        return self._cancelled.wait(max(0.0, moment - time.perf_counter()))
+
+    def _act(self, fault: Fault, *, is_start: bool) -> bool:
+        """Returns whether it succeeded. A failure cancels the schedule."""
+        at, action = time.perf_counter(), fault.start if is_start else fault.stop
+        try:
+            if action is not None:
                 action(self._trial)
-            except Exception as error:
-                self._error = self._error or f"the fault {fault.name!r} raised {describe_error(error)}"
-                self._cancelled.set()
-                continue
-            active.add(number)
-            if is_start or fault.until is not None:
-                self.events.append(
-                    Event(at_seconds=at, name=fault.name if is_start else HEALED, detail=fault.detail)
-                )
+        except Exception as error:
+            self._error = self._error or f"the fault {fault.name!r} raised {describe_error(error)}"
+            self._cancelled.set()
+            return False
+        if is_start or fault.until is not None:
+            self.events.append(
+                Event(at_seconds=at, name=fault.name if is_start else HEALED, detail=fault.detail)
+            )
+        return True
 
     def __enter__(self) -> Schedule:
         return self

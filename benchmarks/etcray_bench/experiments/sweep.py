@@ -15,7 +15,7 @@ from etcray_bench.experiments import scratch, variables
 from etcray_bench.experiments.experiment import Experiment, PointValues, Reporter, Settings
 from etcray_bench.experiments.progress import Progress
 from etcray_bench.load.access import using
-from etcray_bench.results.environment import file_system_of, load_average
+from etcray_bench.results.environment import code_digest, file_system_of, load_average
 from etcray_bench.results.records import Point, Sample, Value, canonical
 from etcray_bench.results.store import ResultsWriter, now
 from etcray_bench.systems.etcd_system import EtcdSystem
@@ -65,9 +65,10 @@ def sweep(
     settings: Settings,
     writer: ResultsWriter,
     progress: Progress,
+    code: str,
 ) -> None:
     """Measure the repetitions that the run does not have yet, and finish it. A point that has failed is not
-    repeated. Raises only KeyboardInterrupt or ResultsError."""
+    repeated. Raises KeyboardInterrupt, ResultsError, or LaboratoryError if the digest is no longer `code`."""
     steps = list(steps_of(experiment, points, settings))
     progress.begin(len(steps))
     with Clusters(settings, progress.doing, progress.once) as clusters:
@@ -76,6 +77,11 @@ def sweep(
                 clusters.want(wanted)
                 progress.measuring(point, repetition, experiment.repetitions_of(point, settings))
                 measured = measure_once(experiment, point, settings, clusters, progress.doing)
+                if code_digest() != code:  # every new process loads the files again
+                    raise LaboratoryError(
+                        "etcray's code has changed during the run, so the last repetition was not stored. "
+                        "Repeat the command to begin a new run, or undo the change first to resume this one"
+                    )
                 writer.add_points([measured])
                 progress.measured(measured)
             progress.advance()

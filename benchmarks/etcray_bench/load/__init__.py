@@ -40,7 +40,7 @@ have happened.
     preparation          setup and teardown: delete, preload, revoke
     run, processes       one whole load, in one process or several; loops: running the event loop
     own                  a workload that the user wrote against the Python client
-    availability         a light load that measures pauses and keeps leases alive
+    availability         the probes with which experiments measure every pause
     result, show         the result, and how the command prints it
 
 Out of scope: expiring tokens, and watchers that are slow or start at a past revision.

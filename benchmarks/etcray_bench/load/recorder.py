@@ -49,6 +49,8 @@ class Recorder:
         self.recent: list[float] = []
         self.longest_pause = 0.0
         """The longest interval without a completed operation, within the measured time."""
+        self.is_pause_cut_short = False
+        """Whether that interval lasted until the end of the measured time."""
         self._last = 0.0
 
     def begin(self, since: float, seconds: float) -> None:
@@ -102,6 +104,7 @@ class Recorder:
 
     def end(self, until: float) -> None:
         self.until, self.pending = until, self._in_flight
+        self.is_pause_cut_short = until - self._last > self.longest_pause
         self._end_pause(until)
 
     def delivered(self, starts: Sequence[float], now: float) -> None:

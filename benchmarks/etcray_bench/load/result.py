@@ -82,7 +82,10 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
     limit: str
     """What kept an open loop from its rate, as a key of `flow.LIMITS`. It is empty if nothing did."""
     longest_pause_ms: float
-    """The longest interval without a completed operation. For several processes, an upper bound."""
+    """The longest interval without a completed operation. For several processes, an upper bound. It includes
+    the time for which clients waited for lost requests; `availability` measures the store's own pause."""
+    is_pause_cut_short: bool = False
+    """Whether that interval lasted until the end of the measured time."""
     connections_lost: int
     generator_cpu_seconds: float
     """The CPU time of all generator processes within the measured time."""
@@ -152,6 +155,7 @@ class Part(NamedTuple):
     """The distinct events, in order."""
     counts: Mapping[str, float] = {}
     """The counters of a user's workload."""
+    is_pause_cut_short: bool = False
 
 
 def part_of(recorder: Recorder, started_at: float, cpu_seconds: float, ledger: LedgerState) -> Part:
@@ -175,6 +179,7 @@ def part_of(recorder: Recorder, started_at: float, cpu_seconds: float, ledger: L
         pending=recorder.pending,
         delay_seconds=recorder.delay_seconds,
         longest_pause=recorder.longest_pause,
+        is_pause_cut_short=recorder.is_pause_cut_short,
         connections_lost=0,
         ledger=ledger,
         events=0,
@@ -236,6 +241,7 @@ def together(
         conflicts=conflicts,
         unstarted=sum(part.unstarted for part in parts),
         longest_pause_ms=1e3 * min(part.longest_pause for part in parts),
+        is_pause_cut_short=min(parts, key=lambda part: part.longest_pause).is_pause_cut_short,
         connections_lost=sum(part.connections_lost for part in parts),
         generator_cpu_seconds=sum(part.cpu_seconds for part in parts),
         checked=checked,

@@ -253,8 +253,10 @@ def _notes(result: LoadResult) -> list[str]:
     if result.limit:
         lines.append(_saturation(result))
     if result.connections_lost:
-        pause = result.longest_pause_ms
-        lines.append(f"connections lost: {result.connections_lost}; no responses for {pause:,.0f} ms")
+        pause = f"{'at least ' if result.is_pause_cut_short else ''}{result.longest_pause_ms:,.0f} ms"
+        lines.append(
+            f"connections lost: {result.connections_lost}; no responses for {pause}, timeouts included"
+        )
     for text, count in list(result.failures.items())[:FAILURES_SHOWN]:
         lines.append(f"failed, {count:,} times: {text}")
     lines.append(

@@ -15,6 +15,7 @@ Contents
   variables and measures in the file.
 - A plot's headline is a sentence computed from the samples. Every ratio has a 95 % confidence interval, and
   a difference is stated only if that interval excludes 1. `intervals` has the method.
+- A point with a pause that did not end has no mean and no ratio, only a lower bound.
 - Tables have every number of the plots. The environment comes last.
 
 The console also compares runs of different files, which no Python process sees together. For that the JSON
@@ -29,6 +30,7 @@ Plots need matplotlib, from the extra `etcray[lab]`. Sentences, tables and compa
     charts        which plots a run gets
     findings      headlines
     timelines     faults, elections, and their effect on throughput
+    pauses        the pause against the election timeout
     saturation    the points that did not keep up with their rate
     cautions      the warnings
     conditions    the options of the clusters and loads

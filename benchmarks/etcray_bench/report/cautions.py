@@ -9,9 +9,10 @@ from typing import Final
 
 from etcray_bench.load import flow
 from etcray_bench.report.lines import in_order, only, varied_in
+from etcray_bench.report.measures import figures_of, lower_bounds
 from etcray_bench.report.timelines import faults_of
 from etcray_bench.report.wording import counted, number, settings
-from etcray_bench.results.records import PLACES, Run, Sample
+from etcray_bench.results.records import PAUSE, PLACES, PROBE_INTERVAL, Run, Sample
 
 OTHER_CORES_MIN: Final = 0.25
 OTHER_SHARE_MIN: Final = 0.1
@@ -30,7 +31,7 @@ class Caution:
 
 
 def cautions_of(run: Run) -> list[Caution]:
-    checks = (_busy, _shared_cores, _generator, _failed_requests, _repetitions)
+    checks = (_unended, _without_probes, _busy, _shared_cores, _generator, _failed_requests, _repetitions)
     return [*_saturated(run), *(caution for check in checks if (caution := check(run)))]
 
 
@@ -59,6 +60,34 @@ def _where(run: Run, holds: Callable[[Sample], bool]) -> str:
         names.append(f"{len(points) - NAMED_POINTS_MAX} more")
     named = f" ({'; '.join(names)})" if len(points) < len(run.points) else ""
     return f"in {count} of {len(samples)} repetitions{named}" if count else ""
+
+
+def _unended(run: Run) -> Caution | None:
+    def bounds(sample: Sample) -> list[float]:
+        return [bound for name in figures_of([sample]) for bound in lower_bounds([sample], name)]
+
+    if not (where := _where(run, lambda sample: bool(bounds(sample)))):
+        return None
+    least = min(bound for sample in _samples(run) for bound in bounds(sample))
+    return Caution(
+        "A pause did not end.",
+        f"It lasted at least {number(least)} ms {where}. Such a point has only a lower bound, and is left "
+        "out of means, ratios and headlines. Raise --seconds to wait longer.",
+    )
+
+
+def _without_probes(run: Run) -> Caution | None:
+    def lacks_probes(sample: Sample) -> bool:
+        has_pause = PAUSE in sample.figures and bool(faults_of(sample))
+        return has_pause and PROBE_INTERVAL not in sample.conditions
+
+    if not any(map(lacks_probes, _samples(run))):
+        return None
+    return Caution(
+        "The pauses were measured without probes.",
+        "An earlier release counted its clients' timeouts in a pause, and cut it off at the end of the "
+        "measured time. Repeat the run.",
+    )
 
 
 def _busy(run: Run) -> Caution | None:

@@ -10,7 +10,7 @@ from typing import Any, Final
 from etcray_bench.catalog.registry import find
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot
-from etcray_bench.report import findings, timelines
+from etcray_bench.report import findings, pauses, timelines
 from etcray_bench.report.findings import Finding
 from etcray_bench.report.intervals import LOWER
 from etcray_bench.report.lines import Panel, names_of, panels, values_of, varied_in
@@ -21,10 +21,10 @@ from etcray_bench.report.measures import (
     THROUGHPUT,
     better_when,
     figures_of,
+    measured_in,
     title_of,
-    values,
 )
-from etcray_bench.results.records import Run
+from etcray_bench.results.records import PAUSE, Run
 
 RATE: Final = "rate"
 LINES_MAX: Final = 8
@@ -59,9 +59,7 @@ def charts_of(run: Run) -> list[Chart]:
     charts: list[Chart] = []
     for plot in plots_of(run):
         found = [
-            Chart(plot, panel, finding)
-            for panel in panels(run, plot)
-            if (finding := _finding(run, plot, panel)).sentences
+            chart for panel in panels(run, plot) if (chart := _chart(run, plot, panel)).finding.sentences
         ]
         if len(found) > PANELS_MAX:
             found[PANELS_MAX - 1 :] = [replace(found[PANELS_MAX - 1], omitted=len(found) - PANELS_MAX)]
@@ -69,21 +67,39 @@ def charts_of(run: Run) -> list[Chart]:
     return charts
 
 
+def _chart(run: Run, plot: Plot, panel: Panel) -> Chart:
+    if plot.y_label == title_of(THROUGHPUT):
+        plot = replace(plot, y_label=title_of(THROUGHPUT, panel.samples))
+    return Chart(plot, panel, _finding(run, plot, panel))
+
+
+def _declared(run: Run) -> list[Plot]:
+    experiment = built_in(run)
+    stored: Sequence[Mapping[str, Any]] = run.plan.plots
+    return [
+        _plot(plot.kind, P99, lines=plot.lines) if plot.kind == "percentiles" else plot
+        for plot in (experiment.plots if experiment else [Plot(**fields) for fields in stored])
+        if plot.x in ("", *names_of(run))
+    ]
+
+
+def _over_timeout(run: Run, declared: Sequence[Plot]) -> list[Plot]:
+    """The first declared plot of a pause, drawn against the election timeout if that varies."""
+    if pauses.TIMEOUT not in varied_in(run) or any(map(pauses.is_of, declared)):
+        return []
+    lines = _lines_beside(run, pauses.TIMEOUT)
+    found = [plot for plot in declared if plot.y.endswith(PAUSE)]
+    return [replace(plot, kind="scaling", x=pauses.TIMEOUT, lines=lines) for plot in found[:1]]
+
+
 def plots_of(run: Run) -> list[Plot]:
     """The plots that the experiment declares, or else plots chosen from its variables and measures. Either
-    way, two variables get a heat map, several rates a plot of latency over throughput, and faults or
-    elections a timeline."""
-    experiment, varied = built_in(run), varied_in(run)
-    stored: Sequence[Mapping[str, Any]] = run.plan.plots
-    wanted = experiment.plots if experiment else [Plot(**fields) for fields in stored]
-    declared = [plot for plot in wanted if plot.x in ("", *names_of(run))]
-    plots = [
-        _plot(plot.kind, P99, lines=plot.lines) if plot.kind == "percentiles" else plot for plot in declared
-    ]
-    plots = plots or list(_chosen(run, varied))
+    way, two variables get a heat map, several rates a plot of latency over throughput, several election
+    timeouts a plot of the pause, and faults or elections a timeline."""
+    declared, varied = _declared(run), varied_in(run)
+    plots = [*_over_timeout(run, declared), *declared] or list(_chosen(run, varied))
     if RATE in varied and not any((plot.kind, plot.x) == ("tradeoff", RATE) for plot in plots):
-        others = _as_lines(run, [name for name in varied if name != RATE])
-        plots.insert(0, _plot("tradeoff", THROUGHPUT, RATE, others))
+        plots.insert(0, _plot("tradeoff", THROUGHPUT, RATE, _lines_beside(run, RATE)))
     kinds = {plot.kind for plot in plots}
     if declared and len(varied) == 2 and "heatmap" not in kinds:
         plots.append(replace(plots[0], kind="heatmap", x=varied[0], lines=(varied[1],), ideal=""))
@@ -96,13 +112,13 @@ def _chosen(run: Run, varied: Sequence[str]) -> Iterator[Plot]:
     axis: below saturation, no other variable changes the throughput."""
     samples = [sample for point in run.points for sample in point.samples]
     own = figures_of(samples)
-    measures = [name for name in (*own, *STANDARD) if values(samples, name)]
+    measures = measured_in(samples, (*own, *STANDARD))
     varied = sorted(varied, key=lambda name: name != RATE)
     first = varied[0] if varied else ""
     for name in measures:
         only_first = not varied or first == RATE or name in (P50, P99)
         for x in [first] if only_first else varied:
-            yield _plot("scaling", name, x, _as_lines(run, [other for other in varied if other != x]))
+            yield _plot("scaling", name, x, _lines_beside(run, x))
         if len(varied) > 1 and first != RATE and name in (THROUGHPUT, P50, *own):
             yield _plot("heatmap", name, first, (varied[1],))
     if len(run.points) <= LINES_MAX:
@@ -113,17 +129,19 @@ def _plot(kind: str, measure: str, x: str = "", lines: tuple[str, ...] = ()) -> 
     return Plot(kind, x=x, lines=lines, y=measure, y_label=title_of(measure))
 
 
-def _as_lines(run: Run, names: Sequence[str]) -> tuple[str, ...]:
+def _lines_beside(run: Run, x: str) -> tuple[str, ...]:
     lines: list[str] = []
-    for name in names:
-        if math.prod(len(values_of(run, one)) for one in (*lines, name)) <= LINES_MAX:
+    for name in varied_in(run):
+        if name != x and math.prod(len(values_of(run, one)) for one in (*lines, name)) <= LINES_MAX:
             lines.append(name)
     return tuple(lines)
 
 
 def _finding(run: Run, plot: Plot, panel: Panel) -> Finding:
     """The panel's finding. It has no sentences if there is nothing to draw."""
-    samples = [sample for mark in panel.marks for sample in mark.samples]
+    samples = panel.samples
+    if pauses.is_of(plot):
+        return pauses.finding(panel, plot)
     if plot.kind == "timeline":
         return timelines.finding(panel) if any(map(timelines.has_events, samples)) else Finding([])
     if plot.kind == "percentiles" and not any(sample.histogram for sample in samples):

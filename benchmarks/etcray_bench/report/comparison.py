@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from etcray_bench.report.cautions import Caution, cautions_of
-from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN, Contrast, contrast
+from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN, Contrast, contrast, estimate
 from etcray_bench.report.lines import label
-from etcray_bench.report.measures import STANDARD, better_when, figures_of, title_of, values
+from etcray_bench.report.measures import STANDARD, at_least, better_when, figures_of, title_of, values
 from etcray_bench.report.wording import change_cells, counted, listed, number
-from etcray_bench.results.records import Point, Run, canonical
+from etcray_bench.results.records import CODE, Point, Run, canonical
 from etcray_bench.tables import BETTER, WORSE, Table
 
 VERDICTS: Final = {
@@ -40,6 +40,7 @@ class Row:
     contrast: Contrast
     better: str
     """HIGHER, LOWER, or empty if neither is known to be better."""
+    title: str
 
     @property
     def verdict(self) -> str:
@@ -57,35 +58,67 @@ class Comparison:
     differences: tuple[str, ...]
     """Differences between the environments, which may also explain a change."""
     cautions: tuple[Caution, ...]
+    code: tuple[str, ...]
+    """Sentences that say whether the code differed."""
+    unended: tuple[tuple[str, ...], ...]
+    """The table's rows for pauses that have only a lower bound on either side."""
 
 
 def compare(before: Sequence[Run], after: Sequence[Run]) -> Comparison:
     """Points match if experiment and variables are equal."""
     first, second = by_key(before), by_key(after)
     plans = {run.experiment: run.plan for run in after}
-    rows = []
+    rows, unended = [], []
     for key in (key for key in first if key in second):
         old, new = first[key], second[key]
         for name in (*STANDARD, *figures_of(old.samples)):
             pair = (values(old.samples, name), values(new.samples, name))
             if all(pair):
-                rows.append(
-                    Row(key[0], name_of(old), name, contrast(*pair), better_when(name, plans[key[0]]))
-                )
-    compared = {row.experiment for row in rows}
+                better, title = better_when(name, plans[key[0]]), title_of(name, new.samples)
+                rows.append(Row(key[0], name_of(old), name, contrast(*pair), better, title))
+            elif all(sides := (_side(old, name), _side(new, name))):
+                unended.append((key[0], name_of(old), title_of(name), *sides, "", "", "a pause did not end"))
+    compared = {row.experiment for row in rows} | {row[0] for row in unended}
     return Comparison(
         rows=tuple(rows),
-        only_before=tuple(f"{key[0]}: {name_of(first[key])}" for key in first if key not in second),
-        only_after=tuple(f"{key[0]}: {name_of(second[key])}" for key in second if key not in first),
+        only_before=_only_in(first, second),
+        only_after=_only_in(second, first),
         differences=(*environment_differences(before[-1], after[-1]), *_other_conditions(first, second)),
-        cautions=tuple(
-            Caution(f"{side}, {run.experiment}: {caution.title}", caution.text)
-            for side, runs in (("Before", before), ("After", after))
-            for run in runs
-            if run.experiment in compared
-            for caution in cautions_of(run)
-        ),
+        cautions=(*_cautions("Before", before, compared), *_cautions("After", after, compared)),
+        code=_code_sentences(before, after),
+        unended=tuple(unended),
     )
+
+
+def _side(point: Point, name: str) -> str:
+    found = values(point.samples, name)
+    return number(estimate(found).value) if found else at_least(point.samples, name)
+
+
+def _only_in(points: Mapping[Key, Point], others: Mapping[Key, Point]) -> tuple[str, ...]:
+    return tuple(f"{key[0]}: {name_of(point)}" for key, point in points.items() if key not in others)
+
+
+def _cautions(side: str, runs: Sequence[Run], compared: set[str]) -> Iterator[Caution]:
+    for run in runs:
+        for caution in cautions_of(run) if run.experiment in compared else ():
+            yield Caution(f"{side}, {run.experiment}: {caution.title}", caution.text)
+
+
+def _code_sentences(before: Sequence[Run], after: Sequence[Run]) -> tuple[str, ...]:
+    """The runs of one file need not have the same code, so each experiment may get its own sentence."""
+    older = {run.experiment: run for run in before}
+    found = {run.experiment: _code(older[run.experiment], run) for run in after if run.experiment in older}
+    if len(texts := set(found.values())) == 1:
+        return tuple(texts)
+    return tuple(f"{name}: {text}" for name, text in found.items())
+
+
+def _code(before: Run, after: Run) -> str:
+    old, new = (run.environment.versions.get(CODE) for run in (before, after))
+    if old is None or new is None:
+        return "Whether etcray's code differed is not known: an earlier release recorded only its commit."
+    return "etcray's code was the same." if old == new else f"etcray's code differed: {old} -> {new}."
 
 
 def by_key(runs: Sequence[Run]) -> dict[Key, Point]:
@@ -111,6 +144,7 @@ def environment_differences(before: Run, after: Run) -> list[str]:
         **{
             name: (old.versions.get(name, "none"), new.versions.get(name, "none"))
             for name in dict.fromkeys([*old.versions, *new.versions])
+            if name != CODE
         },
     }
     return [f"{name}: {first} -> {second}" for name, (first, second) in pairs.items() if first != second]
@@ -144,7 +178,7 @@ def remarks(comparison: Comparison) -> list[str]:
     """Lines about the points and the environment in which the two results differ."""
     sides = (("first", comparison.only_before), ("second", comparison.only_after))
     lines = [f"Only in the {which}: {counted(len(points), 'point')}." for which, points in sides if points]
-    return [*lines, *comparison.differences]
+    return [*lines, *comparison.code, *comparison.differences]
 
 
 def summary(comparison: Comparison) -> str:
@@ -156,10 +190,10 @@ def summary(comparison: Comparison) -> str:
 def cells(row: Row) -> tuple[str, ...]:
     found = row.contrast
     means = (number(found.before), number(found.after))
-    return (row.experiment, row.point, title_of(row.measure), *means, *change_cells(found), row.verdict)
+    return (row.experiment, row.point, row.title, *means, *change_cells(found), row.verdict)
 
 
 def table(comparison: Comparison) -> Table:
     """The comparison as a table: clear changes first, and within a verdict in the order of the points."""
     rows = sorted(comparison.rows, key=lambda row: list(VERDICTS).index(row.verdict))
-    return Table(TITLE, HEADINGS, [cells(row) for row in rows], 3)
+    return Table(TITLE, HEADINGS, [*comparison.unended, *map(cells, rows)], 3)

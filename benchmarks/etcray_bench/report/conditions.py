@@ -74,24 +74,31 @@ def table(run: Run) -> Table:
     else by point."""
     points, varied, fixed = _measured(run), varied_in(run), _fixed(run)
     conditions = [_of(run, point) for point in points]
-    planned = {"seconds": run.plan.seconds, "warmup_seconds": run.plan.warmup_seconds}
     names = dict.fromkeys([*MAIN, *(name for one in conditions for name in one)])
     rows: dict[tuple[str, ...], dict[str, dict[str, Value]]] = {}
     for name in names:
-        having = [(point, one[name]) for point, one in zip(points, conditions, strict=True) if name in one]
-        if name in planned:
-            having = [(point, value) for point, value in having if value != planned[name]]
-        elif name in fixed:
-            continue
-        having = [(point, value) for point, value in having if point.variables.get(name) != value]
-        if name == "value_bytes_max" and all(one.get(name) == one.get("value_bytes") for one in conditions):
+        if name in fixed and name not in DURATIONS:
             continue
         by = next(((one,) for one in varied if _decides(one, name, points, conditions)), tuple(varied))
-        for point, value in having:
+        for point, value in _unsaid(run, name, points, conditions):
             where = settings(only(point.variables, by)) or "all points"
             rows.setdefault(by, {}).setdefault(where, {})[name] = value
     cells = [(where, settings(found)) for group in rows.values() for where, found in group.items()]
     return Table("Conditions that differ between points", ("with", "conditions"), cells, 2)
+
+
+def _unsaid(
+    run: Run, name: str, points: Sequence[Point], conditions: Sequence[Variables]
+) -> list[tuple[Point, Value]]:
+    """The condition's value at each point, unless the plan or the point's variables already give it."""
+    if name == "value_bytes_max" and all(one.get(name) == one.get("value_bytes") for one in conditions):
+        return []
+    planned = getattr(run.plan, name) if name in DURATIONS else None
+    return [
+        (point, one[name])
+        for point, one in zip(points, conditions, strict=True)
+        if name in one and one[name] not in (planned, point.variables.get(name))
+    ]
 
 
 def _decides(variable: str, name: str, points: Sequence[Point], conditions: Sequence[Variables]) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -26,7 +26,16 @@ from etcray_bench.report.charts import Chart, built_in, charts_of
 from etcray_bench.report.findings import cells_of
 from etcray_bench.report.intervals import LEAST_CHANGE, LOWER, WIDEST, Mean, estimate
 from etcray_bench.report.lines import in_order, varied_in
-from etcray_bench.report.measures import STANDARD, THROUGHPUT, better_when, figures_of, title_of, values
+from etcray_bench.report.measures import (
+    STANDARD,
+    THROUGHPUT,
+    at_least,
+    better_when,
+    counted_in,
+    figures_of,
+    title_of,
+    values,
+)
 from etcray_bench.report.plots import Drawn
 from etcray_bench.report.style import COLOURS
 from etcray_bench.report.wording import change_cells, interval, number
@@ -38,6 +47,8 @@ VERSION: Final = 1
 """Fields may be added within a version."""
 FLOW: Final = flow.Flow.__struct_fields__
 PERCENTILES: Final = ("p50", "p99", "p999")
+
+Rows = Iterator[tuple[str, ...]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,13 +91,6 @@ class RunReport:
 def describe(run: Run) -> RunReport:
     """Raises LaboratoryError if there is no matplotlib."""
     experiment, charts = built_in(run), charts_of(run)
-    tables = [*predictions.tables(run), ratios_of(charts), *figure_tables(run), conditions.table(run)]
-    if experiment and run.experiment == "versus-etcd":
-        tables = [*versus.tables_of(run), *tables]
-    if performance.is_of(run):
-        tables = [performance.table(run), *tables]
-    if failover.is_of(run):
-        tables = [failover.table(run), *tables]
     return RunReport(
         id=run.run_id,
         experiment=run.experiment,
@@ -100,24 +104,39 @@ def describe(run: Run) -> RunReport:
         caption=experiment.caption if experiment else run.plan.caption,
         headlines=predictions.sentences(run),
         plots=[plots.draw(chart) for chart in charts],
-        tables=[table.without_empty_columns() for table in tables if table.rows],
+        tables=_tables(run, charts),
         environment=environment_of(run) | conditions.others(run),
-        measures=[
-            Measure(
-                point=comparison.name_of(point),
-                measure=name,
-                title=title_of(name),
-                better=better_when(name, run.plan),
-                less_is_better=better_when(name, run.plan) == LOWER,
-                values=measured,
-                mean=Mean.of(measured),
-                log_mean=Mean.of_logarithms(measured),
-            )
-            for point in run.points
-            for name in (*STANDARD, *figures_of(point.samples))
-            if (measured := values(point.samples, name))
-        ],
+        measures=_measures(run),
     )
+
+
+def _tables(run: Run, charts: Sequence[Chart]) -> list[Table]:
+    tables = [*predictions.tables(run), ratios_of(charts), *figure_tables(run), conditions.table(run)]
+    if built_in(run) and run.experiment == "versus-etcd":
+        tables = [*versus.tables_of(run), *tables]
+    if performance.is_of(run):
+        tables = [performance.table(run), *tables]
+    if failover.is_of(run):
+        tables = [failover.table(run), *tables]
+    return [table.without_empty_columns() for table in tables if table.rows]
+
+
+def _measures(run: Run) -> list[Measure]:
+    return [
+        Measure(
+            point=comparison.name_of(point),
+            measure=name,
+            title=title_of(name, point.samples),
+            better=better_when(name, run.plan),
+            less_is_better=better_when(name, run.plan) == LOWER,
+            values=measured,
+            mean=Mean.of(measured),
+            log_mean=Mean.of_logarithms(measured),
+        )
+        for point in run.points
+        for name in (*STANDARD, *figures_of(point.samples))
+        if (measured := values(point.samples, name))
+    ]
 
 
 def report_json(runs: Sequence[Run], source: str) -> bytes:
@@ -152,38 +171,58 @@ def ratios_of(charts: Sequence[Chart]) -> Table:
 def figure_tables(run: Run) -> list[Table]:
     """Everything that was measured. Measures and roles are rows, so that no table grows wide."""
     variables = varied_in(run)
-    loads, flows, figures, roles = [], [], [], []
-    for point in in_order(run):
-        where, samples = [shown(point.variables.get(name, "")) for name in variables], point.samples
-        if rates := values(samples, THROUGHPUT):
-            spread = (*_with_interval(rates), number(min(rates)), number(max(rates)))
-            latencies = (_mean(one.latency_ms.get(share) for one in samples) for share in PERCENTILES)
-            failed = f"{sum(sample.failures for sample in samples):,}"
-            loads.append(
-                (*where, str(len(samples)), *spread, *latencies, failed, saturation.cell_of(samples))
-            )
-        if any(one.conditions.get("rate", OFF) != OFF for one in samples):
-            counts = (values(samples, flow.PREFIX + name) for name in FLOW)
-            flows.append((*where, *(f"{sum(some):,.0f}" if some else "" for some in counts)))
-        for name in figures_of(samples):
-            measured = values(samples, name)
-            figures.append((*where, name, str(len(measured)), *_with_interval(measured)))
-        for role in dict.fromkeys(role for sample in samples for role in sample.roles):
-            costs = (_mean(cost(sample, role) for sample in samples) for cost in (_cpu_each, _mib))
-            roles.append((*where, role, *costs))
-    of_loads = ("repetitions", "requests/s", "95 % CI", "lowest", "highest", "p50 ms", "p99 ms", "p99.9 ms")
-    of_figures, words = ("measure", "repetitions", "mean", "95 % CI"), len(variables)
+    counted = counted_in(sample for point in run.points for sample in point.samples)
+
+    def table(
+        title: str, headings: Sequence[str], rows_of: Callable[[Sequence[Sample]], Rows], words: int = 0
+    ) -> Table:
+        rows = [
+            (*(shown(point.variables.get(name, "")) for name in variables), *row)
+            for point in in_order(run)
+            for row in rows_of(point.samples)
+        ]
+        return Table(title, (*variables, *headings), rows, len(variables) + words)
+
+    of_loads = ("repetitions", f"{counted}/s", "95 % CI", "lowest", "highest", "p50 ms", "p99 ms", "p99.9 ms")
+    each = counted.replace("requests", "request").replace("deliveries", "delivery")
     return [
-        Table(
-            "Requests: geometric means of the repetitions",
-            (*variables, *of_loads, "failed", "saturated"),
-            loads,
-            words,
+        table(
+            f"{counted.capitalize()}: geometric means of the repetitions",
+            (*of_loads, "failed", "saturated"),
+            _load_rows,
         ),
-        Table("Requests of the open loop: sums of the repetitions", (*variables, *FLOW), flows, words),
-        Table("Other measures", (*variables, *of_figures), figures, words + 1),
-        Table("CPU and memory", (*variables, "role", "us CPU per request", "MiB"), roles, words + 1),
+        table("Requests of the open loop: sums of the repetitions", FLOW, _flow_rows),
+        table("Other measures", ("measure", "repetitions", "mean", "95 % CI"), _figure_rows, 1),
+        table("CPU and memory", ("role", f"us CPU per {each}", "MiB"), _role_rows, 1),
     ]
+
+
+def _load_rows(samples: Sequence[Sample]) -> Rows:
+    if rates := values(samples, THROUGHPUT):
+        spread = (*_with_interval(rates), number(min(rates)), number(max(rates)))
+        latencies = (_mean(one.latency_ms.get(share) for one in samples) for share in PERCENTILES)
+        failed = f"{sum(sample.failures for sample in samples):,}"
+        yield str(len(samples)), *spread, *latencies, failed, saturation.cell_of(samples)
+
+
+def _flow_rows(samples: Sequence[Sample]) -> Rows:
+    if any(one.conditions.get("rate", OFF) != OFF for one in samples):
+        counts = (values(samples, flow.PREFIX + name) for name in FLOW)
+        yield tuple(f"{sum(some):,.0f}" if some else "" for some in counts)
+
+
+def _figure_rows(samples: Sequence[Sample]) -> Rows:
+    for name in figures_of(samples):
+        if bound := at_least(samples, name):
+            yield name, str(len(samples)), bound, ""
+        else:
+            measured = values(samples, name)
+            yield name, str(len(measured)), *_with_interval(measured)
+
+
+def _role_rows(samples: Sequence[Sample]) -> Rows:
+    for role in dict.fromkeys(role for sample in samples for role in sample.roles):
+        yield role, *(_mean(cost(sample, role) for sample in samples) for cost in (_cpu_each, _mib))
 
 
 def _with_interval(measured: Sequence[float]) -> tuple[str, str]:

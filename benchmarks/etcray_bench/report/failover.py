@@ -11,7 +11,7 @@ from etcray_bench.catalog.sick_rows import FAULTS, WHO, is_row, why_not
 from etcray_bench.load.availability import KINDS
 from etcray_bench.report.charts import built_in
 from etcray_bench.report.lines import values_of
-from etcray_bench.report.measures import values
+from etcray_bench.report.measures import at_least, values
 from etcray_bench.results.records import Point, Run
 from etcray_bench.systems.spec import ETCD, ETCRAY
 from etcray_bench.tables import FAILED, Table
@@ -27,11 +27,7 @@ def is_of(run: Run) -> bool:
 def table(run: Run) -> Table:
     """Further variables, from --set, get rows of their own."""
     systems = [one for one in (ETCRAY, ETCD) if one in values_of(run, "system")]
-    points: dict[tuple[str, ...], Point] = {}
-    for point in run.points:
-        rest = dict(point.variables)
-        key = [str(rest.pop(name)) for name in ("system", "who", "fault")]
-        points[*key, "".join(f", {name}={value}" for name, value in rest.items())] = point
+    points = _by_row(run)
     rows = []
     for who, fault, more in product(WHO, FAULTS, dict.fromkeys(key[-1] for key in points)):
         if is_row(who, fault) and who in values_of(run, "who") and fault in values_of(run, "fault"):
@@ -45,6 +41,16 @@ def table(run: Run) -> Table:
     figures = [f"etcd: {column}" if system == ETCD else column for system in systems for column in COLUMNS]
     title = "Longest pauses in seconds (median of the rounds); lost leases and elections (worst round)"
     return Table(title, ["who", "fault", "status names", "after", *figures], rows, 3).without_empty_columns()
+
+
+def _by_row(run: Run) -> dict[tuple[str, ...], Point]:
+    """The points by system, role, fault and the text of any further variables."""
+    points: dict[tuple[str, ...], Point] = {}
+    for point in run.points:
+        rest = dict(point.variables)
+        key = [str(rest.pop(name)) for name in ("system", "who", "fault")]
+        points[*key, "".join(f", {name}={value}" for name, value in rest.items())] = point
+    return points
 
 
 def _status(point: Point | None) -> tuple[str, str]:
@@ -62,5 +68,8 @@ def _status(point: Point | None) -> tuple[str, str]:
 def _cells(point: Point | None, absent: str) -> list[str]:
     if point is None or point.error:
         return [absent if point is None else FAILED, *[""] * (len(COLUMNS) - 1)]
-    pauses = [f"{median(values(point.samples, f'{kind}_pause_ms')) / 1e3:.1f}" for kind in KINDS]
+    pauses = [
+        at_least(point.samples, name, 1e-3) or f"{median(values(point.samples, name)) / 1e3:.1f}"
+        for name in (f"{kind}_pause_ms" for kind in KINDS)
+    ]
     return [*pauses, *(f"{max(values(point.samples, name)):.0f}" for name in ("lost_leases", "elections"))]

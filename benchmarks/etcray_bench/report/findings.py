@@ -16,7 +16,7 @@ from etcray_bench.experiments.experiment import Plot
 from etcray_bench.load import flow
 from etcray_bench.report.intervals import HIGHER, LOWER, UNCLEAR, UNKNOWN, Contrast, contrast, estimate
 from etcray_bench.report.lines import Line, Mark, Panel, are_numbers
-from etcray_bench.report.measures import P50, THROUGHPUT, Quantity, title_of, values
+from etcray_bench.report.measures import P50, THROUGHPUT, Quantity, counted_in, title_of, values
 from etcray_bench.report.wording import (
     counted,
     interval,
@@ -216,8 +216,9 @@ def _knee(line: Line, plot: Plot) -> str:
         parts.append("no point was saturated")
     else:
         first = marks[len(kept)]
+        answers = counted_in(first.samples).replace("requests", "answers")
         parts.append(
-            f"a rate of {number(float(first.x))} got {number(first.middle)} answers per second"
+            f"a rate of {number(float(first.x))} got {number(first.middle)} {answers} per second"
             + _remark(first)
         )
     context = {name: value for name, value in marks[0].variables.items() if name != plot.x}
@@ -240,4 +241,8 @@ def distribution(panel: Panel, plot: Plot) -> Finding:
 
 def cells_of(pair: Pair) -> tuple[str, ...]:
     """The text cells of the pair's row in the table of ratios."""
-    return (title_of(pair.measure), settings(pair.common), *pair.sides)
+    return (
+        title_of(pair.measure, (*pair.before.samples, *pair.after.samples)),
+        settings(pair.common),
+        *pair.sides,
+    )

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from etcray_bench.experiments.experiment import Plot, shown
 from etcray_bench.report import saturation
 from etcray_bench.report.intervals import Estimate, estimate
-from etcray_bench.report.measures import THROUGHPUT, values
+from etcray_bench.report.measures import THROUGHPUT, lower_bounds, values
 from etcray_bench.results.records import Point, Prediction, Run, Sample, Value, Variables
 
 
@@ -45,6 +45,15 @@ class Predicted:
 
 
 @dataclass(frozen=True, slots=True)
+class Unended:
+    """A point that has no mark, because a pause did not end."""
+
+    line: str
+    x: Value
+    at_least: float
+
+
+@dataclass(frozen=True, slots=True)
 class Line:
     """Marks and predictions in the order of x."""
 
@@ -62,6 +71,11 @@ class Panel:
     lines: tuple[Line, ...]
     xs: tuple[Value, ...]
     """Every value of x in order, whether it was measured, failed or only predicted."""
+    unended: tuple[Unended, ...] = ()
+
+    @property
+    def samples(self) -> list[Sample]:
+        return [sample for mark in self.marks for sample in mark.samples]
 
     @property
     def marks(self) -> list[Mark]:
@@ -90,8 +104,17 @@ def panels(run: Run, plot: Plot) -> list[Panel]:
         predicted = sorted(_predicted(run, plot, fixed), key=lambda one: xs.index(one.x))
         return Line(label(fixed, in_lines), tuple(marks), tuple(predicted))
 
-    grouped = [tuple(map(line_of, lines.values())) for lines in found.values()]
-    return [Panel(only(lines[0].marks[0].variables, apart), lines, xs) for lines in grouped]
+    def panel_of(lines: tuple[Line, ...]) -> Panel:
+        common = only(lines[0].marks[0].variables, apart)
+        return Panel(common, lines, xs, tuple(_unended(run, plot, common, in_lines)))
+
+    return [panel_of(tuple(map(line_of, lines.values()))) for lines in found.values()]
+
+
+def _unended(run: Run, plot: Plot, common: Variables, in_lines: Sequence[str]) -> Iterable[Unended]:
+    for point in in_order(run):
+        if common.items() <= point.variables.items() and (bounds := lower_bounds(point.samples, plot.y)):
+            yield Unended(label(point.variables, in_lines), point.variables.get(plot.x, ""), min(bounds))
 
 
 def _predicted(run: Run, plot: Plot, fixed: Variables) -> Iterable[Predicted]:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from etcray_bench.load import flow
 from etcray_bench.report.intervals import HIGHER, LOWER
 from etcray_bench.report.wording import number
-from etcray_bench.results.records import Plan, Sample
+from etcray_bench.results.records import AT_LEAST, PAUSE, Plan, Sample
 
 THROUGHPUT: Final = "requests_per_second"
 P50: Final = "latency_ms_p50"
@@ -24,6 +24,7 @@ _NAMES: Final = {
     P50: ("median latency", "ms"),
     P99: ("p99 latency", "ms"),
     "pause_ms": ("the longest pause", "ms"),
+    "put_pause_ms": ("the longest pause of puts", "ms"),
     "value_mib_per_second": ("the data rate", "MiB per second"),
     "member_resident_mib": ("the largest member's memory", "MiB"),
     "member_anon_mib": ("a member's own memory", "MiB"),
@@ -59,12 +60,22 @@ class Quantity:
         return f"{number(value)} {self.unit}".rstrip()
 
 
-def title_of(name: str) -> str:
+def counted_in(samples: Iterable[Sample]) -> str:
+    """What the throughput and the latencies of these samples count. Only a built-in workload has watchers."""
+    watches = {one.conditions.get("workload") == "watch" and "watchers" in one.conditions for one in samples}
+    if True not in watches:
+        return "requests"
+    return "requests or deliveries" if False in watches else "deliveries"
+
+
+def title_of(name: str, samples: Iterable[Sample] = ()) -> str:
     """The measure's title for an axis or a table."""
+    if name == THROUGHPUT:
+        return f"{counted_in(samples)} per second"
     if name not in _NAMES:
         return name
     subject, unit = _NAMES[name]
-    return unit if name == THROUGHPUT else f"{subject.removeprefix('the ')}, {unit}".removesuffix(", ")
+    return f"{subject.removeprefix('the ')}, {unit}".removesuffix(", ")
 
 
 def better_when(name: str, plan: Plan) -> str:
@@ -89,11 +100,33 @@ def measure(sample: Sample, name: str) -> float | None:
     return value if value is not None and math.isfinite(value) else None
 
 
-def values(samples: Iterable[Sample], name: str) -> tuple[float, ...]:
+def values(samples: Sequence[Sample], name: str) -> tuple[float, ...]:
+    """The values of one point. It has none if a pause did not end: the others' mean would be too low."""
+    if lower_bounds(samples, name):
+        return ()
     return tuple(value for sample in samples if (value := measure(sample, name)) is not None)
+
+
+def lower_bounds(samples: Iterable[Sample], name: str) -> list[float]:
+    """How long each pause that did not end was observed."""
+    bound = name + AT_LEAST
+    return [one.figures[bound] for one in samples if name.endswith(PAUSE) and bound in one.figures]
+
+
+def at_least(samples: Sequence[Sample], name: str, scale: float = 1.0) -> str:
+    """The text that stands in place of a point's mean if a pause did not end; otherwise it is empty."""
+    bounds = lower_bounds(samples, name)
+    share = f" in {len(bounds)} of {len(samples)}" if len(bounds) < len(samples) else ""
+    return f"at least {number(min(bounds) * scale)}{share}" if bounds else ""
+
+
+def measured_in(samples: Sequence[Sample], names: Iterable[str]) -> list[str]:
+    return [name for name in names if values(samples, name) or lower_bounds(samples, name)]
 
 
 def figures_of(samples: Iterable[Sample]) -> list[str]:
     """The names of the experiment's own measures."""
-    names = dict.fromkeys(name for sample in samples for name in sample.figures)
+    names = dict.fromkeys(
+        name.replace(PAUSE + AT_LEAST, PAUSE) for sample in samples for name in sample.figures
+    )
     return [name for name in names if not name.startswith((MACHINE, flow.PREFIX)) and name not in STANDARD]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from etcray_bench.catalog.performance import PERFORMANCE, ROWS
 from etcray_bench.report.intervals import contrast, estimate
 from etcray_bench.report.lines import values_of
-from etcray_bench.report.measures import values
+from etcray_bench.report.measures import at_least, values
 from etcray_bench.report.wording import change_cells, interval, number
 from etcray_bench.results.records import Point, Run
 from etcray_bench.systems.spec import ETCD
@@ -48,9 +48,11 @@ def _heading(cluster: str, run: Run) -> str:
 def _cells(point: Point, etcd: Point | None, measure: str) -> tuple[str, ...]:
     if point.error:
         return FAILED, "", "", "", ""
+    failures = sum(sample.failures for sample in point.samples)
+    if bound := at_least(point.samples, measure):
+        return bound, "", "", "", f"{failures:,}"
     ours = values(point.samples, measure)
     theirs = () if etcd is None or etcd is point or etcd.error else values(etcd.samples, measure)
     found = estimate(ours)
     ratio = change_cells(contrast(theirs, ours)) if theirs else ("", "")
-    failures = sum(sample.failures for sample in point.samples)
     return number(found.value), interval(found), *ratio, f"{failures:,}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -13,8 +14,8 @@ from etcray_bench.load import flow
 from etcray_bench.report import drawing, percentiles, timelines
 from etcray_bench.report.charts import RATE, Chart
 from etcray_bench.report.intervals import Estimate, contrast, estimate
-from etcray_bench.report.lines import Line, Mark, Panel, Predicted, are_numbers
-from etcray_bench.report.measures import P50, P99, Quantity, values
+from etcray_bench.report.lines import Line, Mark, Panel, Predicted, Unended, are_numbers
+from etcray_bench.report.measures import P50, P99, THROUGHPUT, Quantity, counted_in, title_of, values
 from etcray_bench.report.wording import interval, number, sentence
 from etcray_bench.results.records import ELECTION, Sample, Value
 
@@ -47,6 +48,8 @@ RINGS: Final = {flow.CLUSTER: "o", flow.GENERATOR: "s", flow.CLIENTS: "D"}
 SATURATED: Final = "saturated: {}"
 LABEL_CHARACTERS_MAX: Final = 70
 """If the labels of the horizontal axis are longer than this in total, they are slanted."""
+AXIS_DIGITS: Final = 62
+"""At least this many digits fit between the first and the last value of the horizontal axis."""
 Y_LABEL_CHARACTERS_MAX: Final = 32
 LABELLED_BARS_MAX: Final = 14
 HEAT_OPACITY: Final = (0.04, 0.62)
@@ -157,6 +160,33 @@ def _predictions(
             axes.plot([], [], "D", color=drawing.INK, label=EXTRAPOLATED if is_hollow else PREDICTED, **how)
 
 
+def _lower_bound(axes: Axes, panel: Panel, one: Unended, x: float, y: float, marker: str = "^") -> None:
+    """A hollow triangle, which points to where the true value is."""
+    names = dict.fromkeys([*(line.name for line in panel.lines), *(each.line for each in panel.unended)])
+    label = f"{one.line}: at least (did not end)".removeprefix(": ")
+    colour = f"C{list(names).index(one.line)}"
+    axes.plot(x, y, marker, color=colour, markersize=9, fillstyle="none", label=label, gid="lower-bound")
+
+
+def _scale_x(axes: Axes, xs: Sequence[float], label: str) -> None:
+    """Every value gets a tick. From the largest down, it gets a label if there is room for that."""
+    places = list(xs)
+    if _needs_logarithm(xs):
+        axes.set_xscale("log", base=2)
+        places = [math.log(x) for x in xs]
+    digit, free_below = (places[-1] - places[0]) / AXIS_DIGITS, math.inf
+    labels = [f"{x:,.10g}" for x in xs]
+    for at in reversed(range(len(xs))):
+        half = digit * (len(labels[at]) + 0.5) / 2
+        if places[at] + half <= free_below:
+            free_below = places[at] - half
+        else:
+            labels[at] = ""
+    axes.set_xticks(xs, labels)
+    axes.minorticks_off()
+    axes.set_xlabel(label)
+
+
 def _scale_y(
     axes: Axes, label: str, data: Sequence[float], beyond: Sequence[float], ratio_max: float = LINEAR_UP_TO
 ) -> None:
@@ -176,7 +206,11 @@ def _scale_y(
 
 def _data(panel: Panel) -> list[float]:
     predicted = [one.value for line in panel.lines for one in line.predicted]
-    return [*(value for mark in panel.marks for value in mark.values), *predicted]
+    return [
+        *(value for mark in panel.marks for value in mark.values),
+        *predicted,
+        *(one.at_least for one in panel.unended),
+    ]
 
 
 def _bounds(panel: Panel) -> list[float]:
@@ -208,13 +242,12 @@ def scaling(axes: Axes, panel: Panel, plot: Plot) -> str:
         return bars(axes, panel, plot)
     beyond, has_ideal = _bounds(panel), False
     for place, line in enumerate(panel.lines):
-        xs, first, colour = [float(mark.x) for mark in line.marks], line.marks[0].middle, f"C{place}"
+        xs, colour = [float(mark.x) for mark in line.marks], f"C{place}"
         axes.plot(xs, [mark.middle for mark in line.marks], marker=_marker(place), **_of_line(place, line))
         _ring_saturated(axes, ((mark, float(mark.x), mark.middle) for mark in line.marks))
         _whiskers(axes, xs, [mark.estimate for mark in line.marks], colour, f"interval-{place}")
         _repetitions(axes, xs, line, colour)
-        if plot.ideal and len(xs) > 1 and (xs[0] or plot.ideal == "flat"):
-            ideal = [first if plot.ideal == "flat" else first * x / xs[0] for x in xs]
+        if ideal := _ideal(plot.ideal, xs, line.marks[0].middle):
             axes.plot(xs, ideal, linestyle=":", linewidth=1.0, color=colour, gid=f"ideal-{place}")
             beyond, has_ideal = [*beyond, *ideal], True
         if line.predicted:
@@ -223,14 +256,17 @@ def scaling(axes: Axes, panel: Panel, plot: Plot) -> str:
                 xs, [one.value for one in line.predicted], linestyle=DASHED, linewidth=1.0, color=colour
             )
             _predictions(axes, xs, line.predicted, colour, place)
-    xs = [float(x) for x in panel.xs]
-    if _needs_logarithm(xs):
-        axes.set_xscale("log", base=2)
-    axes.set_xticks(xs, [f"{x:,.10g}" for x in xs])
-    axes.minorticks_off()
-    axes.set_xlabel(plot.x_label)
+    for one in panel.unended:
+        _lower_bound(axes, panel, one, float(one.x), one.at_least)
+    _scale_x(axes, [float(x) for x in panel.xs], plot.x_label)
     _scale_y(axes, plot.y_label, _data(panel), beyond)
     return _key(panel, has_ideal=has_ideal)
+
+
+def _ideal(kind: str, xs: Sequence[float], first: float) -> list[float]:
+    if not kind or len(xs) < 2:
+        return []
+    return [first] * len(xs) if kind == "flat" else [first * x / xs[0] for x in xs if xs[0]]
 
 
 def bars(axes: Axes, panel: Panel, plot: Plot) -> str:
@@ -244,6 +280,8 @@ def bars(axes: Axes, panel: Panel, plot: Plot) -> str:
         _ring_saturated(axes, ((mark, x, mark.middle) for x, mark in zip(xs, line.marks, strict=True)))
         beside = [panel.xs.index(one.x) + shift + 0.3 * width for one in line.predicted]
         _predictions(axes, beside, line.predicted, drawing.INK, place)
+    for bound in panel.unended:
+        _lower_bound(axes, panel, bound, panel.xs.index(bound.x), bound.at_least)
     _name_columns(axes, panel.xs, plot)
     margin = max(0.6, 2 - len(panel.xs) * len(panel.lines) / 2)
     axes.set_xlim(-margin, len(panel.xs) - 1 + margin)
@@ -267,15 +305,7 @@ def _draw_bars(
 def ratios(axes: Axes, panel: Panel, plot: Plot) -> str:
     """Draw each line as a multiple of the first one."""
     first, *others = panel.lines
-    base = {mark.x: mark.values for mark in first.marks}
-    found = [
-        {
-            mark.x: one.change
-            for mark in line.marks
-            if mark.x in base and (one := contrast(base[mark.x], mark.values)).is_ratio
-        }
-        for line in others
-    ]
+    found = [_ratios_to(first, line) for line in others]
     if not any(found):
         return bars(axes, panel, plot)
     width = 0.8 / len(others)
@@ -291,30 +321,16 @@ def ratios(axes: Axes, panel: Panel, plot: Plot) -> str:
     return "whiskers: 95 % CI" if bounds else ""
 
 
+def _ratios_to(first: Line, line: Line) -> dict[Value, Estimate]:
+    base = {mark.x: mark.values for mark in first.marks}
+    found = {mark.x: contrast(base[mark.x], mark.values) for mark in line.marks if mark.x in base}
+    return {x: one.change for x, one in found.items() if one.is_ratio}
+
+
 def heatmap(axes: Axes, panel: Panel, plot: Plot) -> str:
     """A column for each x and a row for each line. Shades start at zero, so noise makes no pattern."""
-    from matplotlib.patches import Rectangle
-
-    middles = [mark.middle for mark in panel.marks]
-    low, high = min(0.0, *middles), max(0.0, *middles)
-    faintest, strongest = HEAT_OPACITY
     has_intervals = bool(_bounds(panel)) and len(panel.xs) <= HEAT_COLUMNS_WITH_INTERVALS
-    for row, line in enumerate(panel.lines):
-        marks = {mark.x: mark for mark in line.marks}
-        for column, x in enumerate(panel.xs):
-            if x not in marks:
-                axes.text(column, row, "no result", ha="center", va="center", fontsize=8)
-                continue
-            found = marks[x].estimate
-            alpha = faintest + (strongest - faintest) * (found.value - low) / (high - low or 1)
-            cell = Rectangle((column - 0.49, row - 0.48), 0.98, 0.96, facecolor="C0", alpha=alpha)
-            cell.set_gid(f"cell-{column}-{row}")
-            axes.add_patch(cell)
-            is_split = has_intervals and found.interval is not None
-            text = number(found.value) + ("*" if marks[x].limit else "")
-            axes.text(column, row, text, ha="center", va="bottom" if is_split else "center")
-            if is_split:
-                _annotate(axes, interval(found), (column, row), (0, -2), ha="center", va="top")
+    _draw_cells(axes, panel, has_intervals=has_intervals)
     rows = [line.marks[0].variables for line in panel.lines]
     names = [name for name in plot.lines if name in rows[0]]
     axes.set_yticks(range(len(rows)), [", ".join(shown(row[name]) for name in names) for row in rows])
@@ -328,6 +344,33 @@ def heatmap(axes: Axes, panel: Panel, plot: Plot) -> str:
         f"{plot.y_label} (*: saturated)" if is_saturated else plot.y_label, fontsize=10, loc="left"
     )
     return "small figures: 95 % CI" if has_intervals else ""
+
+
+def _draw_cells(axes: Axes, panel: Panel, *, has_intervals: bool) -> None:
+    from matplotlib.patches import Rectangle
+
+    middles = [mark.middle for mark in panel.marks]
+    low, high = min(0.0, *middles), max(0.0, *middles)
+    faintest, strongest = HEAT_OPACITY
+    bounds = {(one.line, one.x): f"at least {number(one.at_least)}" for one in panel.unended}
+    for row, line in enumerate(panel.lines):
+        marks = {mark.x: mark for mark in line.marks}
+        for column, x in enumerate(panel.xs):
+            if x not in marks:
+                axes.text(
+                    column, row, bounds.get((line.name, x), "no result"), ha="center", va="center", fontsize=8
+                )
+                continue
+            found = marks[x].estimate
+            alpha = faintest + (strongest - faintest) * (found.value - low) / (high - low or 1)
+            cell = Rectangle((column - 0.49, row - 0.48), 0.98, 0.96, facecolor="C0", alpha=alpha)
+            cell.set_gid(f"cell-{column}-{row}")
+            axes.add_patch(cell)
+            is_split = has_intervals and found.interval is not None
+            text = number(found.value) + ("*" if marks[x].limit else "")
+            axes.text(column, row, text, ha="center", va="bottom" if is_split else "center")
+            if is_split:
+                _annotate(axes, interval(found), (column, row), (0, -2), ha="center", va="top")
 
 
 def tradeoff(axes: Axes, panel: Panel, plot: Plot) -> str:
@@ -348,6 +391,12 @@ def tradeoff(axes: Axes, panel: Panel, plot: Plot) -> str:
             axes.plot(*zip(*joined, strict=True), linestyle=style, label=label, gid=f"{share}-{place}", **how)
             if name == P50:
                 _label_loads(axes, timed, plot, how)
+    _scale_throughput(axes, panel)
+    _scale_y(axes, "latency, ms", latencies, [])
+    return f"labels: {plot.x_label}" if axes.texts else ""
+
+
+def _scale_throughput(axes: Axes, panel: Panel) -> None:
     rates = [mark.middle for mark in panel.marks]
     if _needs_logarithm([max(mark.middle for mark in line.marks) for line in panel.lines]):
         axes.set_xscale("log")
@@ -355,9 +404,7 @@ def tradeoff(axes: Axes, panel: Panel, plot: Plot) -> str:
     else:
         axes.set_xlim(0, 1.1 * max(rates) or 1)
     drawing.plain_numbers(axes.xaxis)
-    axes.set_xlabel("answered requests per second")
-    _scale_y(axes, "latency, ms", latencies, [])
-    return f"labels: {plot.x_label}" if axes.texts else ""
+    axes.set_xlabel(title_of(THROUGHPUT, panel.samples).replace("requests", "answered requests"))
 
 
 def _label_loads(
@@ -392,7 +439,7 @@ def latency_percentiles(axes: Axes, panel: Panel, plot: Plot) -> str:
     ticks = [share for share in NINES if (1 - share) * 1.1 >= 1 - last]
     axes.set_xticks([1 / (1 - share) for share in ticks], [f"{share * 100:g} %" for share in ticks])
     axes.minorticks_off()
-    axes.set_xlabel("percentile of the requests of all repetitions")
+    axes.set_xlabel(f"percentile of the {counted_in(panel.samples)} of all repetitions")
     _scale_y(axes, "latency, ms", latencies, [])
     return ""
 
@@ -420,7 +467,7 @@ def timeline(axes: Axes, panel: Panel, plot: Plot) -> str:
         axes.axvline(at, color=drawing.MARK, linewidth=1.4, linestyle=DASHED, gid=f"event-{name}")
         offset = (3, -14 - 10 * (place % 3))
         _annotate(axes, name, (at, 1.0), offset, xycoords=("data", "axes fraction"), color=drawing.MARK)
-    _scale_y(axes, "requests per second", [-0.02 * highest, 1.15 * highest], [])
+    _scale_y(axes, title_of(THROUGHPUT, panel.samples), [-0.02 * highest, 1.15 * highest], [])
     axes.set_xlabel("seconds")
     return "each line is the median repetition"
 
@@ -445,6 +492,8 @@ def distribution(axes: Axes, panel: Panel, plot: Plot) -> str:
         found = sorted(value for mark in line.marks for value in mark.values)
         shares = [100 * count / len(found) for count in range(len(found) + 1)]
         axes.step([found[0], *found], shares, where="post", marker=".", **_of_line(place, line))
+    for one in panel.unended:
+        _lower_bound(axes, panel, one, one.at_least, 100, ">")
     axes.set_xlim(left=0)
     axes.set_ylim(0, 103)
     axes.set_xlabel(plot.y_label)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from etcray_bench.experiments.experiment import shown
@@ -10,13 +11,24 @@ from etcray_bench.report.cautions import cautions_of
 from etcray_bench.report.charts import charts_of
 from etcray_bench.report.intervals import estimate
 from etcray_bench.report.lines import in_order, names_of
-from etcray_bench.report.measures import P50, P99, STANDARD, THROUGHPUT, figures_of, values
+from etcray_bench.report.measures import (
+    P50,
+    P99,
+    STANDARD,
+    THROUGHPUT,
+    at_least,
+    counted_in,
+    figures_of,
+    measured_in,
+    values,
+)
 from etcray_bench.report.wording import interval, number
-from etcray_bench.results.records import Point, Run
+from etcray_bench.results.records import PAUSE, Point, Run
 from etcray_bench.tables import Table
 
 HEADLINES_MAX: Final = 12
-HEADINGS: Final = {THROUGHPUT: "requests/s", P50: "p50 ms", P99: "p99 ms"}
+HEADINGS: Final = {P50: "p50 ms", P99: "p99 ms"}
+WITH_INTERVAL: Final = (THROUGHPUT, PAUSE)
 
 
 def table_of(run: Run) -> Table:
@@ -26,30 +38,34 @@ def table_of(run: Run) -> Table:
     if failover.is_of(run):
         return failover.table(run)
     variables, points = names_of(run), [point for point in in_order(run) if point.samples]
+    columns = [(name, [shown(one.variables.get(name, "")) for one in points]) for name in variables]
+    columns += [*_measure_columns(points), *_problem_columns(points)]
+    rows = [[cells[place] for _, cells in columns] for place in range(len(points))]
+    return Table("", [heading for heading, _ in columns], rows, len(variables))
+
+
+def _measure_columns(points: Sequence[Point]) -> Iterator[tuple[str, list[str]]]:
     samples = [sample for point in points for sample in point.samples]
-    names = [name for name in (*STANDARD, *figures_of(samples)) if values(samples, name)]
-    rows = [
-        [*(shown(one.variables.get(name, "")) for name in variables), *(_cell(one, name) for name in names)]
-        for one in points
-    ]
-    if any(sample.failures for sample in samples):
-        failures = [sum(sample.failures for sample in one.samples) for one in points]
-        rows = [[*row, f"{count:,}"] for row, count in zip(rows, failures, strict=True)]
-        names.append("failed")
+    for name in measured_in(samples, (*STANDARD, *figures_of(samples))):
+        heading = f"{counted_in(samples)}/s" if name == THROUGHPUT else HEADINGS.get(name, name)
+        if name in WITH_INTERVAL and any(len(values(one.samples, name)) > 1 for one in points):
+            heading += " (95 % CI)"
+        yield heading, [_cell(one, name) for one in points]
+
+
+def _problem_columns(points: Sequence[Point]) -> Iterator[tuple[str, list[str]]]:
+    failures = [sum(sample.failures for sample in one.samples) for one in points]
+    if any(failures):
+        yield "failed", [f"{count:,}" for count in failures]
     if any(saturation.limit_of(one.samples) for one in points):
-        rows = [[*row, saturation.cell_of(one.samples)] for row, one in zip(rows, points, strict=True)]
-        names.append("saturated")
-    headings = dict(HEADINGS)
-    if any(len(values(one.samples, THROUGHPUT)) > 1 for one in points):
-        headings[THROUGHPUT] += " (95 % CI)"
-    return Table("", [*variables, *(headings.get(name, name) for name in names)], rows, len(variables))
+        yield "saturated", [saturation.cell_of(one.samples) for one in points]
 
 
 def _cell(point: Point, name: str) -> str:
     if not (measured := values(point.samples, name)):
-        return ""
+        return at_least(point.samples, name)
     found = estimate(measured)
-    return number(found.value) + (f" ({interval(found)})" if name == THROUGHPUT and found.interval else "")
+    return number(found.value) + (f" ({interval(found)})" if name in WITH_INTERVAL and found.interval else "")
 
 
 def warnings_of(run: Run) -> list[str]:

@@ -8,9 +8,9 @@ from statistics import median
 from etcray_bench.report.findings import SENTENCES_MAX, Finding, describe_change
 from etcray_bench.report.intervals import contrast
 from etcray_bench.report.lines import Mark, Panel
-from etcray_bench.report.measures import THROUGHPUT, Quantity, values
+from etcray_bench.report.measures import THROUGHPUT, Quantity, title_of, values
 from etcray_bench.report.wording import counted, number, sentence
-from etcray_bench.results.records import ELECTION, PLACES, Event, Sample
+from etcray_bench.results.records import AT_LEAST, ELECTION, PAUSE, PLACES, Event, Sample
 
 
 def faults_of(sample: Sample) -> list[Event]:
@@ -30,7 +30,12 @@ def has_events(sample: Sample) -> bool:
 def typical(samples: Sequence[Sample]) -> Sample | None:
     """The repetition with the median pause or throughput. Repetitions with events are preferred."""
     found = [sample for sample in samples if has_events(sample)] or [one for one in samples if one.series]
-    found.sort(key=lambda sample: sample.figures.get("pause_ms", sample.requests_per_second))
+    found.sort(
+        key=lambda sample: (
+            PAUSE + AT_LEAST in sample.figures,
+            sample.figures.get(PAUSE, sample.requests_per_second),
+        )
+    )
     return found[len(found) // 2] if found else None
 
 
@@ -61,11 +66,12 @@ def _effects(mark: Mark) -> list[str]:
         change = contrast([before for before, _ in rates], [after for _, after in rates])
         begin, end, *_ = _edges(drawn)
         after = f"in the next {end - begin:.1f} s"
-        found.append(describe_change(Quantity.of(THROUGHPUT), change, f"before {fault}", after))
+        quantity = Quantity("throughput", title_of(THROUGHPUT, mark.samples))
+        found.append(describe_change(quantity, change, f"before {fault}", after))
     else:
         found.append(f"{fault} began at {faults[0].at_seconds:.1f} s")
     others = [elections] if elected else []
-    if pauses := values(mark.samples, "pause_ms"):
+    if pauses := values(mark.samples, PAUSE):
         of = f" (median of {len(pauses)})" if len(pauses) > 1 else ""
         others.insert(0, f"the longest pause is {number(median(pauses))} ms{of}")
     return [*found, ", and ".join(others)] if others else found

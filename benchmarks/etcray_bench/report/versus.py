@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import Final
 
 from etcray_bench.report.intervals import contrast, estimate
 from etcray_bench.report.lines import in_order
+from etcray_bench.report.measures import THROUGHPUT, at_least, values
 from etcray_bench.report.wording import change_cells
-from etcray_bench.results.records import Run, Sample
+from etcray_bench.results.records import PAUSE, Run, Sample
 from etcray_bench.tables import FAILED, Table
 
 FAILOVER: Final = "failover"
 ROLES: Final = ("gateway", "leader", "followers", "history", "ray")
-
-Of = Callable[[Sample], float | None]
 
 
 def tables_of(run: Run) -> list[Table]:
@@ -53,37 +52,29 @@ def speed_rows(run: Run) -> list[tuple[str, ...]]:
         error = point.error or (other.error if other else "")
         failed = f"{FAILED}: {error}" if error else ""
         if load == FAILOVER:
-            rows.append((f"{load} (pause, ms)", system, *_compared(both, pause), "", "", failed))
+            rows.append((f"{load} (pause, ms)", system, *_compared(both, PAUSE), "", "", failed))
         else:
             latencies = [" / ".join(_short(samples, share) for samples in both) for share in ("p50", "p99")]
-            rows.append((load, system, *_compared(both, rate), *latencies, failed))
+            rows.append((load, system, *_compared(both, THROUGHPUT), *latencies, failed))
     return rows
 
 
-def rate(sample: Sample) -> float | None:
-    return sample.requests_per_second if sample.requests else None
-
-
-def pause(sample: Sample) -> float | None:
-    return sample.figures.get("pause_ms")
-
-
-def _compared(both: Iterable[Sequence[Sample]], of: Of) -> tuple[str, str, str]:
+def _compared(both: Sequence[Sequence[Sample]], name: str) -> tuple[str, str, str]:
     """The cells for etcd, for etcray, and for their ratio."""
-    theirs, ours = ([value for one in samples if (value := of(one)) is not None] for samples in both)
+    theirs, ours = (values(samples, name) for samples in both)
     ratio = ""
     if ours and theirs:
         found = contrast(theirs, ours)
         ratio, bounds = change_cells(found)
         ratio += f" ({bounds})" if found.change.interval else ""
         ratio += "" if found.is_clear else f", {found.verdict}"
-    return _spread(theirs), _spread(ours), ratio
+    return at_least(both[0], name) or _spread(theirs), at_least(both[1], name) or _spread(ours), ratio
 
 
-def _spread(values: Sequence[float]) -> str:
-    if len(values) < 2:
-        return f"{values[0]:,.0f}" if values else ""
-    return f"{estimate(values).value:,.0f} ({min(values):,.0f}-{max(values):,.0f})"
+def _spread(found: Sequence[float]) -> str:
+    if len(found) < 2:
+        return f"{found[0]:,.0f}" if found else ""
+    return f"{estimate(found).value:,.0f} ({min(found):,.0f}-{max(found):,.0f})"
 
 
 def _short(samples: Sequence[Sample], share: str) -> str:

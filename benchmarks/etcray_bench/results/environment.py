@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import platform
 import subprocess
+from contextlib import suppress
 from importlib import import_module, metadata
 from pathlib import Path
 from typing import Final
 
 import psutil
 
-from etcray_bench.results.records import Environment
+from etcray_bench.results.records import CODE, Environment
 from etcray_storage.support.compiled import is_compiled
 
 PACKAGES: Final = ("etcray", "ray", "duckdb", "uvloop", "httpunk")
+OWN_PACKAGES: Final = ("etcray", "etcray_storage", "etcray_bench")
 
 
 def describe_environment(*, etcd: Path | None = None) -> Environment:
@@ -23,6 +26,7 @@ def describe_environment(*, etcd: Path | None = None) -> Environment:
     versions["etcray modules"] = "compiled" if is_compiled() else "interpreted"
     is_generator_compiled = not (import_module("etcray_bench.load.driver").__file__ or "").endswith(".py")
     versions["load generator"] = "compiled" if is_generator_compiled else "interpreted"
+    versions[CODE] = code_digest()
     if etcd is not None:
         versions["etcd"] = etcd_version(etcd)
     return Environment(
@@ -34,6 +38,21 @@ def describe_environment(*, etcd: Path | None = None) -> Environment:
         load_average=load_average(),
         versions=versions,
     )
+
+
+def code_digest() -> str:
+    """A hash of etcray's source files and compiled modules as they are on disk now, committed or not."""
+    digest = hashlib.sha256()
+    for package in OWN_PACKAGES:
+        root = Path(import_module(package).__path__[0])
+        for path in sorted(
+            [*root.rglob("*.py"), *root.rglob("*.so"), *root.parent.glob("etcray*__mypyc*.so")]
+        ):
+            with suppress(FileNotFoundError):  # an editor's lock is a link to nothing
+                digest.update(
+                    hashlib.sha256(path.read_bytes()).digest() + bytes(path.relative_to(root.parent))
+                )
+    return digest.hexdigest()[:12]
 
 
 def load_average() -> float:

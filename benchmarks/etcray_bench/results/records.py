@@ -44,6 +44,14 @@ class Slice:
     latency_ms_max: float | None = None
 
 
+PAUSE: Final = "pause_ms"
+AT_LEAST: Final = "_lower_bound"
+"""A pause that did not end has this after its figure's name, so that no mean of that figure includes it."""
+PROBE_INTERVAL: Final = "probe_interval_ms"
+"""The name of a condition. Where a sample with a PAUSE lacks it, the load's own clients measured it."""
+CODE: Final = "code"
+"""The key in `Environment.versions` of a digest of etcray's files. Older results have none."""
+
 PLACES: Final = "places"
 """The name of an event whose detail says what runs on which of several nodes."""
 ELECTION: Final = "election"

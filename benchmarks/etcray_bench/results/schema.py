@@ -28,7 +28,7 @@ CREATE TABLE runs (
     memory_bytes BIGINT NOT NULL,
     kernel VARCHAR NOT NULL,
     load_average DOUBLE NOT NULL,   -- of the last minute, when the run began
-    versions JSON NOT NULL,         -- of python, ray, duckdb, etcray, etcd ...
+    versions JSON NOT NULL,         -- of python, ray, duckdb, etcray, etcd ...; `code` hashes the files
     ray_nodes INTEGER NOT NULL      -- the most that a load has used
 );
 CREATE TABLE points (

@@ -107,15 +107,15 @@ class ResultsWriter:
 
     @classmethod
     def begin(cls, path: Path, plan: Plan, environment: Environment, *, fresh: bool = False) -> ResultsWriter:
-        """Resume the newest unfinished run of this plan and commit. If there is none, or with `fresh`, begin
-        a new one."""
+        """Resume the newest unfinished run of this plan, commit and versions, which include the digest of the
+        code. If there is none, or with `fresh`, begin a new one."""
         with opened(path, writing=True) as connection:
             connection.execute(CONDITIONS)
             if not fresh:
                 found = connection.execute(
                     f"SELECT run_id FROM runs WHERE {_SAME_PLAN} AND commit = ? AND finished_at IS NULL "
-                    "ORDER BY run_id DESC LIMIT 1",
-                    [plan.encode(), environment.commit],
+                    "AND versions::VARCHAR = ? ORDER BY run_id DESC LIMIT 1",
+                    [plan.encode(), environment.commit, json.dumps(dict(environment.versions))],
                 ).fetchone()
                 if found is not None:
                     rows = connection.execute(STORED, [found[0]]).fetchall()

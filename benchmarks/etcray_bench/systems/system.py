@@ -68,7 +68,8 @@ class System(ABC):
         self.warnings: Sequence[str] = ()
         """Warnings from the cluster's start."""
         self.is_spent = False
-        """A repetition sets this if its effects would change the next one, which then gets a new cluster."""
+        """A repetition sets this if its effects would change the next one, which then gets a new cluster.
+        Every fault does: etcray then raises its timeouts for a minute, and avoids a relay that failed."""
         self._roles: dict[str, list[Process]] = {}
         """The processes by role, as of the last `refresh_roles`."""
 

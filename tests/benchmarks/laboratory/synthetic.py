@@ -13,6 +13,7 @@ from typing import Any
 from hdrh.histogram import HdrHistogram
 
 from etcray_bench.results.records import (
+    PROBE_INTERVAL,
     Environment,
     Event,
     Plan,
@@ -94,6 +95,7 @@ def killed(pause_ms: float, system: str = "etcray") -> Sample:
         series=slices,
         events=(Event(at_seconds=1.0, name="SIGKILL", detail="the leader's process"),),
         figures={"pause_ms": pause_ms},
+        conditions={PROBE_INTERVAL: 20},
     )
 
 

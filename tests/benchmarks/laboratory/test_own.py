@@ -4,6 +4,8 @@ import asyncio
 import sys
 import threading
 import time
+from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
@@ -22,10 +24,13 @@ from etcray_bench.lab import (
     read_results,
     run,
 )
+from etcray_bench.report import comparison
 from etcray_bench.report.charts import plots_of
+from etcray_bench.results import environment
 from etcray_bench.results.reading import read_runs
 from etcray_bench.systems.given_system import GivenSystem
 from etcray_bench.systems.machines import Reading, conditions
+from tests.benchmarks.laboratory.synthetic import ENVIRONMENT
 from tests.gateway.serving import ServingGateway
 
 slow = pytest.mark.slow
@@ -251,3 +256,38 @@ def test_conditions_are_those_of_the_worst_machine_and_nodes_on_one_kernel_share
     }
     crowded = conditions([*before, reading("a", 0, 0, 0, 1)], [*after, reading("a", 10, 30, 1, 1)])
     assert crowded["machine.shared_cores"] == 1.0
+
+
+@pytest.mark.slow
+def test_a_run_never_mixes_two_versions_of_etcrays_code(gateway, tmp_path, monkeypatch):
+    source, step = tmp_path / "edited/raft/leader.py", tmp_path / "step"
+    source.parent.mkdir(parents=True)
+    monkeypatch.setitem(sys.modules, "edited", SimpleNamespace(__path__=[tmp_path / "edited"]))
+    monkeypatch.setattr(environment, "OWN_PACKAGES", ("edited",))
+
+    def measure(trial):
+        if trial.point["x"] == 2 and step.read_text() == "interrupt":
+            raise KeyboardInterrupt
+        if trial.point["x"] == 2 and step.read_text() == "edit":
+            source.write_text("9")
+        return int(source.read_text())
+
+    experiment = Experiment("edited", variables={"x": [1, 2]}, workload=None, measures={"code": measure})
+
+    def run_with(code, at_second_point=""):
+        source.write_text(code)
+        step.write_text(at_second_point)
+        frame = run(experiment, **BRIEFLY)
+        return frame.attrs["run"], list(frame.code)
+
+    with pytest.raises(KeyboardInterrupt):
+        run_with("1", "interrupt")
+    assert run_with("2") == (2, [2, 2])
+    with pytest.raises(LaboratoryError, match="changed during the run"):
+        run_with("1", "edit")
+    assert run_with("1") == (1, [1, 1])
+
+    first, second = read_runs(tmp_path / "etcray-results.duckdb")
+    older = replace(first, environment=ENVIRONMENT)
+    for other, words in ((first, "code was the same"), (second, "code differed:"), (older, "is not known")):
+        assert words in comparison.summary(comparison.compare([other], [first]))

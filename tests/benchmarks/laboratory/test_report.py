@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
+import random
 import re
 import sys
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Iterator
 from dataclasses import replace
 from html.parser import HTMLParser
-from itertools import combinations
+from itertools import combinations, pairwise
 from pathlib import Path
 
 import pytest
@@ -18,11 +19,11 @@ from etcray_bench.catalog.registry import experiments
 from etcray_bench.commands import running
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.load import flow
-from etcray_bench.report import summary
+from etcray_bench.report import drawing, summary
 from etcray_bench.report.charts import charts_of
 from etcray_bench.report.page import report_page
 from etcray_bench.report.percentiles import curve
-from etcray_bench.report.plots import KINDS, draw
+from etcray_bench.report.plots import KINDS, axes_of, draw
 from etcray_bench.report.style import COLOURS
 from etcray_bench.results.reading import read_source
 from etcray_bench.results.records import PLACES, Event, Prediction, Slice, Variables
@@ -362,3 +363,24 @@ def test_on_several_nodes_the_page_says_what_ran_where(path: Path) -> None:
     told = (Event(at_seconds=0.0, name=PLACES, detail=places),)
     write_run(path, "gateways", [{"gateways": 1}], lambda each: [sample(100.0, events=told)] * 2)
     assert page_of(path).html.count(places) == 1
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_the_labels_of_the_horizontal_axis_do_not_overlap(seed: int) -> None:
+    of_the_manual = [1_000, 4_000, 8_000, 12_000, 24_000, 32_000, 48_000]
+    xs = random.Random(seed).sample(range(10 ** (seed + 1)), 2 * seed) if seed else of_the_manual
+    chart = charts_of(run_of([{"keys": x} for x in xs], lambda _: [sample(100_000)]))[0]
+    with drawing.style():
+        axes, _ = axes_of(chart)
+        axes.figure.draw_without_rendering()
+        boxes = [one.get_window_extent() for one in axes.get_xticklabels() if one.get_text()]
+    assert len(boxes) >= min(len(xs), 3)
+    assert all(left.x1 + 3 < right.x0 for left, right in pairwise(boxes))
+
+
+def test_a_sweep_of_watchers_counts_deliveries() -> None:
+    points: list[Variables] = [{"workload": "watch", "watchers": count} for count in (1, 10)]
+    run = run_of(points, lambda each: [sample(900, conditions=each)])
+    for text in (report_page([run], "file"), summary.text_of(run), str(summary.table_of(run).headings)):
+        assert "deliveries" in text
+        assert "request" not in text.lower()

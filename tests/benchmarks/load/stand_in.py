@@ -10,13 +10,14 @@ import hpack
 import pytest
 
 from etcray.protocol import http2_frames as frames
-from etcray_bench.load import Checked, Load, arrivals, connection, driver, run
+from etcray_bench.load import Checked, ConnectError, Load, arrivals, connection, driver, run
 from etcray_bench.load.ledger import Ledger
 from etcray_bench.load.result import together
 from etcray_storage.proto import rpc_pb2
 
 START = 1_000.0
 TRAILERS = hpack.Encoder().encode([("grpc-status", "0", True)])
+REFUSAL = hpack.Encoder().encode([("grpc-status", "14", True)])
 
 
 class Clock(selectors.SelectSelector):
@@ -61,6 +62,8 @@ class Server:
     service_seconds: float
     pause: tuple[float, float] = (0, 0)
     """No request begins to be served in this interval."""
+    manner: str = "holds"
+    """In the pause, the server holds, drops or refuses requests, or it disconnects and does not listen."""
     cuts: tuple[float, ...] = ()
     """When all connections are lost."""
     generator_seconds: float = 0.0
@@ -71,6 +74,8 @@ class Server:
 
     async def connect(self, endpoint):
         made, loop = connection.Connection(endpoint), asyncio.get_running_loop()
+        if self.manner == "disconnects" and self._is_paused(loop.time()):
+            raise ConnectError("nothing is listening")
         made.connection_made(SimpleNamespace(write=lambda data: self._read(made, data), close=lambda: None))
         made.data_received(frames.settings({}) + frames.frame(frames.WINDOW_UPDATE, 0, 0, b"\x7f\0\0\0"))
         if later := [START + at for at in self.cuts if START + at > loop.time()]:
@@ -83,14 +88,20 @@ class Server:
         while at < len(data):
             if data[at + 3] == frames.DATA:
                 loop.clock.now += self.generator_seconds
-                loop.call_at(
-                    self._done_at(loop.time()), self._answer, made, int.from_bytes(data[at + 5 : at + 9])
-                )
+                stream = int.from_bytes(data[at + 5 : at + 9])
+                if self.manner == "holds" or not self._is_paused(loop.time()):
+                    loop.call_at(self._done_at(loop.time()), self._answer, made, stream)
+                elif self.manner == "refuses":
+                    flags = frames.END_HEADERS | frames.END_STREAM
+                    loop.call_soon(made.data_received, frames.frame(frames.HEADERS, flags, stream, REFUSAL))
             at += 9 + int.from_bytes(data[at : at + 3])
+
+    def _is_paused(self, now):
+        return self.pause[0] <= now - START < self.pause[1]
 
     def _done_at(self, now):
         begin = max(now, heapq.heappop(self._free_at)) if len(self._free_at) == self.workers else now
-        if self.pause[0] <= begin - START < self.pause[1]:
+        if self._is_paused(begin):
             begin = START + self.pause[1]
         heapq.heappush(self._free_at, begin + self.service_seconds)
         return begin + self.service_seconds
