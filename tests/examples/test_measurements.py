@@ -41,7 +41,7 @@ def test_experiments_and_reports(machine):
     machine.run(example("experiments.md", "experiment report etcray-results"))
     assert "<svg" in (machine.home / "etcray-results.html").read_text()
     assert json.loads((machine.home / "report.json").read_text())
-    assert "members" in machine.run(example("experiments.md", "experiment compare"), seconds=HOURS)
+    assert "members" in machine.run(example("experiments.md", "after.duckdb"), seconds=HOURS)
 
 
 @pytest.mark.long(part="experiments")
@@ -66,6 +66,14 @@ def test_latency_against_load(machine):
     require_etcd()
     assert "14 of 14 points done" in machine.run(example("experiments.md", "rates.pdf"), seconds=HOURS)
     assert (machine.home / "rates.pdf").read_bytes().startswith(b"%PDF")
+
+
+@pytest.mark.long(part="experiments")
+def test_the_pause_against_the_election_timeout(machine):
+    require_etcd()
+    printed = machine.run(example("experiments.md", "failover.pdf"), seconds=HOURS)
+    assert "6 of 6 points done, run 1" in printed
+    assert (machine.home / "failover.pdf").read_bytes().startswith(b"%PDF")
 
 
 @pytest.mark.long(part="experiments")
