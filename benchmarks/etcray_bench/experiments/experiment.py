@@ -20,7 +20,7 @@ from etcray_bench.experiments.trial import Reporter as Reporter
 from etcray_bench.experiments.trial import Settings as Settings
 from etcray_bench.experiments.trial import Trial
 from etcray_bench.load import own
-from etcray_bench.load.availability import probing, write_probers
+from etcray_bench.load.availability import WRITE_TICK_SECONDS, probing, write_probers
 from etcray_bench.network import Network, network_of
 from etcray_bench.results.frames import COLUMNS
 from etcray_bench.results.records import PAUSE, PROBE_INTERVAL, Point, Sample, Value, canonical
@@ -384,7 +384,7 @@ class Experiment:
         }
         if schedule.pause is not None:
             sample = replace(sample, figures={**sample.figures, **schedule.pause.as_figure(PAUSE)})
-            more[PROBE_INTERVAL] = round(1e3 * probers[0].tick_seconds)
+            more[PROBE_INTERVAL] = round(1e3 * WRITE_TICK_SECONDS)
         return replace(sample, conditions={**sample.conditions, **{k: v for k, v in more.items() if v}})
 
     def _compute_measures(self, trial: Trial) -> None:

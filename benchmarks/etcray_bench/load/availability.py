@@ -27,8 +27,7 @@ from etcray_storage.proto import rpc_pb2 as rpc
 TICK_SECONDS: Final = 0.1
 """The interval between probes of one kind, and so the shortest pause."""
 WRITE_TICK_SECONDS: Final = 0.02
-WRITES_PER_SECOND_MAX: Final = 150
-"""This limits what the probes of many endpoints add to a load."""
+"""Beside a load, the endpoints take turns at this interval. More probes would slow the load down."""
 POLL_SECONDS: Final = 0.02
 RESUME_SECONDS_MAX: Final = 30.0
 """How long a pause may outlast the measured time."""
@@ -86,14 +85,17 @@ class Prober:
             answers.times.append(perf_counter() - place * LEASE_SECONDS / 3 / len(leases))
 
     async def run(self, phase: float = 0.0) -> None:
-        """Begins after this share of a tick, and runs until it is cancelled. It reconnects by itself."""
-        await asyncio.sleep(phase * self.tick_seconds)
+        """Sends at this share of every tick, until it is cancelled. It reconnects by itself."""
         while True:
             with suppress(ConnectError), closing(await connect(self._endpoint)) as connection:
-                await self._probe(connection)
-            await asyncio.sleep(self.tick_seconds)
+                await self._probe(connection, phase)
+            await self._next_tick(phase)
 
-    async def _probe(self, connection: Connection) -> None:
+    async def _next_tick(self, phase: float) -> None:
+        ticks = perf_counter() / self.tick_seconds - phase
+        await asyncio.sleep((round(ticks) + 1 - ticks) * self.tick_seconds)  # a timer may fire early
+
+    async def _probe(self, connection: Connection, phase: float) -> None:
         requests = {
             "put": ("Put", rpc.PutRequest(key=self._key, value=bytes(256)).SerializeToString()),
             "get": ("Range", rpc.RangeRequest(key=self._key).SerializeToString()),
@@ -113,7 +115,7 @@ class Prober:
                 if tick % RENEW_TICKS == 0 and perf_counter() >= answers.times[-1] + LEASE_SECONDS / 3:
                     renewal = rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString()
                     connection.begin(_Probe(answers), "/etcdserverpb.Lease/LeaseKeepAlive", renewal)
-            await asyncio.sleep(self.tick_seconds)
+            await self._next_tick(phase)
 
     def received(self, message: bytes, now: float) -> None:
         if rpc.WatchResponse.FromString(message).events:
@@ -122,7 +124,7 @@ class Prober:
 
 def write_probers(endpoints: Sequence[str]) -> list[Prober]:
     """The probers that run beside a load."""
-    tick = max(WRITE_TICK_SECONDS, len(endpoints) / WRITES_PER_SECOND_MAX)
+    tick = WRITE_TICK_SECONDS * len(endpoints)
     return [Prober(endpoint, kinds=[WRITE], tick_seconds=tick) for endpoint in endpoints]
 
 

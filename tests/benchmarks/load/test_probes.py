@@ -26,7 +26,7 @@ def probed(*servers):
         patch.setattr(availability, "perf_counter", loop.time)
         patch.setattr(availability, "connect", lambda endpoint: servers[int(endpoint)].connect(endpoint))
         probers = availability.write_probers([str(place) for place in range(len(servers))])
-        tasks = [loop.create_task(one.run()) for one in probers]
+        tasks = [loop.create_task(one.run(place / len(probers))) for place, one in enumerate(probers)]
 
         def wait(seconds):
             loop.run_until_complete(asyncio.sleep(seconds))
@@ -52,8 +52,10 @@ def test_a_pause_that_does_not_end_is_a_lower_bound(manner):
     assert figures == {"pause_ms_lower_bound": pytest.approx(1e3 * (1 + RESUME_SECONDS_MAX), abs=50)}
 
 
-def test_latency_is_not_a_pause():
-    assert probed(Server(1_000, 0.7)) == (pytest.approx(WRITE_TICK_SECONDS, rel=0.01), True)
+@pytest.mark.parametrize("endpoints", [1, 3, 16])
+def test_endpoints_take_turns_and_latency_is_not_a_pause(endpoints):
+    servers = [Server(1_000, 0.4) for _ in range(endpoints)]
+    assert probed(*servers) == (pytest.approx(WRITE_TICK_SECONDS, rel=0.01), True)
 
 
 def test_answers_to_earlier_probes_do_not_end_the_wait():
