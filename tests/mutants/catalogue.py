@@ -165,6 +165,7 @@ ROWS: Final = {
     "C1": "the client disturbs the program that uses it",
     "C2": "a lease's holder is not told of its loss, or is told wrongly",
     "C3": "one client of a process harms another",
+    "C4": "a shared object breaks its guarantee",
     "G1": "two processes are one member",
     "G3": "applied twice, or a refusal of what was applied",
     "G4": "an error says something else than what happened",

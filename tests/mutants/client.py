@@ -1,10 +1,13 @@
-"""Mistakes in the Python client: its leases, and what the clients of a process share."""
+"""Mistakes in the Python client: its leases, its shared objects, and what the clients of a process share."""
 
 from __future__ import annotations
 
 from tests.mutants.mutant import Edit, Mutant
 
 _INTERRUPTIONS = "tests/client/test_interruptions.py::test_"
+_INTERLEAVED = "tests/client/objects/test_interleaved.py::test_"
+_LOANS = "tests/client/objects/test_loans.py::test_"
+_VALUES = "tests/client/objects/test_values.py::test_"
 _LOSSES = "tests/client/test_losses.py::test_"
 _SHARING = "tests/client/test_sharing.py::test_"
 
@@ -98,5 +101,53 @@ MUTANTS = (
         "C1",
         (Edit("Watch._take", "next_sleep(left)", "left"),),
         (_INTERRUPTIONS + "a_wait_notices_an_interrupt_that_wakes_no_thread",),
+    ),
+    Mutant(
+        "a lease is lent again although a request may still arrive",
+        "C4",
+        (Edit("Loan._is_reusable", "not self._resends", "True"),),
+        (_LOANS + "a_lease_is_revoked_if_a_request_may_still_arrive",),
+    ),
+    Mutant(
+        "a lease that the program has seen outlasts its lock",
+        "C4",
+        (Edit("leases.note_seen", "unseen.pop(lease_id, None)", "pass"),),
+        (_LOANS + "a_lease_that_the_program_has_asked_for_ends_with_its_lock",),
+    ),
+    Mutant(
+        "one lease is lent to two holders",
+        "C4",
+        (Edit("loans.take_spare", "spares.pop(", "spares.get("),),
+        (_LOANS + "a_loss_reaches_only_its_own_holder",),
+    ),
+    Mutant(
+        "a newcomer overtakes the waiters for a permit",
+        "C4",
+        (Edit("_Applicant._enter", "[holds_none, nobody_waits]", "[holds_none]"),),
+        (_INTERLEAVED + "a_semaphore_is_bounded_fair_and_misses_no_wakeup",),
+    ),
+    Mutant(
+        "a resent request takes a second permit",
+        "C4",
+        (Edit("_Applicant._enter", "[holds_none, nobody_waits]", "[nobody_waits]"),),
+        (_INTERLEAVED + "a_semaphore_is_bounded_fair_and_misses_no_wakeup",),
+    ),
+    Mutant(
+        "a waiter takes a permit before its turn",
+        "C4",
+        (Edit("_Applicant._take", ", *is_next]", "]"),),
+        (_INTERLEAVED + "a_semaphore_is_bounded_fair_and_misses_no_wakeup",),
+    ),
+    Mutant(
+        "an item is added although the queue has seen it",
+        "C4",
+        (Edit("IfAbsent.__init__", "CreateRevision(key) == 0", ""),),
+        (_INTERLEAVED + "a_crawl_adds_each_page_once",),
+    ),
+    Mutant(
+        "many entries are read at several revisions",
+        "C4",
+        (Edit("updates._listed", ", revision=revision", ""),),
+        (_VALUES + "many_entries_are_written_together_and_read_at_one_revision",),
     ),
 )

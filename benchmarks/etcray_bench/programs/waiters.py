@@ -39,21 +39,25 @@ class Report:
         )
 
 
-async def _audit(watch: AsyncWatch, grants: int) -> int:
+async def _audit(watch: AsyncWatch, waiters: int) -> int:
     """The most holders at any revision."""
     holders: set[bytes] = set()
-    tickets: list[int] = []
+    arrivals: list[int] = []
+    served: list[int] = []
     most = 0
     async for event in watch:
         if event.is_delete:
             holders.discard(event.key)
-        elif event.value == b"holding":
+        elif event.kv.key_text.startswith(PREFIX + "waiters/"):
+            arrivals.append(event.kv.lease)
+        elif event.kv.key_text.startswith(PREFIX + "holders/"):
             holders.add(event.key)
             most = max(most, len(holders))
-            tickets.append(event.kv.create_revision)
-            if len(tickets) == grants:
+            if arrivals:  # the first holders did not wait
+                served.append(event.kv.lease)
+            if len(served) == waiters:
                 break
-    require(tickets == sorted(tickets), "a waiter was overtaken")
+    require(served == arrivals, "a waiter was overtaken")
     return most
 
 
@@ -77,7 +81,7 @@ async def run(endpoints: Sequence[str], waiters: int, permits: int, ttl: int) ->
     async with asyncio.timeout(RUN_SECONDS_MAX), AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(AsyncClient(endpoints, 30)) for _ in range(CLIENTS)]
         semaphores = [kv.semaphore(victims.JOB, permits, WAITER_TTL_SECONDS) for kv in clients]
-        watch = await stack.enter_async_context(clients[0].watch(PREFIX + "waiters/", prefix=True))
+        watch = await stack.enter_async_context(clients[0].watch(PREFIX, prefix=True))
         pipe = asyncio.subprocess.PIPE
         command = victims.command("hold", ",".join(endpoints), permits, ttl)
         holder = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
@@ -86,12 +90,12 @@ async def run(endpoints: Sequence[str], waiters: int, permits: int, ttl: int) ->
         require(await holder.stdout.readline(), "the first holder did not start")
         others = [await semaphores[0].acquire() for _ in range(permits - 1)]
         async with asyncio.TaskGroup() as tasks:
-            audit = tasks.create_task(_audit(watch, waiters + permits))
+            audit = tasks.create_task(_audit(watch, waiters))
             for start in range(0, waiters, ARRIVALS_AT_ONCE):
                 end = min(start + ARRIVALS_AT_ONCE, waiters)
                 for number in range(start, end):
                     tasks.create_task(use(number, semaphores[number % CLIENTS]))
-                while not served.is_set() and await _entered(clients[0]) < end + permits:
+                while not served.is_set() and await _entered(clients[0]) < end:
                     await asyncio.sleep(0.02)
                 require(
                     not served.is_set(), "a waiter was served early: did the first holder lose its lease?"

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcray.client import Client, EtcrayError, KeyValue, NotAnsweredError, UnavailableError, WatchEvent
-from etcray.client.core import calls
+from etcray.client.core import caching, calls
 from etcray.client.core.leases import OwnedLease
 from etcray.client.core.steps import RECEIPTS, Context, Keep, Pause, Wait
 from etcray_storage.errors import Code
@@ -27,6 +27,22 @@ class Process:
     step: Any
     wake_at: float = 0.0
     leases: list[OwnedLease] = field(default_factory=list)
+    events_read: int = 0
+    relevant: list[WatchEvent] = field(default_factory=list)
+
+
+def retrying(protocol):
+    """Resends refused and repeatable requests, as the client does for protocols that do not retry."""
+    with suppress(StopIteration):
+        step = next(protocol)
+        while True:
+            try:
+                result = yield step
+            except EtcrayError as error:
+                if isinstance(error, NotAnsweredError) or not isinstance(error, UnavailableError):
+                    step = protocol.throw(error)
+            else:
+                step = protocol.send(result)
 
 
 class World:
@@ -38,7 +54,7 @@ class World:
         self.events: list[WatchEvent] = []
         self.state: dict[bytes, KeyValue] = {}
         self.invariant = lambda: None
-        self.wakeups = self.lost_answers = 0
+        self.requests = self.wakeups = self.lost_answers = 0
         self._faults = faults
         self._late: list[calls.Call] = []
         self._leases: list[OwnedLease] = []
@@ -85,18 +101,16 @@ class World:
         return next((lease for lease in self._leases if lease.is_abandoned), None)
 
     def _is_ready(self, process: Process) -> bool:
-        return self.now >= process.wake_at or (
-            isinstance(process.step, Wait) and bool(self._seen(process.step))
-        )
+        return self.now >= process.wake_at or (isinstance(process.step, Wait) and bool(self._seen(process)))
 
-    def _seen(self, wait: Wait) -> list[WatchEvent]:
-        found = []
-        for event in reversed(self.events):
-            if event.revision <= wait.after_revision:
-                break
-            if wait.key <= event.key < (wait.range_end or wait.key + b"\0") and wait.is_relevant(event):
-                found.append(event)
-        return found[::-1]
+    def _seen(self, process: Process) -> list[WatchEvent]:
+        wait = process.step
+        for event in self.events[process.events_read :]:
+            is_watched = wait.key <= event.key < (wait.range_end or wait.key + b"\0")
+            if event.revision > wait.after_revision and is_watched and wait.is_relevant(event):
+                process.relevant.append(event)
+        process.events_read = len(self.events)
+        return process.relevant
 
     def _advance(self, process: Process) -> None:
         try:
@@ -108,6 +122,7 @@ class World:
                 process.step = process.protocol.send(result)
         except StopIteration:
             self.processes.remove(process)
+        process.events_read, process.relevant = 0, []
         process.wake_at = self.now + getattr(process.step, "seconds", 0.0)
 
     def _perform(self, process: Process) -> Any:
@@ -116,13 +131,14 @@ class World:
             return None
         if isinstance(step, Wait):
             self.wakeups += 1
-            return self._seen(step)
+            return self._seen(process)
         if isinstance(step, Keep):
             lease = OwnedLease(step.granted.id, step.granted.ttl, float("inf"))
             lease.lost = threading.Event()
             self._leases.append(lease)
             process.leases.append(lease)
             return lease
+        self.requests += 1
         if self.random.random() >= self._faults:
             return self._apply(step)
         fate = self.random.choice(("refused", "unanswered", "late"))
@@ -140,7 +156,7 @@ class World:
 
     def _apply(self, call: calls.Call) -> Any:
         result = self.client._call(call)
-        if call.writes or call.method.endswith("Revoke"):
+        if call.writes or call.method.endswith("Revoke") or caching.written_ranges(call):
             found = self.client.get_prefix("")
             state = {pair.key: pair for pair in found if RECEIPTS not in pair.key}
             self.events += (

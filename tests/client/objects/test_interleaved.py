@@ -8,15 +8,17 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
-from etcray.client import BarrierBrokenError, FencedError, LeaseLostError, LockTimeoutError, Put
-from etcray.client.core import steps
+from etcray.client import BarrierBrokenError, FencedError, LockTimeoutError, Put
+from etcray.client.core import recipes, steps
+from etcray.client.core.loans import Loan
 from etcray.client.core.steps import WAIT_SECONDS_MAX, Pause
 from etcray.client.objects import counters, permits, queue_calls, updates
 from etcray.client.objects.queue_consumer import Consumer
 from etcray.client.objects.queue_items import Layout, id_in, item_in, new_item, stamp, unpacked
 from etcray.client.objects.rounds import Participant
 from etcray.maps import MapError, records
-from tests.client.objects.interleaving import World
+from tests.client.objects import earlier
+from tests.client.objects.interleaving import World, retrying
 from tests.suites import seeds
 
 TTL = 3_600
@@ -45,7 +47,12 @@ def test_a_write_to_a_dictionary_is_never_repeated_after_a_later_one(kv, seed):
 
     def write(name):
         for number in range(8):
-            yield from updates.overwrite(world.context(), b"/d/k", Put("/d/k", f"{name}{number}"))
+            context, value = world.context(), f"{name}{number}".encode()
+            yield from {
+                "a": updates.overwrite(context, b"/d/k", Put("/d/k", value)),
+                "b": updates.overwrite_each(context, {b"/d/k": value}),
+                "c": updates.set_many(context, b"/d/", [Put("/d/k", value)]),
+            }[name]
 
     for name in "abc":
         world.start(write(name))
@@ -78,49 +85,109 @@ def test_state_loses_no_save_and_takes_none_from_a_zombie(kv, seed):
     assert len(saved) >= 8
 
 
-def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed):
-    world, tokens = World(kv, seed, faults=0.2), []
+def contend(world, use, use_as_before):
+    """Today's clients, of which some share their leases, and earlier ones. Some give up, and some die."""
 
-    def use(context, patience):
-        lease = yield from steps.kept_lease(context, TTL)
-        with suppress(LockTimeoutError, LeaseLostError):
-            held = yield from permits.acquire(context, b"/p/", 2, lease, context.deadline(patience))
-            tokens.append(held.fencing_token)
-            yield Pause(context.random.uniform(0, 0.3))
-        yield from steps.revoke(context, lease)
+    def repeat(use, context, patience):
+        for _ in range(3):
+            yield Pause(context.random.choice([0, 0, 0.3, 3]))
+            yield from use(context, patience)
 
-    def check():
-        holding = [pair for pair in world.state.values() if pair.value == b"holding"]
-        waiting = [pair for pair in world.state.values() if pair.value == b"waiting"]
-        assert len(holding) == sum(b"/holders/" in key for key in world.state) <= 2
-        assert all(one.create_revision < other.create_revision for one in holding for other in waiting)
+    def start(use, context, patience=None):
+        return world.start(retrying(repeat(use, context, patience)))
 
     def kill_sometimes():
         if victims and world.random.random() < 0.02 and (victim := victims.pop()) in world.processes:
             world.kill(victim)
 
-    victims = [world.start(use(world.context(), None)) for _ in range(3)]
-    for patience in [None] * 8 + [0, 0.2, 0.5]:
-        world.start(use(world.context(), patience))
-    world.invariant = check
+    victims, shared = [start(one, world.context()) for one in (use, use_as_before, use)], world.context()
+    for patience in (None, None, None, 0, 0.2, 0.5):
+        start(use, shared, patience)
+    for patience in (None, None, 0.2):
+        start(use_as_before, world.context(), patience)
     world.run(kill_sometimes)
-    assert len(set(tokens)) == len(tokens) >= 8
     assert world.now < WAIT_SECONDS_MAX
+    assert not {pair.lease for pair in world.state.values()} & {*shared.receipts.spare_leases}
+
+
+def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed, monkeypatch):
+    monkeypatch.setattr(permits, "SHORT_QUEUE_MAX", [8, 2, 4][seed % 3])
+    monkeypatch.setattr(permits, "TRIED_KEYS_MAX", [16, 1][seed % 2])
+    world, tokens, waiting, holding = World(kv, seed, faults=0.2), [], [], set()
+
+    def work(context, held):
+        tokens.append(held.fencing_token)
+        yield Pause(context.random.uniform(0, 0.3))
+        assert world.state[held.key].create_revision == held.fencing_token
+
+    def use(context, patience):
+        loan = Loan(context, TTL, is_patient=True)
+        with suppress(LockTimeoutError):
+            held = yield from permits.acquire(context, b"/p/", 2, loan, context.deadline(patience))
+            yield from work(context, held)
+            assert (yield from held.release())
+
+    def use_as_before(context, patience):
+        lease = yield from steps.kept_lease(context, TTL)
+        with suppress(LockTimeoutError):
+            held = yield from earlier.permits.acquire(context, b"/p/", 2, lease, context.deadline(patience))
+            yield from work(context, held)
+        yield from steps.revoke(context, lease)
+
+    def check():
+        nonlocal waiting, holding
+        pairs = sorted(world.state.values(), key=lambda pair: pair.create_revision)
+        holders = [pair.lease for pair in pairs if b"/holders/" in pair.key]
+        assert len(holders) == len(set(holders)) <= 2
+        assert not waiting or set(holders) - holding <= {waiting[0]}
+        waiting, holding = [pair.lease for pair in pairs if pair.value == b"waiting"], set(holders)
+        assert holding.isdisjoint(waiting)
+
+    world.invariant = check
+    contend(world, use, use_as_before)
+    assert len(set(tokens)) == len(tokens) >= 15
+
+
+def test_a_lock_has_one_holder_in_order_of_arrival(kv, seed):
+    world, tokens = World(kv, seed, faults=0.2), {b"a/": [], b"b/": []}
+
+    def work(context, place):
+        if place is not None:
+            tokens[place.prefix].append(place.create_revision)
+            for _ in range(2):
+                queue = [p.create_revision for key, p in world.state.items() if key.startswith(place.prefix)]
+                assert min(queue) == place.create_revision
+                yield Pause(context.random.uniform(0, 0.15))
+
+    def use(context, patience):
+        name, loan = context.random.choice("aab"), Loan(context, TTL, is_patient=False)
+        yield from work(context, (yield from recipes.acquire(context, name, loan, patience)))
+        assert (yield from loan.end(recipes.leave(name, loan.lease.id)))
+
+    def use_as_before(context, patience):
+        lease = yield from steps.kept_lease(context, TTL)
+        yield from work(context, (yield from earlier.recipes.acquire(context, "a", lease, patience)))
+        yield from steps.revoke(context, lease)
+
+    contend(world, use, use_as_before)
+    assert all(one == sorted(set(one)) for one in tokens.values())
+    assert sum(map(len, tokens.values())) >= 15
 
 
 def test_a_release_wakes_a_fixed_number_of_waiters(kv, seed):
     world = World(kv, seed, faults=0)
 
     def use(context):
-        lease = yield from steps.kept_lease(context, TTL)
-        yield from permits.acquire(context, b"/p/", 3, lease, context.deadline(None))
+        loan = Loan(context, TTL, is_patient=True)
+        held = yield from permits.acquire(context, b"/p/", 3, loan, context.deadline(None))
         yield Pause(1.0)
-        yield from steps.revoke(context, lease)
+        yield from held.release()
 
     for _ in range(30):
         world.start(use(world.context()))
     world.run()
-    assert world.wakeups <= 3 * 30
+    assert world.wakeups <= 2 * 30
+    assert world.requests <= 6 * 30  # with the grant of each lease
 
 
 @pytest.mark.parametrize("is_deadly", [False, True])
@@ -128,7 +195,8 @@ def test_participants_of_a_barrier_agree_on_every_round(kv, seed, is_deadly):
     world, arrived, passed, broken = World(kv, seed, faults=0.2), Counter(), {}, []
 
     def take_part(name, context):
-        participant = Participant(context, b"/b/", 3, (yield from steps.kept_lease(context, TTL)))
+        kind = earlier.rounds.Participant if name == "c" else Participant
+        participant = kind(context, b"/b/", 3, (yield from steps.kept_lease(context, TTL)))
         yield from participant.join()
         try:
             for number in range(4):
@@ -165,7 +233,7 @@ def test_each_item_of_a_queue_is_committed_once(kv, seed):
                 context, layout, items, context.random.choice([None, None, now + 10**8])
             )
 
-    def consume(context, consumer):
+    def consume(context, consumer, queue_calls=queue_calls):
         while sum(key.startswith(b"/done/") for key in world.state) < count:
             holder, deliveries = yield from consumer.get(context, context.random.randint(1, 6), 0.5)
             while deliveries:
@@ -204,11 +272,56 @@ def test_each_item_of_a_queue_is_committed_once(kv, seed):
     world.start(produce(world.context(skew=0.5), range(count // 2, count)))
     world.start(consume(*shared))
     world.start(consume(*shared))
-    victims = [world.start(consume(world.context(), Consumer(layout, TTL, 1_000, None))) for _ in range(3)]
+    victims = [world.start(consume(world.context(), Consumer(layout, TTL, 1_000, None))) for _ in range(2)]
+    for _ in range(2):
+        consumer = earlier.queue_consumer.Consumer(layout, TTL, 1_000, None)
+        last = world.start(consume(earlier.context(world), consumer, earlier.queue_calls))
+    victims.append(last)
     world.invariant = check
     world.run(kill_sometimes)
     assert [pair.version for pair in kv.get_prefix("/done/")] == [1] * count
     assert {times for key, times in acked.items() if key.startswith(b"/done/")} == {1}
+
+
+@pytest.mark.slow
+def test_a_crawl_adds_each_page_once(kv, seed):
+    world, layout, count, added = World(kv, seed, faults=0.2), Layout(b"/q/"), 30, []
+
+    def puts(context, pages):
+        names = (stamp(context.wall_ns()) + b"-%x" % context.random.getrandbits(48) for _ in pages)
+        items = [(name, new_item(page, "json")) for name, page in zip(names, pages, strict=True)]
+        return queue_calls.puts_if_new(layout, pages, items, None)
+
+    def crawl(context):
+        consumer = Consumer(layout, TTL, 1_000, None)
+        while (taken := (yield from consumer.get(context, 1, None, drains=True)))[1]:
+            holder, (delivery,) = taken
+            page = int(bytes(delivery.item.value))
+            links = puts(context, [(page + 1) % count, *context.random.choices(range(count), k=4)])
+            if context.random.random() < 0.1:
+                world.expire(holder.lease)
+                yield Pause(context.random.choice([0, 2]))
+            with suppress(FencedError):
+                yield from queue_calls.settle(
+                    context, layout, [delivery], [Put(f"/done/{page}", ""), *links], []
+                )
+            holder.forget(delivery.key, is_settled=True)
+        assert sum(key.startswith(b"/done/") for key in world.state) == count
+
+    def begin(context, pages):
+        added.append((yield from queue_calls.put_new(context, layout, puts(context, pages))))
+
+    def kill_sometimes():
+        if victims and world.random.random() < 0.02 and (victim := victims.pop()) in world.processes:
+            world.kill(victim)
+
+    for first in range(8):
+        world.start(begin(world.context(), [first, first + 1]))
+    world.run()
+    assert sum(added) == 9
+    victims = [world.start(crawl(world.context())) for _ in range(6)][:3]
+    world.run(kill_sometimes)
+    assert [pair.version for pair in kv.get_prefix("/done/")] == [1] * count
 
 
 def test_each_result_of_a_map_is_committed_once(kv, seed):

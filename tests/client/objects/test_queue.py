@@ -92,6 +92,48 @@ def test_items_that_were_put_together_are_counted_taken_and_settled_in_any_parts
     assert (queue.get().value, queue.get().value) == (101, 102)
 
 
+def test_only_new_items_are_added_until_the_queue_forgets(kv):
+    with kv.queue("q", ttl=600) as queue:
+        assert queue.put_new(iter(["a", {"x": 1, "y": (2,)}, "a", 1, "1"])) == 4
+        assert [one.value for one in queue.drain() if one.ack()] == ["a", {"x": 1, "y": [2]}, 1, "1"]
+        assert (queue.put_new([]), queue.put_new([{"y": [2], "x": 1}, "b"], delay=600)) == (0, 1)
+        assert kv.queue("q", "pickle").put_new([{"a"}, {"c"}], key=min) == 1
+        assert (queue.stats().ready, queue.stats().delayed) == (1, 1)
+        for forget in (queue.clear_seen, queue.delete):
+            forget()
+            assert queue.put_new(["a"]) == 1
+
+
+def test_seen_items_of_format_1_are_recognized(local):
+    for digest in ("2ce61d48e21b6f5cd9af69da7eb67792", "2bd7701684c2fb877f0a61b9c30da0a7"):
+        local.put(f"/etcray/queues/q/seen/1/{digest}", "")
+    assert local.queue("q").put_new(["site/0", {"b": "é", "a": [1.5, None]}]) == 0
+
+
+@pytest.mark.slow
+def test_a_thousand_links_are_added_with_their_page_or_not_at_all(kv):
+    links = [f"https://example.com/{n:0200}" for n in range(2_000)]
+    with kv.queue("q", ttl=600) as zombie, kv.queue("q", ttl=600) as queue:
+        zombie.put_new(links[:1])
+        late = zombie.get()
+        kill_consumers(kv, "q")
+        again = queue.get()
+        with pytest.raises(FencedError):
+            late.ack(*queue.prepare_put_new(links[:1_000]))
+        assert queue.stats().ready == 0
+        assert again.ack(Put("/page", ""), *queue.prepare_put_new(links[:1_000]))
+        assert queue.stats().ready == 999
+        messages = queue.get_many()
+        assert [message.value for message in messages] == links[1:101]
+        assert queue.ack_many(messages, *queue.prepare_put_new(links), *queue.prepare_put_new(links[-9:]))
+        assert (queue.put_new([*links[-1_001:], "last"]), queue.stats().ready) == (1, 1_900)
+
+
+def test_any_number_of_new_items_near_the_limit_of_a_transaction_fits(kv):
+    for count in range(122, 130):
+        assert kv.queue("q").put_new(range(count)) == (122 if count == 122 else 1)
+
+
 def test_a_dead_consumers_items_return_and_its_late_writes_are_refused(kv):
     zombie = kv.queue("q")
     zombie.put_many("ab")

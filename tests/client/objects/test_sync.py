@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import pickle
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
@@ -32,7 +33,7 @@ def test_permits_are_limited_and_served_in_order(kv):
         uses = []
         for number in range(4):
             uses.append(pool.submit(use, number))
-            wait_for(lambda: count(kv, "/etcray/semaphores/gpu/waiters/") == 2 + len(uses))
+            wait_for(lambda: count(kv, "/etcray/semaphores/gpu/waiters/") == len(uses))
         assert kv.txn().compare(second.is_held).commit().succeeded
         second.release()
         for one in uses:
@@ -42,6 +43,14 @@ def test_permits_are_limited_and_served_in_order(kv):
     assert not kv.txn().compare(second.is_held).commit().succeeded
     semaphore.delete()
     assert not kv.get_prefix("")
+
+
+def test_every_permit_of_a_large_semaphore_can_be_had(kv):
+    semaphore = kv.semaphore("many", 40, ttl=600, timeout=0)
+    with ExitStack() as held:
+        assert len({held.enter_context(semaphore).fencing_token for _ in range(40)}) == 40
+        with pytest.raises(LockTimeoutError):
+            semaphore.acquire()
 
 
 def test_tasks_share_a_semaphore_and_a_lost_permit_cancels_its_task(gateway):
@@ -75,7 +84,7 @@ def test_tasks_share_a_semaphore_and_a_lost_permit_cancels_its_task(gateway):
 def test_a_waiter_hears_that_its_lease_is_lost(local):
     with local.semaphore("one", 1), ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(local.semaphore("one", 1, ttl=1).acquire)
-        wait_for(lambda: count(local, "/etcray/semaphores/one/waiters/") == 2)
+        wait_for(lambda: count(local, "/etcray/semaphores/one/waiters/") == 1)
         waiter = local.get_prefix("/etcray/semaphores/one/waiters/", sort="create", descending=True).kvs[0]
         local.find_lease(waiter.lease).revoke()
         assert "is lost" in str(waiting.exception(20))

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import MutableMapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -53,6 +54,26 @@ def test_a_dictionary_is_read_in_pages(local):
     for start in range(0, 600, 100):
         local.txn().then(*(numbers.prepare_set(f"{n:03}", n) for n in range(start, start + 100))).commit()
     assert list(numbers.values()) == list(range(600))
+
+
+def test_many_entries_are_written_together_and_read_at_one_revision(kv, monkeypatch):
+    def call_and_disturb(call, real=kv._call):
+        answer = real(call)
+        monkeypatch.undo()
+        entries["299"] = "later"
+        return answer
+
+    entries, many = kv.dict("/many/"), {str(n): n for n in range(300)}
+    entries.set_many([("0", "replaced"), *many.items()])
+    assert len({pair.mod_revision for pair in kv.get_prefix("/many/")}) == 1
+    monkeypatch.setattr(kv, "_call", call_and_disturb)
+    assert entries.get_many(["missing", *many, "0"]) == many
+    monkeypatch.setattr(kv, "_call", call_and_disturb)
+    entries.update({"299": None}, other=2)
+    with closing(entries.cached()) as cached:
+        assert cached.get_many(["299", "missing", "other"]) == {"299": None, "other": 2}
+    entries.set_many(large := dict.fromkeys("abc", "x" * 600_000))
+    assert (entries.get_many(large), entries.get_many([])) == (large, {})
 
 
 def test_modify_and_add_are_atomic_among_threads(kv):
@@ -111,6 +132,10 @@ def test_pickle_carries_functions_and_classes_of_a_script_and_is_read_only_on_re
         (lambda kv: kv.dict("/d/").set(1, 1), TypeError, "is a str"),
         (lambda kv: kv.dict("/d/").set(".etcray/x", 1), ValueError, "reserved"),
         (lambda kv: kv.dict("/d/").set("k", 1, ttl=0.5), ValueError, "ttl must be an integer"),
+        (lambda kv: kv.dict("/d/").set_many({"a": 1, "b": {1}}), CodecError, "cannot encode"),
+        (lambda kv: kv.dict("/d/").get_many("key"), TypeError, "list of keys"),
+        (lambda kv: kv.queue("q").put_new("url"), TypeError, "list of items"),
+        (lambda kv: kv.queue("q", "pickle").put_new([1, {1}]), CodecError, "pass key="),
         (lambda kv: kv.dict(""), ValueError, "non-empty"),
         (lambda kv: kv.dict("/d/", "yaml"), ValueError, "codec must be"),
         (lambda kv: kv.counter("c").add(0.5), TypeError, "integers"),
@@ -179,7 +204,11 @@ def test_one_permission_on_its_prefix_covers_an_object():
             with kv.semaphore("mine", 1):
                 assert kv.barrier("mine", 1).wait() == 0
             queue.put(1)
-            assert queue.get().ack()
+            assert queue.get().ack(*queue.prepare_put_new([2]))
+            assert [message.value for message in queue.drain() if message.ack()] == [2]
+            queue.clear_seen()
+            with kv.lock("/config/lock"):
+                kv.dict("/config/").set_many(kv.dict("/config/").get_many(["k"]))
             with pytest.raises(AccessDeniedError):
                 kv.queue("mine/other").put(1)
 
@@ -234,7 +263,13 @@ def test_the_lease_of_an_entry_ends_with_it_and_a_users_lease_does_not(kv):
         return set(kv.leases()) - before - {kv._objects.receipts.lease[0]}
 
     before, entries = set(kv.leases()), kv.dict("/ttl/")
-    for end in (entries.delete, entries.pop, lambda key: entries.set(key, 1), lambda _: entries.clear()):
+    for end in (
+        entries.delete,
+        entries.pop,
+        lambda key: entries.set(key, 1),
+        lambda _: entries.update(k=1),
+        lambda _: entries.clear(),
+    ):
         entries.set("k", 1, ttl=600)
         entries.set("k", 2, ttl=600)
         entries.modify("k", abs, ttl=600)

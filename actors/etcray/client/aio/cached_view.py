@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.object_base import AsyncHandle
 from etcray.client.cache import Reader
@@ -33,6 +35,9 @@ class AsyncCachedView(AsyncHandle):
         """Get one key, which includes the prefix; None if it does not exist."""
         full = self._key(key)
         return (self._reader.hit() or await self._reader.wait_async()).get(full)
+
+    async def _get_many(self, keys: Sequence[bytes]) -> list[KeyValue]:
+        return (self._reader.hit() or await self._reader.wait_async()).get_many(keys)
 
     async def get_prefix(self, prefix: Data | None = None) -> RangeResult:
         """Get all keys, or those that start with a longer `prefix`. The result's `revision` is the view's."""

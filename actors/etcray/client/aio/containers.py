@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, Self, SupportsIndex, TypeVar
 
@@ -53,6 +53,13 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     async def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
         return await self._run(updates.snapshot(self._context, self._prefix, keys_only=keys_only))
 
+    async def _pairs_of(self, keys: Sequence[bytes]) -> list[KeyValue]:
+        return await self._run(updates.get_many(self._context, keys))
+
+    def _encoded(self, entries: Mapping[str, V] | Iterable[tuple[str, V]]) -> dict[bytes, bytes]:
+        pairs = entries.items() if isinstance(entries, Mapping) else entries
+        return {self._key(key): codecs.encode(value, self._codec) for key, value in pairs}
+
     def _value(self, pair: KeyValue | None, key: str, default: Any) -> Any:
         if pair is not None:
             return codecs.decode(pair.value, self._codec, pair.key)
@@ -71,6 +78,22 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         await self._drop_lease(
             await self._run(updates.overwrite(self._context, full, Put(full, data, lease=lease)))
         )
+
+    async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """The entries of any number of keys, at one revision. Missing keys are left out."""
+        if isinstance(keys, str):
+            raise TypeError(f"keys is a list of keys: pass [{keys!r}]")
+        names = {self._key(key): key for key in keys}
+        return {names[pair.key]: self._value(pair, "", None) for pair in await self._pairs_of([*names])}
+
+    async def set_many(self, entries: Mapping[str, V] | Iterable[tuple[str, V]]) -> None:
+        """Write any number of entries, without a TTL. All values are encoded before the first is stored. Up
+        to 1,000 entries and 1 MiB are stored atomically; more take several transactions, in order."""
+        puts = [Put(key, data) for key, data in self._encoded(entries).items()]
+        await self._run(updates.set_many(self._context, self._prefix, puts))
+
+    async def _set_each(self, entries: Mapping[str, V]) -> None:
+        await self._run(updates.overwrite_each(self._context, self._encoded(entries)))
 
     async def _drop_lease(self, previous: KeyValue | None) -> None:
         if previous is not None:
@@ -187,6 +210,9 @@ class AsyncCachedDict(AsyncDict[V]):
 
     async def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
         return [pair for pair in await self._view.get_prefix() if updates.is_entry(self._prefix, pair.key)]
+
+    async def _pairs_of(self, keys: Sequence[bytes]) -> list[KeyValue]:
+        return await self._view._get_many(keys)
 
     async def sync(self) -> int:
         """Make the next read linearizable, as `CachedView.sync` does."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Sequence
-from typing import Any, Final, Generic, Self, TypeVar
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from typing import Any, Generic, Self, TypeVar
 
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.lease import leave_block
@@ -20,8 +20,6 @@ from etcray.client.objects.queue_consumer import Consumer, Holder
 from etcray.client.objects.queue_items import DeadLetter, Delivery, Item, Layout, QueueStats, delay_ns
 
 V = TypeVar("V")
-
-DRAIN_POLL_SECONDS: Final = 0.5
 
 
 class AsyncQueue(AsyncHandle, Generic[V]):
@@ -84,6 +82,31 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         entries = queue_calls.puts_of(self._layout, *self._new_items(values, delay))
         return [put for entry in entries for put in entry]
 
+    def _puts_if_new(
+        self, values: Iterable[V], delay: float, key: Callable[[V], object] | None
+    ) -> list[steps.IfAbsent]:
+        if isinstance(values, str | bytes | Mapping):
+            raise TypeError(f"values is a list of items, not a {type(values).__name__}: pass [value]")
+        listed = list(values)
+        identities = listed if key is None else map(key, listed)
+        return queue_calls.puts_if_new(self._layout, identities, *self._new_items(listed, delay))
+
+    async def put_new(
+        self, values: Iterable[V], delay: float = 0, *, key: Callable[[V], object] | None = None
+    ) -> int:
+        """Add the values that no `put_new` has added before, and return how many those were. Items are the
+        same if their JSON is, or that of `key(value)`. The queue remembers them until `clear_seen`; it does
+        not remember those of `put`. Up to 1,000 items and 1 MiB are stored atomically."""
+        puts = self._puts_if_new(values, delay, key)
+        return await self._run(queue_calls.put_new(self._context, self._layout, puts))
+
+    def prepare_put_new(
+        self, values: Iterable[V], delay: float = 0, *, key: Callable[[V], object] | None = None
+    ) -> list[Operation]:
+        """`put_new` as operations for `Message.ack` or `State.save`, which take about 2,000 small items, or
+        for a transaction, which takes about 120."""
+        return [*self._puts_if_new(values, delay, key)]
+
     # --- consumers --------------------------------------------------------------------------------
 
     async def get(self, timeout: float | None = None) -> AsyncMessage[V] | None:
@@ -105,13 +128,11 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         this waits, because those items return if their consumers die. Call `ack` or `nack` on each message
         before you take the next."""
         while True:
-            if message := await self.get(timeout=0):
-                yield message
-            elif await self.join(timeout=0):
+            holder, deliveries = await self._run(self._consumer.get(self._context, 1, None, drains=True))
+            if not deliveries:
                 return
-            elif message := await self.get(timeout=DRAIN_POLL_SECONDS):
-                yield message
-            del message  # one that was dropped unsettled has to return to the queue
+            # No variable may keep it: a message that is dropped unsettled has to return to the queue.
+            yield AsyncMessage(self, deliveries[0], holder)
 
     async def ack_many(
         self, messages: Sequence[AsyncMessage[V]], *operations: Operation, compare: Sequence[Condition] = ()
@@ -165,6 +186,10 @@ class AsyncQueue(AsyncHandle, Generic[V]):
     async def delete_dead(self, ids: Sequence[str] | None = None) -> None:
         """Delete these dead letters, or all."""
         await self._run(queue_calls.delete_dead(self._context, self._layout, ids))
+
+    async def clear_seen(self) -> None:
+        """Forget which items `put_new` has added, including those that are still in the queue."""
+        await self._run(queue_calls.clear_seen(self._context, self._layout))
 
     async def delete(self) -> None:
         """Delete the queue with all its items, including those that are being worked on."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Self, cast
 
 from etcray.client.aio.caller import AsyncCaller
@@ -12,6 +13,7 @@ from etcray.client.aio.object_base import AsyncHandle
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import steps
 from etcray.client.core.leases import logger
+from etcray.client.core.loans import Loan
 from etcray.client.errors import EtcrayError, LeaseLostError, LockLostError
 from etcray.client.objects import permits
 from etcray.client.objects.handles import enter_block, exit_block, held_in_block
@@ -19,12 +21,12 @@ from etcray.client.objects.rounds import Participant
 from etcray_storage.errors import Code
 
 
-async def _give_up(lease: AsyncGrantedLease) -> None:
-    """Revoke the lease after another error. A failure is only logged, so as not to hide that error."""
+async def _give_up(revoke: Callable[[], Awaitable[object]]) -> None:
+    """Revoke a lease after another error. A failure is only logged, so as not to hide that error."""
     try:
-        await lease.revoke()
+        await revoke()
     except EtcrayError as error:
-        logger.warning("lease %x was not revoked, and will expire: %s", lease.id, error)
+        logger.warning("a lease was not revoked, and will expire: %s", error)
 
 
 class AsyncSemaphore(AsyncHandle):
@@ -44,13 +46,13 @@ class AsyncSemaphore(AsyncHandle):
         LeaseLostError if the lease is lost while waiting."""
         context = self._context
         deadline = context.deadline(self._timeout if timeout is None else timeout)
-        lease = cast(AsyncGrantedLease, await self._run(steps.kept_lease(context, self._ttl)))
+        loan = Loan(context, self._ttl, is_patient=True)
         try:
-            held = await self._run(permits.acquire(context, self._prefix, self.permits, lease, deadline))
+            held = await self._run(permits.acquire(context, self._prefix, self.permits, loan, deadline))
         except BaseException:
-            await _give_up(lease)
+            await _give_up(lambda: self._run(loan.abort()))
             raise
-        return AsyncPermit(self, lease, held)
+        return AsyncPermit(self, cast(AsyncGrantedLease, loan.lease), held)
 
     async def delete(self) -> None:
         """Remove the keys of a semaphore that is no longer used."""
@@ -103,7 +105,7 @@ class AsyncPermit:
 
     async def release(self) -> None:
         """No error if it is released or lost already."""
-        if not await self._semaphore._run(steps.revoke(self._semaphore._context, self._lease)):
+        if not await self._semaphore._run(self._held.release()):
             self._lease.set_lost()
 
     async def __aenter__(self) -> Self:
@@ -155,7 +157,7 @@ class AsyncBarrier(AsyncHandle):
         try:
             await self._run(participant.join())
         except BaseException:
-            await _give_up(lease)
+            await _give_up(lease.revoke)
             raise
         enter_block(self, participant)
         return self

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
@@ -135,6 +135,10 @@ class Mirror:
     def get(self, key: bytes) -> KeyValue | None:
         with self._lock:
             return self._pairs.get(key)
+
+    def get_many(self, keys: Sequence[bytes]) -> list[KeyValue]:
+        with self._lock:
+            return [self._pairs[key] for key in keys if key in self._pairs]
 
     def range(self, prefix: bytes) -> RangeResult:
         """The pairs whose keys start with `prefix`, in key order."""

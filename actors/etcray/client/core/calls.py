@@ -24,6 +24,7 @@ from etcray.client.values import Data
 from etcray_storage.proto import counter_pb2, rpc_pb2
 
 Result = TypeVar("Result")
+Given = TypeVar("Given")
 Answer = TypeVar("Answer", bound=Message)
 
 
@@ -52,6 +53,10 @@ def _call(
         lambda data: read(answer_type.FromString(data)),
         writes,
     )
+
+
+def mapped(call: Call[Given], convert: Callable[[Given], Result]) -> Call[Result]:
+    return Call(call.method, call.request, lambda data: convert(call.read_answer(data)), call.writes)
 
 
 def put(key: Data, value: Data, options: PutOptions) -> Call[results.PutResult]:

@@ -82,6 +82,10 @@ class OwnedLease(ProcessBound):
         if (renewal := self.renewal) is not None:
             renewal.held = self
 
+    def _stop_renewals(self) -> None:
+        """Call this when the release begins."""
+        self.is_released = True
+
     def _is_over(self) -> bool:
         return self.is_released or self.is_abandoned or self.lost.is_set()
 
@@ -154,8 +158,21 @@ LeaseOrId = int | OwnedLease
 """The type of every lease argument."""
 
 
+unseen: Final[weakref.WeakValueDictionary[int, OwnedLease]] = weakref.WeakValueDictionary()
+"""The leases of locks and permits whose ids the program has neither asked for nor used; see `loans`."""
+
+
+def note_seen(lease_id: int) -> None:
+    if lease_id in unseen:
+        unseen.pop(lease_id, None)
+
+
 def id_of(lease: LeaseOrId) -> int:
-    return lease.id if isinstance(lease, OwnedLease) else lease
+    """The id of a lease argument. A caller who passes a number has seen that lease."""
+    if isinstance(lease, OwnedLease):
+        return lease.id
+    note_seen(lease)
+    return lease
 
 
 @dataclass(slots=True)

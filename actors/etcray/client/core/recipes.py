@@ -8,7 +8,7 @@ the queue with this client:
 2. The contender whose key was created first holds the lock, or leads. The key's create revision is the place
    in the queue, and the fencing token: it grows from holder to holder.
 3. Each of the others waits for the deletion of the newest key that is older than its own, and then reads
-   again. So a release wakes only one waiter.
+   its own key and the older ones. So a release wakes only one waiter.
 4. Releasing is deleting the key, which the end of the lease does as well.
 
 Every step is idempotent, so a request without a response is sent again.
@@ -20,10 +20,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from etcray.client import results
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import calls
-from etcray.client.core.leases import OwnedLease
+from etcray.client.core.leases import OwnedLease, note_seen
+from etcray.client.core.loans import Loan
 from etcray.client.core.requests import Delete, DeleteOptions, Operation, Put, Range, RangeOptions, TxnParts
 from etcray.client.core.steps import Context, Steps, Wait
 from etcray.client.errors import LeaseLostError, NotLeaderError
@@ -61,9 +61,14 @@ class PlaceHolder:
         self._place: Place | None = None
 
     @property
-    def place(self) -> Place:
+    def _held(self) -> Place:
         assert self._place is not None, f"{self.name!r} is not held by this instance"
         return self._place
+
+    @property
+    def place(self) -> Place:
+        note_seen(self._held.lease_id)
+        return self._held
 
     @property
     def key(self) -> bytes:
@@ -73,35 +78,39 @@ class PlaceHolder:
     @property
     def fencing_token(self) -> int:
         """The key's create revision, which increases with each new holder."""
-        return self.place.create_revision
+        return self._held.create_revision
 
     @property
     def revision(self) -> int:
         """The store's revision at which the lock or leadership was acquired."""
-        return self.place.revision
+        return self._held.revision
 
     @property
     def is_held(self) -> Condition:
         """A transaction condition that holds only while the lock or leadership is still held."""
-        return self.place.is_taken
+        return self._held.is_taken
 
 
 # --- locks ------------------------------------------------------------------------------------
 
 
-def acquire(context: Context, name: Data, lease: OwnedLease, timeout: float | None) -> Steps[Place | None]:
-    """Wait for the lock; None after `timeout` seconds. A caller that does not get it has to `leave`.
-    Raises LeaseLostError."""
+def acquire(
+    context: Context, name: Data, source: OwnedLease | Loan, timeout: float | None
+) -> Steps[Place | None]:
+    """Wait for the lock, with a session's lease or a loan; None after `timeout` seconds. A caller that does
+    not get it has to `leave`. Raises LeaseLostError."""
     deadline = context.deadline(None if timeout is None else max(0.0, timeout))
-    entered = yield from _enter(name, lease.id, b"")
-    if entered.is_first:
-        return entered.place
-    return None if timeout == 0 else (yield from _await_turn(context, entered.place, lease, deadline))
+    if isinstance(source, Loan):
+        entered = yield from source.begin(lambda: source.send(_enter(name, source.lease, b"")))
+        return (yield from _await_turn(context, entered, source.lease, deadline))
+    return (yield from _await_turn(context, (yield _enter(name, source, b"")), source, deadline))
 
 
-def leave(name: Data, lease_id: int) -> calls.Call[results.DeleteResult]:
-    """Release the lock, or leave its queue. No other client uses this key, so the call may be repeated."""
-    return replace(calls.delete(_place_key(name, lease_id), None, DeleteOptions()), writes=False)
+def leave(name: Data, lease_id: int) -> calls.Call[bool]:
+    """Release the lock, or leave its queue, and return whether the key existed. No other client uses this
+    key, so the call may be repeated."""
+    call = replace(calls.delete(_place_key(name, lease_id), None, DeleteOptions()), writes=False)
+    return calls.mapped(call, lambda answer: answer.deleted > 0)
 
 
 # --- elections --------------------------------------------------------------------------------
@@ -109,12 +118,10 @@ def leave(name: Data, lease_id: int) -> calls.Call[results.DeleteResult]:
 
 def campaign(context: Context, name: Data, lease: OwnedLease, value: Data) -> Steps[Place | None]:
     """Wait until elected. Raises LeaseLostError."""
-    entered = yield from _enter(name, lease.id, to_bytes(value))
+    entered: _Entered = yield _enter(name, lease, to_bytes(value))
     if entered.value != to_bytes(value):
         yield from proclaim(entered.place, value)
-    if entered.is_first:
-        return entered.place
-    return (yield from _await_turn(context, entered.place, lease, context.deadline(None)))
+    return (yield from _await_turn(context, entered, lease, context.deadline(None)))
 
 
 def proclaim(place: Place, value: Data) -> Steps[int]:
@@ -156,6 +163,8 @@ class _Entered:
     place: Place
     value: bytes
     is_first: bool
+    before: KeyValue | None
+    """The newest of the older keys, if it is known."""
 
 
 def _prefix(name: Data) -> bytes:
@@ -174,25 +183,35 @@ def _transaction(
     return replace(calls.txn(parts.request()), writes=False)
 
 
-def _enter(name: Data, lease_id: int, value: bytes) -> Steps[_Entered]:
+def _enter(name: Data, lease: OwnedLease, value: bytes) -> calls.Call[_Entered]:
     """Put our key, or find the one that we put before."""
-    prefix, key = _prefix(name), _place_key(name, lease_id)
-    oldest = Range(prefix, prefix=True, sort="create", descending=False, limit=1)
-    answer: TxnResult = yield _transaction(
-        CreateRevision(key) == 0, [Put(key, value, lease=lease_id), oldest], [Range(key), oldest]
+    prefix, key = _prefix(name), _place_key(name, lease.id)
+    oldest, newest = (
+        Range(prefix, prefix=True, sort="create", descending=descending, limit=1)
+        for descending in (False, True)
     )
-    ours, first = answer.responses
-    assert isinstance(first, RangeResult), f"a range was answered with {first!r}"
-    create_revision, present = answer.revision, value
-    if isinstance(ours, RangeResult):
-        create_revision, present = ours.kvs[0].create_revision, ours.kvs[0].value
-    place = Place(prefix, key, lease_id, create_revision, answer.revision)
-    return _Entered(place, present, first.kvs[0].create_revision == create_revision)
+
+    def read(answer: TxnResult) -> _Entered:
+        other = calls.first(answer.responses[0])
+        place = Place(prefix, key, lease.id, answer.revision, answer.revision)
+        if answer.succeeded:
+            return _Entered(place, value, other is None, other)
+        (ours,) = answer.responses[1].kvs
+        return _Entered(replace(place, create_revision=ours.create_revision), ours.value, other == ours, None)
+
+    put = Put(key, value, lease=lease)
+    return calls.mapped(_transaction(CreateRevision(key) == 0, [newest, put], [oldest, Range(key)]), read)
 
 
-def _await_turn(context: Context, place: Place, lease: OwnedLease, deadline: float) -> Steps[Place | None]:
+def _await_turn(
+    context: Context, entered: _Entered, lease: OwnedLease, deadline: float
+) -> Steps[Place | None]:
     """Wait until no older key is left; None at the deadline."""
-    options = RangeOptions(
+    place, before, revision = entered.place, entered.before, entered.place.revision
+    if entered.is_first:
+        return place
+    older = Range(
+        place.prefix,
         prefix=True,
         sort="create",
         descending=True,
@@ -200,16 +219,16 @@ def _await_turn(context: Context, place: Place, lease: OwnedLease, deadline: flo
         max_create_revision=place.create_revision - 1,
     )
     while True:
-        older: RangeResult = yield calls.range(place.prefix, None, options)
-        if not older.kvs:
-            break
-        if (left := deadline - context.clock()) <= 0:
-            return None
-        seconds = min(left, WATCH_SECONDS_MAX)
-        yield Wait(older.kvs[0].key, None, older.revision, seconds, lambda event: event.is_delete, lease)
-        if lease._is_lost:
-            raise lease.loss()
-    own: RangeResult = yield calls.range(place.key, None, RangeOptions())
-    if not own.kvs or own.kvs[0].create_revision != place.create_revision:
-        raise LeaseLostError(Code.NOT_FOUND, f"lease {place.lease_id:x} was lost while waiting")
-    return replace(place, revision=own.revision)
+        if before is not None:
+            if (left := deadline - context.clock()) <= 0:
+                return None
+            seconds = min(left, WATCH_SECONDS_MAX)
+            yield Wait(before.key, None, revision, seconds, lambda event: event.is_delete, lease)
+            if lease._is_lost:
+                raise lease.loss()
+        answer: TxnResult = yield _transaction(place.is_taken, [older], [])
+        if not answer.succeeded:
+            raise LeaseLostError(Code.NOT_FOUND, f"lease {place.lease_id:x} was lost while waiting")
+        before, revision = calls.first(answer.responses[0]), answer.revision
+        if before is None:
+            return replace(place, revision=revision)

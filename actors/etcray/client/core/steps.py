@@ -9,14 +9,13 @@ from __future__ import annotations
 import itertools
 import random
 import re
-from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import unquote
 
-from etcray.client.compare import Condition, Value
+from etcray.client.compare import Condition, CreateRevision, Value
 from etcray.client.core import calls
 from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
@@ -35,6 +34,7 @@ from etcray_storage.errors import Code
 from etcray_storage.limits import MIB
 
 T = TypeVar("T")
+AnOperation = TypeVar("AnOperation", bound=Operation)
 
 VALUE_BYTES_MAX: Final = 1 * MIB
 """Leaves room for keys, and for base64 in a queue item, within etcd's request limit of 1.5 MiB."""
@@ -43,6 +43,8 @@ TXN_OPS_MAX: Final = 128
 longest list is subtracted from the limit."""
 BATCH_ITEMS_MAX: Final = 100
 """The most items in one transaction."""
+GROUPED_ITEMS_MAX: Final = 1_000
+"""The most items in one transaction whose operations are `grouped`."""
 RETRY_TIMEOUTS: Final = 6
 """A request is retried for this many times the client's timeout."""
 RETRY_PAUSE_SECONDS: Final = 0.05
@@ -51,7 +53,6 @@ RECEIPT_LEASE_USE_SECONDS: Final = 60
 GRANT_PAUSE_SECONDS: Final = 0.005
 GRANT_PAUSES_MAX: Final = 200
 """A request waits this often for the lease that another request has asked for, and then asks for its own."""
-SPARE_LEASES_MAX: Final = 256
 WAIT_SECONDS_MAX: Final = 60.0
 """A waiter reads again after this long: etcd may drop a delete event at the compacted revision."""
 
@@ -68,7 +69,8 @@ class Pause:
 @dataclass(frozen=True, slots=True)
 class Wait:
     """A step that returns the first relevant events in a key range after a revision. It returns no events
-    after `seconds` or when `lease` is lost, and may do so at any other time."""
+    after `seconds` or when `lease` is lost, and may do so at any other time. `is_relevant` is called once for
+    each event, in order."""
 
     key: bytes
     range_end: bytes | None
@@ -92,12 +94,14 @@ Steps = Generator[calls.Call[Any] | Pause | Wait | Keep, Any, T]
 
 
 class SpareLease(NamedTuple):
-    """The lease of a dropped queue handle that held no item. It expires unless another handle takes it."""
+    """The lease of a released lock or permit, or of a dropped queue handle that held no item. It expires
+    unless it is taken; see `loans`."""
 
     purpose: tuple[bytes, int]
-    """The queue's prefix, and the handle's `ttl`."""
+    """The queue's prefix, which is empty for locks and permits, and the handle's `ttl`."""
     granted: LeaseResult
     deadline: float
+    reused_until: float = 0.0
 
 
 class Receipts:
@@ -114,7 +118,7 @@ class Receipts:
         self.is_granting = False
         self.lacks_add_until = 0.0
         """Until then, counters do not try the command ADD."""
-        self.spare_leases: deque[SpareLease] = deque(maxlen=SPARE_LEASES_MAX)
+        self.spare_leases: dict[int, SpareLease] = {}
 
 
 class Context:
@@ -160,20 +164,28 @@ def positive(name: str, number: int) -> int:
 
 
 def batches(
-    things: Iterable[T], size_of: Callable[[T], int], bytes_max: int = VALUE_BYTES_MAX
+    things: Iterable[T],
+    size_of: Callable[[T], int],
+    bytes_max: int = VALUE_BYTES_MAX,
+    items_max: int = BATCH_ITEMS_MAX,
 ) -> Iterator[list[T]]:
     """Split into lists that each fit one transaction."""
     batch: list[T] = []
     size = 0
     for thing in things:
         added = size_of(thing)
-        if batch and (len(batch) == BATCH_ITEMS_MAX or size + added > bytes_max):
+        if batch and (len(batch) == items_max or size + added > bytes_max):
             yield batch
             batch, size = [], 0
         batch.append(thing)
         size += added
     if batch:
         yield batch
+
+
+def large_batches(operations: Iterable[AnOperation]) -> Iterator[list[AnOperation]]:
+    """Split into lists that each fit one transaction once they are `grouped`."""
+    return batches(operations, lambda one: one.message.ByteSize(), items_max=GROUPED_ITEMS_MAX)
 
 
 def when(*conditions: Condition) -> TxnParts:
@@ -390,9 +402,49 @@ def _commit_once(
     return Applied(inner.succeeded, answer.revision, inner.responses)
 
 
+def first_of(choices: Sequence[Nested]) -> Nested:
+    """Run only the first transaction whose conditions hold. None of them may have an `otherwise`."""
+    first = Nested(TxnParts())
+    level = first.message
+    level.CopyFrom(choices[0].message)
+    for choice in choices[1:]:
+        level = level.request_txn.failure.add()
+        level.CopyFrom(choice.message)
+    return first
+
+
+def outcomes(result: OperationResult) -> list[bool]:
+    """Whether each transaction that `first_of` has tried succeeded."""
+    tried = as_txn(result)
+    return (
+        [tried.succeeded]
+        if tried.succeeded or not tried.responses
+        else [False, *outcomes(tried.responses[0])]
+    )
+
+
+class IfAbsent(Nested):
+    """Creates an empty key and runs the operations, unless that key exists."""
+
+    def __init__(self, key: bytes, *operations: Operation) -> None:
+        super().__init__(when(CreateRevision(key) == 0).then(Put(key, b""), *operations))
+        self.key = key
+
+
+def distinct(operations: Iterable[AnOperation]) -> list[AnOperation]:
+    """Keep only the first `IfAbsent` of each key, because a transaction may not name a key in two puts."""
+    kept: dict[bytes | int, AnOperation] = {}
+    for number, operation in enumerate(operations):
+        kept.setdefault(operation.key if isinstance(operation, IfAbsent) else number, operation)
+    return list(kept.values())
+
+
 def grouped(operations: Sequence[Operation], conditions: int) -> Sequence[Operation]:
     """Wrap the operations in nested transactions if there are too many for one transaction of `once`."""
-    if len(operations) <= TXN_OPS_MAX - 2:
+    room = TXN_OPS_MAX - 1
+    if own := [len(one.message.request_txn.success) for one in operations if isinstance(one, IfAbsent)]:
+        operations, room = distinct(operations), room - max(own)
+    if len(operations) < room:
         return operations
-    size = max(1, TXN_OPS_MAX - 1 - max(conditions, TXN_OPS_MAX // 2))
+    size = max(1, room - max(conditions, TXN_OPS_MAX // 2))
     return [Nested(TxnParts().then(*operations[at : at + size])) for at in range(0, len(operations), size)]

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from etcray.client.cache import Reader
 from etcray.client.core.caching import CacheOptions
 from etcray.client.generated.caller import Caller
@@ -34,6 +36,9 @@ class CachedView(Handle):
         """Get one key, which includes the prefix; None if it does not exist."""
         full = self._key(key)
         return (self._reader.hit() or self._reader.wait()).get(full)
+
+    def _get_many(self, keys: Sequence[bytes]) -> list[KeyValue]:
+        return (self._reader.hit() or self._reader.wait()).get_many(keys)
 
     def get_prefix(self, prefix: Data | None = None) -> RangeResult:
         """Get all keys, or those that start with a longer `prefix`. The result's `revision` is the view's."""

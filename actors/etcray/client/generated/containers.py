@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, Self, SupportsIndex, TypeVar
 
@@ -54,6 +54,13 @@ class Dict(Handle, Operators[V]):
     def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
         return self._run(updates.snapshot(self._context, self._prefix, keys_only=keys_only))
 
+    def _pairs_of(self, keys: Sequence[bytes]) -> list[KeyValue]:
+        return self._run(updates.get_many(self._context, keys))
+
+    def _encoded(self, entries: Mapping[str, V] | Iterable[tuple[str, V]]) -> dict[bytes, bytes]:
+        pairs = entries.items() if isinstance(entries, Mapping) else entries
+        return {self._key(key): codecs.encode(value, self._codec) for key, value in pairs}
+
     def _value(self, pair: KeyValue | None, key: str, default: Any) -> Any:
         if pair is not None:
             return codecs.decode(pair.value, self._codec, pair.key)
@@ -70,6 +77,22 @@ class Dict(Handle, Operators[V]):
         full, data = self._key(key), codecs.encode(value, self._codec)
         lease = self._run(updates.lease_for(self._context, full, ttl))
         self._drop_lease(self._run(updates.overwrite(self._context, full, Put(full, data, lease=lease))))
+
+    def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """The entries of any number of keys, at one revision. Missing keys are left out."""
+        if isinstance(keys, str):
+            raise TypeError(f"keys is a list of keys: pass [{keys!r}]")
+        names = {self._key(key): key for key in keys}
+        return {names[pair.key]: self._value(pair, "", None) for pair in self._pairs_of([*names])}
+
+    def set_many(self, entries: Mapping[str, V] | Iterable[tuple[str, V]]) -> None:
+        """Write any number of entries, without a TTL. All values are encoded before the first is stored. Up
+        to 1,000 entries and 1 MiB are stored atomically; more take several transactions, in order."""
+        puts = [Put(key, data) for key, data in self._encoded(entries).items()]
+        self._run(updates.set_many(self._context, self._prefix, puts))
+
+    def _set_each(self, entries: Mapping[str, V]) -> None:
+        self._run(updates.overwrite_each(self._context, self._encoded(entries)))
 
     def _drop_lease(self, previous: KeyValue | None) -> None:
         if previous is not None:
@@ -184,6 +207,9 @@ class CachedDict(Dict[V]):
 
     def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
         return [pair for pair in self._view.get_prefix() if updates.is_entry(self._prefix, pair.key)]
+
+    def _pairs_of(self, keys: Sequence[bytes]) -> list[KeyValue]:
+        return self._view._get_many(keys)
 
     def sync(self) -> int:
         """Make the next read linearizable, as `CachedView.sync` does."""

@@ -88,12 +88,15 @@ class GrantedLease(OwnedLease):
         forked child."""
         self._revoke()
 
+    def _stop_renewals(self) -> None:
+        super()._stop_renewals()
+        self._client._renewer.remove(self)
+
     def _revoke(self) -> bool:
         """Revoke the lease. Returns False if it had expired, or another client had revoked it."""
         self.check_process()
         has_ended, was_released = self.has_ended(time.monotonic()), self.is_released
-        self.is_released = True
-        self._client._renewer.remove(self)
+        self._stop_renewals()
         try:
             call_once(self._client, calls.revoke_lease(self.id))
         except NotFoundError:
@@ -159,6 +162,14 @@ class Session:
         self._lease: GrantedLease | None = None
         self._owner: Owner | None = None
         self._opening = SingleUser("a session can be opened only once: share the open session instead")
+
+    @classmethod
+    def _around(cls, lease: OwnedLease) -> Self:
+        """An open session with a lease that is kept alive already."""
+        assert isinstance(lease, GrantedLease), f"{lease!r} is not of this client"
+        session = cls(lease._client, lease.ttl)
+        session._lease = lease
+        return session
 
     @property
     def lease(self) -> GrantedLease:

@@ -12,7 +12,8 @@ from typing import Self
 
 from etcray.client.core import calls, recipes
 from etcray.client.core.forks import PARENT
-from etcray.client.core.leases import logger
+from etcray.client.core.leases import OwnedLease, logger
+from etcray.client.core.loans import Loan
 from etcray.client.core.recipes import PlaceHolder
 from etcray.client.errors import (
     CompactedError,
@@ -57,14 +58,16 @@ class _Contender(PlaceHolder):
         """Set when the lease is lost."""
         return self._its_session.lost
 
-    def _leave(self, session: Session) -> None:
-        session.lease.check_process()
-        self._client._call(recipes.leave(self.name, session.lease.id))
-
-    def _give_up(self, session: Session) -> None:
-        """Leave the queue. If that fails, the key is deleted when its lease expires."""
+    def _give_up(self, source: OwnedLease | Loan, *, is_answered: bool = False) -> None:
+        """Leave the queue. If that fails, the key is deleted when its lease expires. `is_answered` says that
+        no request of this contender is under way."""
         try:
-            self._leave(session)
+            if isinstance(source, Loan):
+                removal = recipes.leave(self.name, source.lease.id) if is_answered else None
+                run(self._client, source.end(removal))
+            else:
+                source.check_process()
+                self._client._call(recipes.leave(self.name, source.id))
         except EtcrayError as error:
             logger.warning("%r: could not leave its queue: %s", self.name, error)
 
@@ -85,6 +88,7 @@ class Lock(_Contender):
     ) -> None:
         super().__init__(client, name, ttl, session)
         self._timeout = timeout
+        self._loan: Loan | None = None
         self._was_lost = False
         """Whether the last `release` found the lock lost."""
 
@@ -101,17 +105,22 @@ class Lock(_Contender):
                 self._attempt.release()
 
     def _acquire(self, timeout: float | None) -> bool:
-        session = self._given or Session(self._client, self._ttl).open()
-        session.lease.check_process()
+        context = self._client._objects
+        source: OwnedLease | Loan
+        if self._given is None:
+            source = self._loan = Loan(context, self._ttl, is_patient=False)
+        else:
+            source = self._given.lease
+            source.check_process()
         try:
-            protocol = recipes.acquire(self._client._objects, self.name, session.lease, timeout)
-            self._place = run(self._client, protocol)
+            place = run(self._client, recipes.acquire(context, self.name, source, timeout))
+            self._session = Session._around(source.lease) if isinstance(source, Loan) else self._given
+            self._place = place
         except BaseException:
-            self._give_up(session)
+            self._give_up(source)
             raise
-        self._session = session
         if self._place is None:
-            self._give_up(session)
+            self._give_up(source, is_answered=True)
         return self._place is not None
 
     def release(self) -> None:
@@ -122,19 +131,15 @@ class Lock(_Contender):
         self._place = None
         self._was_lost = session.lease.has_ended(time.monotonic())
         try:
-            if self._given is None:
-                session.close()
+            removal = recipes.leave(self.name, session.lease.id)
+            if self._loan is not None:
+                if not run(self._client, self._loan.end(removal)):
+                    session.lease.set_lost()
                 self._was_lost = session.lease._is_lost
-            elif answer := call_once(self._client, recipes.leave(self.name, session.lease.id)):
-                self._was_lost |= not answer.deleted and not session.lease.is_released
+            elif call_once(self._client, removal) is False:
+                self._was_lost |= not session.lease.is_released
         finally:
             self._attempt.release()
-
-    def _leave(self, session: Session) -> None:
-        if self._given is None:
-            session.close()
-        else:
-            super()._leave(session)
 
     def check(self) -> None:
         """Raises LockLostError if the lease is lost, as far as this process can know."""
@@ -208,7 +213,7 @@ class Election(_Contender):
         try:
             self._place = run(self._client, protocol)
         except BaseException:
-            self._give_up(self._session)
+            self._give_up(self._session.lease)
             raise
         if self._is_in_block and self._owner is None:
             self._owner = Owner(self._session.lease)

@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Sequence
-from typing import Any, Final, Generic, Self, TypeVar
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from typing import Any, Generic, Self, TypeVar
 
 from etcray.client.compare import Condition
 from etcray.client.core import steps
@@ -21,8 +21,6 @@ from etcray.client.objects.queue_consumer import Consumer, Holder
 from etcray.client.objects.queue_items import DeadLetter, Delivery, Item, Layout, QueueStats, delay_ns
 
 V = TypeVar("V")
-
-DRAIN_POLL_SECONDS: Final = 0.5
 
 
 class Queue(Handle, Generic[V]):
@@ -85,6 +83,31 @@ class Queue(Handle, Generic[V]):
         entries = queue_calls.puts_of(self._layout, *self._new_items(values, delay))
         return [put for entry in entries for put in entry]
 
+    def _puts_if_new(
+        self, values: Iterable[V], delay: float, key: Callable[[V], object] | None
+    ) -> list[steps.IfAbsent]:
+        if isinstance(values, str | bytes | Mapping):
+            raise TypeError(f"values is a list of items, not a {type(values).__name__}: pass [value]")
+        listed = list(values)
+        identities = listed if key is None else map(key, listed)
+        return queue_calls.puts_if_new(self._layout, identities, *self._new_items(listed, delay))
+
+    def put_new(
+        self, values: Iterable[V], delay: float = 0, *, key: Callable[[V], object] | None = None
+    ) -> int:
+        """Add the values that no `put_new` has added before, and return how many those were. Items are the
+        same if their JSON is, or that of `key(value)`. The queue remembers them until `clear_seen`; it does
+        not remember those of `put`. Up to 1,000 items and 1 MiB are stored atomically."""
+        puts = self._puts_if_new(values, delay, key)
+        return self._run(queue_calls.put_new(self._context, self._layout, puts))
+
+    def prepare_put_new(
+        self, values: Iterable[V], delay: float = 0, *, key: Callable[[V], object] | None = None
+    ) -> list[Operation]:
+        """`put_new` as operations for `Message.ack` or `State.save`, which take about 2,000 small items, or
+        for a transaction, which takes about 120."""
+        return [*self._puts_if_new(values, delay, key)]
+
     # --- consumers --------------------------------------------------------------------------------
 
     def get(self, timeout: float | None = None) -> Message[V] | None:
@@ -104,13 +127,11 @@ class Queue(Handle, Generic[V]):
         this waits, because those items return if their consumers die. Call `ack` or `nack` on each message
         before you take the next."""
         while True:
-            if message := self.get(timeout=0):
-                yield message
-            elif self.join(timeout=0):
+            holder, deliveries = self._run(self._consumer.get(self._context, 1, None, drains=True))
+            if not deliveries:
                 return
-            elif message := self.get(timeout=DRAIN_POLL_SECONDS):
-                yield message
-            del message  # one that was dropped unsettled has to return to the queue
+            # No variable may keep it: a message that is dropped unsettled has to return to the queue.
+            yield Message(self, deliveries[0], holder)
 
     def ack_many(
         self, messages: Sequence[Message[V]], *operations: Operation, compare: Sequence[Condition] = ()
@@ -162,6 +183,10 @@ class Queue(Handle, Generic[V]):
     def delete_dead(self, ids: Sequence[str] | None = None) -> None:
         """Delete these dead letters, or all."""
         self._run(queue_calls.delete_dead(self._context, self._layout, ids))
+
+    def clear_seen(self) -> None:
+        """Forget which items `put_new` has added, including those that are still in the queue."""
+        self._run(queue_calls.clear_seen(self._context, self._layout))
 
     def delete(self) -> None:
         """Delete the queue with all its items, including those that are being worked on."""

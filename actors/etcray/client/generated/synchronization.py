@@ -4,11 +4,13 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from typing import Self, cast
 
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import steps
 from etcray.client.core.leases import logger
+from etcray.client.core.loans import Loan
 from etcray.client.errors import EtcrayError, LeaseLostError, LockLostError
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.lease import GrantedLease, leave_block
@@ -20,12 +22,12 @@ from etcray.client.sync.keep_alive import Owner
 from etcray_storage.errors import Code
 
 
-def _give_up(lease: GrantedLease) -> None:
-    """Revoke the lease after another error. A failure is only logged, so as not to hide that error."""
+def _give_up(revoke: Callable[[], object]) -> None:
+    """Revoke a lease after another error. A failure is only logged, so as not to hide that error."""
     try:
-        lease.revoke()
+        revoke()
     except EtcrayError as error:
-        logger.warning("lease %x was not revoked, and will expire: %s", lease.id, error)
+        logger.warning("a lease was not revoked, and will expire: %s", error)
 
 
 class Semaphore(Handle):
@@ -45,13 +47,13 @@ class Semaphore(Handle):
         LeaseLostError if the lease is lost while waiting."""
         context = self._context
         deadline = context.deadline(self._timeout if timeout is None else timeout)
-        lease = cast(GrantedLease, self._run(steps.kept_lease(context, self._ttl)))
+        loan = Loan(context, self._ttl, is_patient=True)
         try:
-            held = self._run(permits.acquire(context, self._prefix, self.permits, lease, deadline))
+            held = self._run(permits.acquire(context, self._prefix, self.permits, loan, deadline))
         except BaseException:
-            _give_up(lease)
+            _give_up(lambda: self._run(loan.abort()))
             raise
-        return Permit(self, lease, held)
+        return Permit(self, cast(GrantedLease, loan.lease), held)
 
     def delete(self) -> None:
         """Remove the keys of a semaphore that is no longer used."""
@@ -103,7 +105,7 @@ class Permit:
 
     def release(self) -> None:
         """No error if it is released or lost already."""
-        if not self._semaphore._run(steps.revoke(self._semaphore._context, self._lease)):
+        if not self._semaphore._run(self._held.release()):
             self._lease.set_lost()
 
     def __enter__(self) -> Self:
@@ -153,7 +155,7 @@ class Barrier(Handle):
         try:
             self._run(participant.join())
         except BaseException:
-            _give_up(lease)
+            _give_up(lease.revoke)
             raise
         enter_block(self, participant)
         return self

@@ -9,7 +9,8 @@ What it promises
   Either the transaction's own comparison ensures that, or a receipt does (`steps.once`).
 - Safety rests on comparisons in the store. Clocks only order queue items and time their delays.
 - Nothing is unpickled unless the reader chose that codec.
-- No `put`, `get`, `ack` or `acquire` lists a queue's items or a semaphore's waiters.
+- No `put`, `get`, `ack` or `acquire` receives all of a queue's items or of a semaphore's waiters.
+- A request's price is fixed, so an operation uses few. tests/client/objects/test_requests.py counts them.
 
 Modules
 -------

@@ -1,127 +1,238 @@
 # etcray: pure
 """The protocol of a semaphore.
 
-    waiters/LEASE   one per waiter or holder; its create revision is its ticket
-    tail            the lease of the newest waiter
-    granted         the ticket that was served last
-    holders/N       one per permit in use, N below `permits`
+    holders/N      one per permit in use, N below `permits`; its value is `permits`
+    waiters/NAME   one per waiter, with version 1; its create revision is its ticket
+    tail           the name of the newest waiter
+    granted        the ticket that was served last
 
-1. A newcomer creates its key and overwrites `tail` in one transaction. The previous value of `tail` names
-   its predecessor, so nobody lists the waiters.
-2. It watches only that predecessor's key, until `granted` has reached the predecessor's ticket. If the
-   predecessor dies or gives up instead, one sorted range finds the next older waiter.
-3. The first waiter alone watches `holders/`, and creates a free key there. There are only `permits` such
-   keys, so the limit holds whatever happens to the order.
-4. Revoking the lease releases the permit. Every step may be repeated.
+1. If nobody waits, a newcomer creates a free key in `holders/`. There are only `permits` such keys, so the
+   limit holds whatever happens to the order. Otherwise the same transaction makes it a waiter.
+2. A waiter in a short queue knows all waiters ahead of it, and follows them and the holders with one watch.
+3. A waiter in a long queue watches only its predecessor, which the previous value of `tail` names, until
+   `granted` has reached that ticket. If the predecessor gives up instead, a sorted range finds the next one.
+4. The first waiter exchanges its key for a free one in `holders/`. Deleting that releases the permit.
+
+Every step may be repeated. Clients up to 3668e8d9 always begin as waiters, and keep that key, with version 2,
+while they hold the permit. They know a predecessor only by its name, so no name is used twice.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any, Final
 
-from etcray.client.compare import CreateRevision, Version
+from etcray.client.compare import Condition, CreateRevision, Lease, Value, Version
 from etcray.client.core import calls, steps
-from etcray.client.core.leases import OwnedLease
-from etcray.client.core.requests import Put, Range
-from etcray.client.core.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, as_range, when
-from etcray.client.errors import LockTimeoutError, PreconditionError
+from etcray.client.core.loans import Loan
+from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
+from etcray.client.core.steps import WAIT_SECONDS_MAX, Context, Steps, Wait, when
+from etcray.client.core.watching import WatchEvent
+from etcray.client.errors import EtcrayError, LockTimeoutError, PreconditionError
 from etcray.client.objects.counters import count_in
-from etcray.client.results import PutResult, RangeResult
+from etcray.client.results import KeyValue, PutResult, TxnResult
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code
+
+TRIED_KEYS_MAX: Final = 16
+"""One transaction tries this many keys in `holders/`. Each is a level of nesting, which protobuf limits."""
+SHORT_QUEUE_MAX: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
     key: bytes
     fencing_token: int
+    loan: Loan
+
+    def release(self) -> Steps[bool]:
+        """False if the permit was lost with its lease."""
+        return self.loan.end(_removal(self.key, self.fencing_token))
 
 
-@dataclass(frozen=True, slots=True)
-class _Waiter:
-    key: bytes
-    ticket: int
+def _removal(key: bytes, create_revision: int) -> calls.Call[bool]:
+    call = calls.txn(when(CreateRevision(key) == create_revision).then(Delete(key)).request())
+    return calls.mapped(call, lambda answer: answer.succeeded)
 
 
-def acquire(context: Context, prefix: bytes, permits: int, lease: OwnedLease, deadline: float) -> Steps[Held]:
-    """Raises LockTimeoutError, LeaseLostError or PreconditionError; the caller then revokes the lease."""
-    me, before = yield from _enter(context, prefix, lease)
-    holders = prefix + b"holders/"
-    while True:
-        own, granted, predecessor, held = yield from steps.read(
-            context,
-            Range(me.key),
-            Range(prefix + b"granted"),
-            Range((before or me).key),
-            Range(holders, prefix=True),
+def acquire(context: Context, prefix: bytes, permits: int, loan: Loan, deadline: float) -> Steps[Held]:
+    """Raises LockTimeoutError, LeaseLostError or PreconditionError; the caller then aborts the loan."""
+    return _Applicant(context, prefix, permits, loan).acquire(deadline)
+
+
+def _innermost(answer: TxnResult) -> Sequence[Any]:
+    while isinstance(answer.responses[0], TxnResult):
+        answer = answer.responses[0]
+    return answer.responses
+
+
+class _Applicant:
+    """One call of `acquire`. What it knows of the others only decides when it tries; the store checks."""
+
+    def __init__(self, context: Context, prefix: bytes, permits: int, loan: Loan) -> None:
+        self._context, self._prefix, self._permits, self._loan = context, prefix, permits, loan
+        self._holders, self._waiters = prefix + b"holders/", prefix + b"waiters/"
+        self._granted = prefix + b"granted"
+        self._key = b""
+        self._ticket = self._revision = 0
+        self._used: set[bytes] = set()
+        """The keys in `holders/`."""
+        self._ahead: set[bytes] | None = None
+        """The keys of all waiters ahead of this one; None if they are unknown."""
+        self._before: KeyValue | None = None
+        """The predecessor, which matters while `_ahead` is None."""
+
+    def acquire(self, deadline: float) -> Steps[Held]:
+        loan = self._loan
+        held = yield from self._learn((yield from loan.begin(self._enter)))
+        # With enough permits for all, those ahead have probably taken theirs by now.
+        if held is None and self._ahead and len(self._used) + len(self._ahead) < self._permits:
+            held = yield from self._take()
+        while held is None:
+            if self._has_turn():
+                held = yield from self._take()
+            elif (left := deadline - self._context.clock()) <= 0:
+                with suppress(EtcrayError):  # the caller tries again
+                    yield from loan.end(_removal(self._key, self._ticket))
+                message = f"no permit of {self._prefix.decode()} was free in time"
+                raise LockTimeoutError(Code.DEADLINE_EXCEEDED, message)
+            elif (yield self._wait(min(left, WAIT_SECONDS_MAX))) and not loan.lease._is_lost:
+                held = yield from self._take()
+            else:
+                held = yield from self._learn((yield from self._read()))
+        return held
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    def _enter(self) -> Steps[TxnResult]:
+        lease = self._loan.lease
+        name = b"%x-%d" % (lease.id, next(self._context.numbers))
+        self._key = self._waiters + name
+        holds_none, state = Lease(self._holders, prefix=True) != lease, self._state()
+        joining = when(CreateRevision(self._key) == 0, holds_none).otherwise(*state)
+        joining.then(Put(self._prefix + b"tail", name, prev_kv=True))
+        joining.then(Put(self._key, b"waiting", lease=lease), *state)
+        nobody_waits = Version(self._waiters, prefix=True) != 1
+        return self._try_keys([holds_none, nobody_waits], TRIED_KEYS_MAX, [], [Nested(joining)])
+
+    def _take(self) -> Steps[Held | None]:
+        if self._ahead is not None:
+            is_next = [Version(key) != 1 for key in sorted(self._ahead)]
+        else:
+            assert self._before is not None, "a waiter in a long queue has a predecessor"
+            is_next = [Value(self._granted) == b"%d" % self._before.create_revision]
+        answer = yield from self._try_keys(
+            [Version(self._key) == 1, *is_next],
+            TRIED_KEYS_MAX if self._ahead is None else len(self._ahead) + 1,
+            [Delete(self._key), Put(self._granted, b"%d" % self._ticket)],
+            self._state(),
         )
-        if lease._is_lost or not own.kvs:
-            raise lease.loss()
-        for pair in held:
-            if pair.lease == lease.id:  # the answer to `_take` was lost
-                return Held(pair.key, pair.create_revision)
-            if count_in(pair) != permits:
+        return (yield from self._learn(answer))
+
+    def _try_keys(
+        self, conditions: list[Condition], count: int, also: list[Operation], otherwise: Sequence[Operation]
+    ) -> Steps[TxnResult]:
+        """If the conditions hold, create the first free one of `count` keys in `holders/`."""
+        value, lease = b"%d" % self._permits, self._loan.lease
+        sample = self._context.random.sample(
+            range(self._permits), min(self._permits, len(self._used) + count)
+        )
+        keys = sorted((self._holders + b"%d" % number for number in sample), key=self._used.__contains__)
+        trying = otherwise
+        for key in reversed(keys[:count]):
+            taking = [Put(key, value, lease=lease), *also, Range(key)]
+            trying = [Nested(when(CreateRevision(key) == 0).then(*taking).otherwise(*trying))]
+        # A comparison of values fails if there is no key, so an unused semaphore needs its own branch.
+        if_unused = when(CreateRevision(self._holders, prefix=True) == 0, *conditions)
+        if_unused.then(*taking).otherwise(*otherwise)
+        parts = when(Value(self._holders, prefix=True) == value, *conditions)
+        return self._loan.send(calls.txn(parts.then(*trying).otherwise(Nested(if_unused)).request()))
+
+    def _state(self) -> list[Range]:
+        return [
+            *([Range(self._before.key)] if self._before else []),
+            Range(self._key),
+            Range(self._granted),
+            Range(self._waiters, prefix=True, limit=SHORT_QUEUE_MAX),
+            Range(self._holders, prefix=True),
+        ]
+
+    def _read(self) -> Steps[TxnResult]:
+        return (yield from steps.commit(self._context, TxnParts().then(*self._state())))[0]
+
+    # --- what the answers and events say ----------------------------------------------------------
+
+    def _learn(self, answer: TxnResult) -> Steps[Held | None]:
+        """Returns the permit if this applicant has it. Otherwise it then knows whom to wait for."""
+        while True:
+            responses, lease = _innermost(answer), self._loan.lease
+            if lease._is_lost:
+                raise lease.loss()
+            for pair in responses[-1]:
+                if pair.lease == lease.id:
+                    return Held(pair.key, pair.create_revision, self._loan)
+            own, granted, waiters, holders = responses[-4:]
+            if not own.kvs:
+                raise lease.loss()
+            self._check_permits(holders.kvs)
+            self._ticket, self._revision = own.kvs[0].create_revision, answer.revision
+            self._used = {pair.key for pair in holders}
+            if not waiters.more:
+                self._ahead = {p.key for p in waiters if p.version == 1 and p.create_revision < self._ticket}
+                return None
+            if (yield from self._find_predecessor(responses[0], count_in(calls.first(granted)))):
+                return None
+            answer = yield from self._read()
+
+    def _find_predecessor(self, first: Any, served: int) -> Steps[bool]:
+        """`first` is the put of `tail`, or the read of `_before` if there is one. Returns False if it is
+        still unknown whether the predecessor waits."""
+        if self._ahead == set():
+            return True
+        if is_from_tail := isinstance(first, PutResult):
+            tail = first.prev_kv
+            key = self._waiters + (tail.value if tail else b"")
+            self._before = replace(tail, key=key, create_revision=tail.mod_revision) if tail else None
+        elif self._before is None or (not first.kvs and served < self._before.create_revision):
+            older = Range(
+                self._waiters,
+                prefix=True,
+                min_create_revision=served + 1,
+                max_create_revision=self._ticket - 1,
+                sort="create",
+                descending=True,
+                limit=1,
+            )
+            self._before = calls.first((yield from steps.read(self._context, older))[0])
+        is_first = self._before is None or served >= self._before.create_revision
+        self._ahead = set() if is_first else None
+        return is_first or not is_from_tail
+
+    def _check_permits(self, holders: Sequence[KeyValue]) -> None:
+        for pair in holders:
+            if count_in(pair) != self._permits:
                 raise PreconditionError(
                     Code.FAILED_PRECONDITION,
-                    f"{prefix.decode()} is in use with permits={count_in(pair)}, not {permits}: "
+                    f"{self._prefix.decode()} is in use with permits={count_in(pair)}, not {self._permits}: "
                     "use that number, or change it while nobody holds a permit",
                 )
-        served = count_in(calls.first(granted))
-        if before is not None and served >= before.ticket:
-            before = None
-        if before is not None and not predecessor.kvs:
-            before = yield from _next_older(context, prefix, served, me)
-        elif before is None and len(held) < permits:
-            if taken := (yield from _take(context, prefix, permits, lease, me, held)):
-                return taken
-        elif (left := deadline - context.clock()) <= 0:
-            raise LockTimeoutError(Code.DEADLINE_EXCEEDED, f"no permit of {prefix.decode()} was free in time")
-        else:
-            key, end = (holders, prefix_end(holders)) if before is None else (before.key, None)
-            yield Wait(key, end, own.revision, min(left, WAIT_SECONDS_MAX), lease=lease)
 
+    def _has_turn(self) -> bool:
+        return self._ahead == set() and len(self._used) < self._permits
 
-def _enter(context: Context, prefix: bytes, lease: OwnedLease) -> Steps[tuple[_Waiter, _Waiter | None]]:
-    """The new waiter and its predecessor."""
-    name = b"%x" % lease.id
-    key = prefix + b"waiters/" + name
-    joining = (Put(key, b"waiting", lease=lease), Put(prefix + b"tail", name, prev_kv=True))
-    answer, _ = yield from steps.commit(
-        context, when(CreateRevision(key) == 0).then(*joining).otherwise(Range(key))
-    )
-    if not answer.succeeded:  # the first answer was lost, and the previous tail with it
-        me = _Waiter(key, as_range(answer.responses[0]).kvs[0].create_revision)
-        return me, (yield from _next_older(context, prefix, 0, me))
-    tail = answer.responses[1]
-    assert isinstance(tail, PutResult), f"a put was answered with {tail!r}"
-    last = tail.prev_kv
-    before = None if last is None else _Waiter(prefix + b"waiters/" + last.value, last.mod_revision)
-    return _Waiter(key, answer.revision), before
+    def _wait(self, seconds: float) -> Wait:
+        lease = self._loan.lease
+        if self._ahead is None and self._before is not None:
+            return Wait(self._before.key, None, self._revision, seconds, lease=lease)
+        end = prefix_end(self._waiters if self._ahead else self._holders)
+        return Wait(self._holders, end, self._revision, seconds, self._follow, lease)
 
-
-def _next_older(context: Context, prefix: bytes, served: int, me: _Waiter) -> Steps[_Waiter | None]:
-    older = Range(
-        prefix + b"waiters/",
-        prefix=True,
-        min_create_revision=served + 1,
-        max_create_revision=me.ticket - 1,
-        sort="create",
-        descending=True,
-        limit=1,
-    )
-    (found,) = yield from steps.read(context, older)
-    return _Waiter(found.kvs[0].key, found.kvs[0].create_revision) if found.kvs else None
-
-
-def _take(
-    context: Context, prefix: bytes, permits: int, lease: OwnedLease, me: _Waiter, held: RangeResult
-) -> Steps[Held | None]:
-    used = {pair.key for pair in held}
-    free = next(key for number in range(permits) if (key := prefix + b"holders/%d" % number) not in used)
-    taking = when(Version(me.key) == 1, CreateRevision(free) == 0).then(
-        Put(free, b"%d" % permits, lease=lease),
-        Put(me.key, b"holding", lease=lease),  # wakes the successor
-        Put(prefix + b"granted", b"%d" % me.ticket),
-    )
-    answer, _ = yield from steps.commit(context, taking)
-    return Held(free, answer.revision) if answer.succeeded else None
+    def _follow(self, event: WatchEvent) -> bool:
+        """Note the event, and return whether to try now."""
+        if event.key.startswith(self._holders):
+            (self._used.discard if event.is_delete else self._used.add)(event.key)
+        elif self._ahead:
+            self._ahead.discard(event.key)
+        return event.key == self._key or self._has_turn()

@@ -12,7 +12,17 @@ from msgspec.structs import replace
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import steps
 from etcray.client.core.requests import Delete, Operation, Put, Range, TxnParts
-from etcray.client.core.steps import BATCH_ITEMS_MAX, Context, Pause, Steps, as_txn
+from etcray.client.core.steps import (
+    BATCH_ITEMS_MAX,
+    Context,
+    IfAbsent,
+    Pause,
+    Steps,
+    Wait,
+    as_range,
+    as_txn,
+    when,
+)
 from etcray.client.objects import codecs
 from etcray.client.objects.errors import FencedError
 from etcray.client.objects.queue_items import (
@@ -33,11 +43,13 @@ from etcray.client.objects.queue_items import (
     time_in,
     unpacked,
 )
-from etcray.client.results import KeyValue
+from etcray.client.results import KeyValue, OperationResult, PutResult, TxnResult
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code
 
 JOIN_POLL_SECONDS: Final = 0.2
+JOIN_POLLS_MAX: Final = 3
+JOIN_WAIT_SECONDS: Final = 5.0
 
 
 def puts_of(layout: Layout, items: Sequence[tuple[bytes, Item]], due_ns: int | None) -> list[list[Put]]:
@@ -56,6 +68,40 @@ def put(
     for batch in steps.batches(entries, lambda puts: sum(put.message.ByteSize() for put in puts)):
         puts = [put for entry in batch for put in entry]
         yield from steps.once(context, layout.prefix, [], steps.grouped(puts, 0))
+
+
+def puts_if_new(
+    layout: Layout, identities: Iterable[object], items: Sequence[tuple[bytes, Item]], due_ns: int | None
+) -> list[IfAbsent]:
+    """The store decides on each item, so they are not packed."""
+    return steps.distinct(
+        IfAbsent(layout.seen_key(identity), Put(layout.waiting_key(name, due_ns), encode_item(item)))
+        for identity, (name, item) in zip(identities, items, strict=True)
+    )
+
+
+def put_new(context: Context, layout: Layout, puts: Sequence[IfAbsent]) -> Steps[int]:
+    """Returns how many items were added."""
+    added = 0
+    for batch in steps.large_batches(puts):
+        applied = yield from steps.once(context, layout.prefix, [], steps.grouped(batch, 0))
+        if applied.responses is not None:
+            added += sum(map(_items_added, applied.responses))
+            continue
+        for some in steps.batches(batch, lambda one: len(one.key)):
+            found = yield from steps.read(context, *(Range(one.key) for one in some))
+            added += sum(pair.create_revision == applied.revision for one in found for pair in one)
+    return added
+
+
+def _items_added(result: OperationResult) -> int:
+    if not isinstance(result, TxnResult) or not result.succeeded:
+        return 0
+    return 1 if isinstance(result.responses[0], PutResult) else sum(map(_items_added, result.responses))
+
+
+def clear_seen(context: Context, layout: Layout) -> Steps[None]:
+    yield from steps.commit(context, TxnParts().then(Delete(layout.seen, prefix=True)))
 
 
 def split_ready(context: Context, layout: Layout, pair: KeyValue, item: Item, size: int) -> Steps[None]:
@@ -104,9 +150,15 @@ def settle(
         keys = yield from _keys_of(context, deliveries)
         guards = [*(CreateRevision(key) > 0 for key in keys), *conditions]
         writes = steps.grouped([*map(Delete, keys), *operations], len(guards))
-        if (yield from steps.once(context, layout.prefix, guards, writes)).succeeded:
+        # Without conditions a failure is rare, and not worth a larger request.
+        reads = [Range(key, keys_only=True) for key in keys] if conditions else []
+        applied = yield from steps.once(context, layout.prefix, guards, writes, reads)
+        if applied.succeeded:
             return True
-        found = yield from steps.read(context, *(Range(key, keys_only=True) for key in keys))
+        if reads and applied.responses is not None:
+            found = [as_range(response) for response in applied.responses[: len(keys)]]
+        else:
+            found = yield from steps.read(context, *(Range(key, keys_only=True) for key in keys))
         gone = {key for key, now in zip(keys, found, strict=True) if not now.kvs}
         if not gone:
             return False
@@ -171,6 +223,14 @@ def recover(context: Context, layout: Layout) -> Steps[None]:
         yield from steps.commit(context, TxnParts().then(Delete(layout.owners + name)))
 
 
+def sign_off(context: Context, layout: Layout, name: bytes) -> Steps[None]:
+    """Remove what is left of a consumer whose lease is revoked."""
+    holds_nothing = when(CreateRevision(layout.active + name + b"/", prefix=True) == 0)
+    answer, _ = yield from steps.commit(context, holds_nothing.then(Delete(layout.owners + name)))
+    if not answer.succeeded:
+        yield from recover(context, layout)
+
+
 def _id_batches(ids: Sequence[str]) -> Iterable[list[str]]:
     if isinstance(ids, str):
         raise TypeError(f"ids is a list of ids: pass [{ids!r}]")
@@ -230,13 +290,20 @@ def stats(context: Context, layout: Layout, name: str) -> Steps[QueueStats]:
 
 
 def join(context: Context, layout: Layout, timeout: float | None) -> Steps[bool]:
+    """Polls a busy queue, whose events would cost more. An item that stays in its place is watched."""
     deadline = context.deadline(timeout)
     unfinished = [
-        Range(p, prefix=True, count_only=True) for p in (layout.ready, layout.scheduled, layout.active)
+        Range(p, prefix=True, limit=1, keys_only=True)
+        for p in (layout.scheduled, layout.active, layout.ready)
     ]
-    while any(found.count for found in (yield from steps.read(context, *unfinished))):
-        left = deadline - context.clock()
+    previous, polls = b"", 0
+    while found := next((one for one in (yield from steps.read(context, *unfinished)) if one.kvs), None):
+        left, key = deadline - context.clock(), found.kvs[0].key
         if left <= 0:
             return False
-        yield Pause(min(left, JOIN_POLL_SECONDS))
+        previous, polls = key, polls + 1 if key == previous else 1
+        if polls < JOIN_POLLS_MAX:
+            yield Pause(min(left, JOIN_POLL_SECONDS))
+        else:
+            yield Wait(key, None, found.revision, min(left, JOIN_WAIT_SECONDS))
     return True

@@ -2,26 +2,27 @@
 """The protocol of a queue's consumer: find ready items, claim them, and maintain the queue on the side.
 
 A claim moves items to `active/LEASE/` and reads the next candidates in the same transaction, so a backlog
-costs one round trip per `get`. Consumers that collide spread out over the head of the queue. Once a second
-each consumer also moves due items to `ready/` and takes back those of dead consumers: a queue has no
-process of its own.
+costs one round trip per `get`. Consumers that collide spread out over the head of the queue, and name
+substitutes in case their first choice is gone. Once a second each consumer also moves due items to `ready/`
+and takes back those of dead consumers: a queue has no process of its own.
 
 Threads may share a `Consumer` without a lock: its cursor and candidates are hints that the store checks.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from itertools import compress
+from dataclasses import dataclass
+from functools import partial
+from itertools import compress, takewhile
 from typing import Final
 
 from msgspec.structs import replace
 
 from etcray.client.compare import CreateRevision
-from etcray.client.core import calls, steps
-from etcray.client.core.leases import RENEWALS_PER_TTL, OwnedLease
+from etcray.client.core import calls, loans, steps
+from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Put, Range, TxnParts
 from etcray.client.core.steps import (
     BATCH_ITEMS_MAX,
@@ -32,8 +33,8 @@ from etcray.client.core.steps import (
     Steps,
     Wait,
     as_range,
-    as_txn,
 )
+from etcray.client.core.watching import WatchEvent
 from etcray.client.errors import CompactedError
 from etcray.client.objects import queue_calls
 from etcray.client.objects.queue_items import (
@@ -44,6 +45,7 @@ from etcray.client.objects.queue_items import (
     Item,
     Layout,
     count_in,
+    delay_ns,
     encode_item,
     id_in,
     item_in,
@@ -55,6 +57,11 @@ from etcray.client.results import KeyValue, LeaseResult, RangeResult
 from etcray.client.values import prefix_end
 
 MAINTENANCE_SECONDS: Final = 1.0
+IDLE_SECONDS: Final = 5.0
+"""A waiting consumer reads this seldom while no item is active or about to be due."""
+SUBSTITUTES_MAX: Final = 3
+SUBSTITUTE_BYTES_MAX: Final = 4_096
+"""A claim carries the value of each substitute, so only small items are substitutes."""
 SPREAD_MAX: Final = 32
 PAGE_KEYS_MAX: Final = 400
 """Colliding consumers choose among at most SPREAD_MAX batches, and among at most this many keys."""
@@ -68,7 +75,7 @@ narrowed to about this many."""
 class Holder:
     """A consumer's lease. It is renewed while any item that it holds can still be settled."""
 
-    def __init__(self, lease: OwnedLease, spares: deque[SpareLease]) -> None:
+    def __init__(self, lease: OwnedLease, spares: dict[int, SpareLease]) -> None:
         self.lease = lease
         self.spares = spares
         self.has_copies = False
@@ -87,6 +94,25 @@ class Holder:
             self.lease.is_abandoned = True
 
 
+_Claim = tuple[KeyValue, Item]
+"""A ready key, and the value that it will have once claimed."""
+
+
+@dataclass(slots=True)
+class _Head:
+    page: RangeResult
+    wake_at: float
+    """When to read again, if the page is empty."""
+    active_keys: int = 0
+
+    def wakes_drainer(self, layout: Layout, event: WatchEvent) -> bool:
+        """Note the event, and return whether an item may have come, or the last one may be finished."""
+        if event.key.startswith(layout.active):
+            self.active_keys += -1 if event.is_delete else 1
+            return self.active_keys <= 0
+        return event.key >= layout.ready
+
+
 class Consumer:
     def __init__(self, layout: Layout, ttl: int, max_attempts: int, keep_revisions: int | None) -> None:
         self._holder: Holder | None = None
@@ -96,6 +122,7 @@ class Consumer:
         self._keep_revisions = keep_revisions
         self._revision = self._compacted = 0
         self._spread = 1.0
+        self._was_empty = False
         self._key_bytes = self._key_items = 1
         """The size of a typical key at the head, which decides how many keys to read."""
         self._read_at = self._maintain_at = 0.0
@@ -110,16 +137,19 @@ class Consumer:
         lease.is_abandoned = True
         if not (holder.outstanding or holder.is_retired or holder.has_copies or lease.lost.is_set()):
             purpose = self._layout.prefix, self._ttl
-            holder.spares.append(SpareLease(purpose, LeaseResult(lease.id, lease.ttl), lease.deadline))
+            loans.add_spare(
+                holder.spares, SpareLease(purpose, LeaseResult(lease.id, lease.ttl), lease.deadline)
+            )
 
     def rewind(self) -> None:
         """Make the next `get` read from the head of the queue."""
         self._maintain_at = 0.0
 
     def get(
-        self, context: Context, limit: int, timeout: float | None
+        self, context: Context, limit: int, timeout: float | None, *, drains: bool = False
     ) -> Steps[tuple[Holder | None, list[Delivery]]]:
-        """Claim up to `limit` items. The caller must later pass each delivery's key to `Holder.forget`."""
+        """Claim up to `limit` items. The caller must later pass each delivery's key to `Holder.forget`.
+        If it `drains`, this also returns when every item is finished."""
         layout, deadline = self._layout, context.deadline(timeout)
         yield from self._compact(context)
         candidates, self._candidates = self._candidates, ()
@@ -127,26 +157,29 @@ class Consumer:
             candidates = ()
         while True:
             if not candidates:
-                page, wake_at = yield from self._read_head(context, limit)
-                candidates = page.kvs
+                head = yield from self._read_head(context, limit)
+                candidates = head.page.kvs
             if not candidates:
                 if context.clock() >= deadline:
                     return None, []
-                seconds = max(0.0, min(deadline, wake_at) - context.clock())
+                if drains and not head.active_keys and (yield from queue_calls.join(context, layout, 0)):
+                    return None, []
                 events = yield Wait(
-                    layout.ready,
+                    layout.active if drains else layout.ready,
                     prefix_end(layout.scheduled),
-                    page.revision,
-                    seconds,
-                    lambda event: not event.is_delete,
+                    head.page.revision,
+                    max(0.0, min(deadline, head.wake_at) - context.clock()),
+                    partial(head.wakes_drainer, layout) if drains else lambda event: not event.is_delete,
                 )
-                candidates = [event.kv for event in events if event.key.startswith(layout.ready)]
+                candidates = [e.kv for e in events if e.key.startswith(layout.ready) and not e.is_delete]
                 self._read_at = context.clock()
                 if not candidates:
                     self.rewind()
                     continue
             holder = yield from self._usable_holder(context)
             claims = yield from self._claimable(context, candidates, limit)
+            if claims and limit == 1:
+                claims += self._substitutes(context, candidates, claims[0][0])
             if claims and (deliveries := (yield from self._claim(context, holder, claims, limit))):
                 return holder, deliveries
             candidates, self._candidates = self._candidates, ()
@@ -155,7 +188,7 @@ class Consumer:
         holder, self._holder = self._holder, None
         if holder is not None and not holder.lease.is_inherited:
             yield from steps.revoke(context, holder.lease)
-            yield from queue_calls.recover(context, self._layout)
+            yield from queue_calls.sign_off(context, self._layout, holder.name)
         self.rewind()
 
     # --- finding ----------------------------------------------------------------------------------
@@ -170,7 +203,7 @@ class Consumer:
 
     def _note(self, context: Context, page: RangeResult) -> None:
         """Move the cursor. Starting at the first live key skips the tombstones that etcd would visit."""
-        self._read_at, self._revision = context.clock(), page.revision
+        self._read_at, self._revision, self._was_empty = context.clock(), page.revision, not page.kvs
         if page.kvs:
             self._key_bytes = max(1, sum(len(pair.value) for pair in page) // len(page))
             self._key_items = max(1, sum(count_in(pair.key) for pair in page) // len(page))
@@ -183,23 +216,26 @@ class Consumer:
             span = (self._high_ns or context.wall_ns()) - first
             self._high_ns = first + 1 + span * WINDOW_KEYS // page.count if first and span > 0 else None
 
-    def _read_head(self, context: Context, limit: int) -> Steps[tuple[RangeResult, float]]:
-        """The head of the queue, and when to look again if it is empty."""
+    def _read_head(self, context: Context, limit: int) -> Steps[_Head]:
         layout = self._layout
-        if context.clock() < self._maintain_at:
+        if context.clock() < self._maintain_at and not self._was_empty:
             (page,) = yield from steps.read(context, self._head(limit))
             self._note(context, page)
             if page.kvs:
-                return page, self._maintain_at
+                return _Head(page, self._maintain_at)
         self._low = layout.ready
         has_maintained = False
         while True:
             is_narrowed, now = self._high_ns is not None, context.wall_ns()
             horizon = layout.scheduled + stamp(now + int(MAINTENANCE_SECONDS * SECOND_NS))
-            page, soon, owners, consumers = yield from steps.read(
+            page, soon, later, active, owners, consumers = yield from steps.read(
                 context,
                 self._head(limit),
                 Range(layout.scheduled, horizon, limit=BATCH_ITEMS_MAX),
+                Range(
+                    layout.scheduled, layout.scheduled + stamp(now + delay_ns(IDLE_SECONDS)), count_only=True
+                ),
+                Range(layout.active, prefix=True, count_only=True),
                 Range(layout.owners, prefix=True, count_only=True),
                 Range(layout.consumers, prefix=True, count_only=True),
             )
@@ -217,7 +253,9 @@ class Consumer:
             elif page.kvs or not is_narrowed:
                 next_due = time_in(soon.kvs[0].key, layout.scheduled) if soon.kvs else now + SECOND_NS
                 self._maintain_at = context.clock() + min(MAINTENANCE_SECONDS, (next_due - now) / SECOND_NS)
-                return page, self._maintain_at
+                is_idle = not (active.count or later.count or has_work)
+                wake_at = context.clock() + IDLE_SECONDS if is_idle else self._maintain_at
+                return _Head(page, wake_at, active.count)
 
     # --- claiming ---------------------------------------------------------------------------------
 
@@ -225,8 +263,10 @@ class Consumer:
         if (holder := self._current_holder(context)) is not None:
             return holder
         layout = self._layout
-        spare = yield from self._take_spare_lease(context)
-        lease = spare or (yield from steps.kept_lease(context, self._ttl, has_standby=True))
+        if spare := (yield from loans.take_spare(context, (layout.prefix, self._ttl))):
+            lease = yield Keep(spare.granted, spare.deadline, has_standby=True)
+        else:
+            lease = yield from steps.kept_lease(context, self._ttl, has_standby=True)
         holder = Holder(lease, context.receipts.spare_leases)
         try:
             if spare is None:
@@ -241,25 +281,6 @@ class Consumer:
         finally:
             if self._holder is not holder:
                 lease.is_abandoned = True
-
-    def _take_spare_lease(self, context: Context) -> Steps[OwnedLease | None]:
-        spares = context.receipts.spare_leases
-        for spare in reversed(spares.copy()):
-            purpose, granted, deadline = spare
-            if purpose != (self._layout.prefix, self._ttl):
-                continue
-            try:
-                spares.remove(spare)
-            except (ValueError, IndexError):  # another thread has taken it, or has changed the list
-                continue
-            now = context.clock()
-            if now + granted.ttl - deadline > granted.ttl / RENEWALS_PER_TTL:  # its renewal is due
-                if now >= deadline or (yield from steps.send(context, calls.keep_alive(granted.id))) <= 0:
-                    continue
-                deadline = now + granted.ttl
-            lease: OwnedLease = yield Keep(granted, deadline, has_standby=True)
-            return lease
-        return None
 
     def _current_holder(self, context: Context) -> Holder | None:
         holder = self._holder
@@ -287,12 +308,9 @@ class Consumer:
         batch = context.random.choice(choices)
         return next(steps.batches(batch, lambda pair: 3 * len(pair.key) + len(pair.value)), [])
 
-    def _claimable(
-        self, context: Context, candidates: Sequence[KeyValue], limit: int
-    ) -> Steps[list[tuple[KeyValue, Item]]]:
-        """Choose the keys to claim. Returns each with the value that it will have once claimed."""
-        layout, since = self._layout, context.wall_ns() // 1_000_000 / 1_000
-        claims: list[tuple[KeyValue, Item]] = []
+    def _claimable(self, context: Context, candidates: Sequence[KeyValue], limit: int) -> Steps[list[_Claim]]:
+        layout = self._layout
+        claims: list[_Claim] = []
         for pair in self._choose(context, candidates, limit) or candidates[:1]:
             item = item_in(pair)
             if item is None:
@@ -301,20 +319,32 @@ class Consumer:
             elif len(item.items) > limit:
                 yield from queue_calls.split_ready(context, layout, pair, item, limit)
             else:
-                is_last = item.attempts + 1 >= self._max_attempts
+                claimed = self._claimed(context, item)
                 # An item that kills its consumer must not use up the last attempt of its whole batch.
-                is_alone = is_last and item.error == CONSUMER_GONE
+                is_alone = claimed.is_last and item.error == CONSUMER_GONE
                 if not (is_alone and claims):
-                    claims.append(
-                        (pair, replace(item, attempts=item.attempts + 1, is_last=is_last, since=since))
-                    )
+                    claims.append((pair, claimed))
                 if is_alone:
                     break
         return claims
 
+    def _claimed(self, context: Context, item: Item) -> Item:
+        attempts, since = item.attempts + 1, context.wall_ns() // 1_000_000 / 1_000
+        return replace(item, attempts=attempts, is_last=attempts >= self._max_attempts, since=since)
+
+    def _substitutes(
+        self, context: Context, candidates: Sequence[KeyValue], chosen: KeyValue
+    ) -> list[_Claim]:
+        """Single items from the part of the head over which the consumers have spread out."""
+        head = takewhile(lambda pair: count_in(pair.key) == 1, candidates[: int(self._spread)])
+        others = {p.key: p for p in head if p.key != chosen.key and len(p.value) <= SUBSTITUTE_BYTES_MAX}
+        pairs = context.random.sample([*others.values()], min(len(others), SUBSTITUTES_MAX))
+        return [(pair, self._claimed(context, item)) for pair in pairs if (item := item_in(pair))]
+
     def _claim(
-        self, context: Context, holder: Holder, claims: Sequence[tuple[KeyValue, Item]], limit: int
+        self, context: Context, holder: Holder, claims: Sequence[_Claim], limit: int
     ) -> Steps[list[Delivery]]:
+        """With a `limit` of 1, only the first claim that is possible takes effect."""
         layout = self._layout
         mine = layout.active + b"%s/%d/" % (holder.name, next(context.numbers))
         keys = [mine + id_in(pair.key) for pair, _ in claims]
@@ -326,6 +356,7 @@ class Consumer:
                 layout.leave_ready(pair, Put(key, encode_item(item)))
                 for key, (pair, item) in zip(keys, claims, strict=True)
             ]
+            moves = [steps.first_of(moves)] if limit == 1 else moves
             is_alive = CreateRevision(layout.consumers + holder.name) > 0
             applied = yield from steps.once(context, layout.prefix, [is_alive], [*moves, self._head(limit)])
             if not applied.succeeded:  # the lease has expired; `finally` retires it
@@ -334,8 +365,10 @@ class Consumer:
                 found = yield from steps.read(context, *(Range(key, keys_only=True) for key in keys))
                 won = [bool(one.kvs) for one in found]
             else:
-                won = [as_txn(response).succeeded for response in applied.responses[: len(claims)]]
-                page = as_range(applied.responses[len(claims)])
+                won = [
+                    one for response in applied.responses[: len(moves)] for one in steps.outcomes(response)
+                ]
+                page = as_range(applied.responses[len(moves)])
                 self._note(context, page)
                 self._candidates = page.kvs
             deliveries: list[Delivery] = []
@@ -346,7 +379,7 @@ class Consumer:
             is_known = True
         finally:
             holder.forget(mine, is_settled=is_known)
-        has_collided = is_fresh and not all(won)
+        has_collided = is_fresh and not all(won[:limit])
         self._spread = min(self._spread * 2, SPREAD_MAX) if has_collided else max(self._spread * 0.8, 1.0)
         return deliveries
 

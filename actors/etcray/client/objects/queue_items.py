@@ -8,6 +8,7 @@
 
     consumers/LEASE        on the consumer's lease
     owners/LEASE           the same without a lease: what is left of a dead consumer until its items are back
+    seen/1/DIGEST          an item that `put_new` has added; 1 is the format of the digest
 
 Servers pay per key, so items that are put together share one: a *pack* `ID+COUNT` below `ready/` or `active/`
 holds COUNT items with consecutive IDs. A consumer that needs only some splits it first. Each ready pack has
@@ -18,6 +19,8 @@ Every move compares the item's mod revision, so of two competing moves one wins,
 
 from __future__ import annotations
 
+import hashlib
+import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -29,6 +32,7 @@ from etcray.client.compare import ModRevision
 from etcray.client.core.requests import Delete, Nested, Operation, Put
 from etcray.client.core.steps import when
 from etcray.client.objects import codecs
+from etcray.client.objects.errors import CodecError
 from etcray.client.results import KeyValue
 
 QUEUES: Final = b"/etcray/queues/"
@@ -37,6 +41,7 @@ ERROR_CHARACTERS_MAX: Final = 2_000
 CONSUMER_GONE: Final = "the consumer stopped without acknowledging"
 SECOND_NS: Final = 1_000_000_000
 _TIME_DIGITS: Final = 19
+_DIGEST_DIGITS: Final = 32
 
 
 class Item(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -146,6 +151,18 @@ class Layout:
         self.dead = prefix + b"dead/"
         self.consumers = prefix + b"consumers/"
         self.owners = prefix + b"owners/"
+        self.seen = prefix + b"seen/"
+
+    def seen_key(self, identity: Any) -> bytes:
+        """Equal for values with the same JSON, whatever the order of their keys. Pickles of equal values can
+        differ, so they are never compared. Raises CodecError."""
+        try:
+            plain = json.loads(codecs.encode(identity, "json"))
+        except CodecError as error:
+            advice = "put_new compares items as JSON: pass key=, a function that returns a JSON value"
+            raise CodecError(error.code, f"{advice} ({error.__cause__ or error.message})") from error
+        text = json.dumps(plain, sort_keys=True, separators=(",", ":"))
+        return self.seen + b"1/" + hashlib.sha256(text.encode()).hexdigest()[:_DIGEST_DIGITS].encode()
 
     def put_ready(self, name: bytes, item: Item) -> list[Put]:
         put = Put(self.ready + name, encode_item(item))

@@ -4,14 +4,14 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
 from etcray.client.compare import Condition, ModRevision
 from etcray.client.core import calls, steps
-from etcray.client.core.requests import Delete, Operation, Put, Range, TxnParts
+from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
 from etcray.client.core.steps import RECEIPTS, Context, Pause, Steps, as_range, when
 from etcray.client.errors import (
     AccessDeniedError,
@@ -149,12 +149,54 @@ def clear_entries(context: Context, prefix: bytes) -> Steps[None]:
 
 def snapshot(context: Context, prefix: bytes, *, keys_only: bool) -> Steps[list[KeyValue]]:
     """All entries at one revision."""
+    return _despite_compaction(lambda: _pages(context, prefix, keys_only))
+
+
+def get_many(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
+    """Those of the keys that exist, at one revision."""
+    return _despite_compaction(lambda: _listed(context, keys))
+
+
+def set_many(context: Context, prefix: bytes, puts: Sequence[Put]) -> Steps[None]:
+    for batch in steps.large_batches(puts):
+        yield from steps.once(context, prefix, [], steps.grouped(batch, 0))
+
+
+def overwrite_each(context: Context, values: Mapping[bytes, bytes]) -> Steps[None]:
+    """`overwrite` and `drop_lease` for each key, in shared requests. Unlike `set_many`, it is not atomic,
+    and needs no receipt."""
+    for keys in steps.batches(values, lambda key: 2 * len(key) + len(values[key])):
+        current = {pair.key: pair for pair in (yield from _listed(context, keys))}
+        puts = (
+            Nested(when(_is_unchanged(key, current.get(key))).then(Put(key, values[key]))) for key in keys
+        )
+        answer, is_resent = yield from steps.commit(context, TxnParts().then(*puts))
+        for key, response in zip(keys, answer.responses, strict=True):
+            previous = current.get(key)
+            if not (response.succeeded or is_resent):
+                previous = yield from overwrite(context, key, Put(key, values[key]))
+            if previous is not None:
+                yield from drop_lease(key, previous.lease)
+
+
+def _despite_compaction(read: Callable[[], Steps[V]]) -> Steps[V]:
     for _ in range(SNAPSHOT_ATTEMPTS_MAX - 1):
         try:
-            return (yield from _pages(context, prefix, keys_only))
+            return (yield from read())
         except CompactedError:
             continue
-    return (yield from _pages(context, prefix, keys_only))
+    return (yield from read())
+
+
+def _listed(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
+    """The ranges are not nested, because the store would treat that as a write."""
+    found: list[KeyValue] = []
+    revision = 0
+    for batch in steps.batches(keys, len, items_max=steps.TXN_OPS_MAX):
+        results = yield from steps.read(context, *(Range(key, revision=revision) for key in batch))
+        found += (pair for result in results for pair in result)
+        revision = revision or results[0].revision
+    return found
 
 
 def _pages(context: Context, prefix: bytes, keys_only: bool) -> Steps[list[KeyValue]]:
