@@ -8,7 +8,7 @@ import time
 import pytest
 import ray
 
-from etcray_bench.programs import adders, tasks
+from etcray_bench.programs import adders, crawler, tasks
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
@@ -24,6 +24,11 @@ def kv(cluster):
 
 def test_sockets_threads_and_leases_do_not_grow_with_the_tasks(cluster):
     assert list(tasks.soak(cluster, 600, at_once=2))[-1].startswith("600 tasks")
+
+
+def test_the_crawler_stores_each_page_once(cluster):
+    (line,) = crawler.compare(cluster, size=20, turns=1, workers=2)
+    assert "requests and" in line
 
 
 def test_additions_are_exact_while_a_leader_and_a_gateway_are_killed(cluster):

@@ -20,6 +20,7 @@ from etcray_bench.programs import (
     adders,
     busy,
     cached_reads,
+    crawler,
     kills,
     maps,
     queues,
@@ -72,17 +73,34 @@ def run_waiters(count: int = typer.Option(2_500, "--waiters"), permits: int = 3,
     require(report.returned_seconds <= ttl + 1, "the dead holder's permit took longer than its TTL plus 1 s")
 
 
+def _checkout(path: Path | None) -> Path | None:
+    if path is not None and not (path / "actors" / "etcray").is_dir():
+        raise typer.BadParameter(f"{path} is no checkout of etcray")
+    return path
+
+
+_BEFORE: Final = typer.Option(
+    None, callback=_checkout, help="A checkout of another version, to measure its client too."
+)
+
+
+@app.command(name="crawler")
+def run_crawler(
+    pages: int = typer.Option(400, min=1), turns: int = typer.Option(3, min=1), before: Path | None = _BEFORE
+) -> None:
+    """Measure a crawler with a queue and a semaphore, in turns with the same crawler on an actor."""
+    with _cluster() as (cluster, _):
+        for line in crawler.compare(cluster, pages, turns, before):
+            print(line, flush=True)
+
+
 @app.command(name="tasks")
 def run_tasks(
     count: int = typer.Option(1_000, "--tasks", min=1),
     turns: int = typer.Option(3, min=1),
-    before: Path | None = typer.Option(
-        None, help="A checkout of another version, to measure its client too."
-    ),
+    before: Path | None = _BEFORE,
 ) -> None:
     """Measure short tasks that are given a client, in turns with tasks that are given an actor."""
-    if before is not None and not (before / "actors" / "etcray").is_dir():
-        raise typer.BadParameter(f"{before} is no checkout of etcray")
     with _cluster() as (cluster, _):
         for line in tasks.compare(cluster, count, turns, before):
             print(line, flush=True)

@@ -73,14 +73,19 @@ def _rate(task: Any, handle: object, count: int, workload: tuple[int, int]) -> f
     return count / (time.monotonic() - began)
 
 
+def environment_of(checkout: Path) -> dict[str, Any]:
+    """The `runtime_env` in which workers import etcray from that checkout."""
+    path = os.pathsep.join(str(checkout.absolute() / root) for root in ("actors", "storage"))
+    return {"env_vars": {"PYTHONPATH": path}}
+
+
 def compare(cluster: Cluster, count: int, turns: int, before: Path | None = None) -> Iterator[str]:
     """`before` is a checkout of another version. Its client is measured too, on the same cluster."""
     actor = ray.remote(Dictionary).options(num_cpus=0).remote()
     versions = {"etcray": _remote(_on_etcray, AT_ONCE)}
     on_actor = {"etcray": _remote(_on_actor, AT_ONCE)}
     if before is not None:
-        path = os.pathsep.join(str(before.absolute() / root) for root in ("actors", "storage"))
-        environment = {"env_vars": {"PYTHONPATH": path}}
+        environment = environment_of(before)
         versions["before"] = _remote(_on_etcray, AT_ONCE, runtime_env=environment)
         on_actor["before"] = _remote(_on_actor, AT_ONCE, runtime_env=environment)
     with cluster.client(timeout=60) as kv:
