@@ -136,7 +136,9 @@ def compare(
     cluster: Cluster, size: int, turns: int, before: Path | None = None, workers: int = WORKERS
 ) -> Iterator[str]:
     """`before` is a checkout of another version. Its client is measured too, in turns on the same cluster."""
-    environments = {"etcray": {}} | ({} if before is None else {"before": environment_of(before)})
+    environments: dict[str, dict[str, Any]] = {"etcray": {}}
+    if before is not None:
+        environments["before"] = environment_of(before)
     for environment in environments.values():  # Ray's agent may start too slowly beside all the workers
         ray.get(ray.remote(lambda: None).options(num_cpus=0, runtime_env=environment).remote())
     actor, worker = ray.remote(Frontier).options(num_cpus=0).remote(workers), ray.remote(Worker)
