@@ -108,13 +108,13 @@ class Operators(MutableMapping[str, V]):
         """The values at one revision."""
         return self.snapshot().values()
 
-    def update(self, other: Any = (), /, **entries: V) -> None:
+    def update(self, other: Any = (), /, **kwds: V) -> None:
         """Not atomic; see `set_many`. An iterator may be slow or read this dictionary, so each of its pairs
         is stored before the next is taken."""
         if isinstance(other, dict | list | tuple):
-            self._set_each(dict(other, **entries))
+            self._set_each(dict(other, **kwds))
         else:
-            super().update(other, **entries)
+            super().update(other, **kwds)
 
     def popitem(self) -> tuple[str, V]:
         for key in self:
