@@ -113,6 +113,7 @@ def contend(world, use, use_as_before):
 def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed, monkeypatch):
     monkeypatch.setattr(permits, "SHORT_QUEUE_MAX", [8, 2, 4][seed % 3])
     monkeypatch.setattr(permits, "TRIED_KEYS_MAX", [16, 1][seed % 2])
+    size = [6, 2, 9, 4, 1][seed % 5]
     world, tokens, waiting, holding = World(kv, seed, faults=0.2), [], [], set()
 
     def work(context, held):
@@ -123,14 +124,16 @@ def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed, monkeypatch)
     def use(context, patience):
         loan = Loan(context, TTL, is_patient=True)
         with suppress(LockTimeoutError):
-            held = yield from permits.acquire(context, b"/p/", 2, loan, context.deadline(patience))
+            held = yield from permits.acquire(context, b"/p/", size, loan, context.deadline(patience))
             yield from work(context, held)
             assert (yield from held.release())
 
     def use_as_before(context, patience):
         lease = yield from steps.kept_lease(context, TTL)
         with suppress(LockTimeoutError):
-            held = yield from earlier.permits.acquire(context, b"/p/", 2, lease, context.deadline(patience))
+            held = yield from earlier.permits.acquire(
+                context, b"/p/", size, lease, context.deadline(patience)
+            )
             yield from work(context, held)
         yield from steps.revoke(context, lease)
 
@@ -138,7 +141,7 @@ def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed, monkeypatch)
         nonlocal waiting, holding
         pairs = sorted(world.state.values(), key=lambda pair: pair.create_revision)
         holders = [pair.lease for pair in pairs if b"/holders/" in pair.key]
-        assert len(holders) == len(set(holders)) <= 2
+        assert len(holders) == len(set(holders)) <= size
         assert not waiting or set(holders) - holding <= {waiting[0]}
         waiting, holding = [pair.lease for pair in pairs if pair.value == b"waiting"], set(holders)
         assert holding.isdisjoint(waiting)
