@@ -21,10 +21,13 @@ import pytest
 PARTS: Final = {
     "seeds": "sweeps of the seeds that follow those of .ci/run",
     "backup-model": "a sweep of 2,000 seeds",
+    "absent-nodes": "2,000 seeds of the control plane, on a Ray that lists nodes that are cut off or gone",
     "larger": "tests of .ci/run with more examples, more operations or gigabytes of data",
     "consistency": "campaigns against real clusters with planted bugs",
     "hosts": "campaigns in which four to six hosts come and go; .ci/run has one of them",
     "ray-failures": "campaigns with restarts of Ray's head, and its memory monitor; .ci/run has one restart",
+    "cuts-ray": "the consistency campaign under network cuts, beside etcd; .ci/run has one cut",
+    "cuts-direct": "the other half of those cuts, on the transport `direct`",
     "churn": "soak runs on five hosts",
     "busy": "soak runs on three nodes that occupy every core",
     "laboratory": "measurements: every experiment at one point",

@@ -72,6 +72,10 @@ spec:
               # After SIGTERM, Ray waits this long for its actors to leave. A member stays with its volume, and
               # only hands over its leadership. Ray's default would use up the pod's whole grace period.
               - {name: RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S, value: "10"}
+              # Ray ends no node for a network cut of up to ten minutes. Connecting again can take two more.
+              - {name: RAY_health_check_failure_threshold, value: "240"}
+              - {name: RAY_gcs_rpc_server_reconnect_timeout_s, value: "720"}
+              - {name: RAY_subscriber_timeout_ms, value: "1440000"}
             envFrom: &backups [{secretRef: {name: etcray-backups, optional: true}}]
             resources: {requests: {cpu: "1", memory: 3Gi}, limits: {memory: 3Gi}}
             lifecycle:
@@ -91,6 +95,9 @@ spec:
                       || grep -q 'already running in this Ray' /tmp/etcray-up.log;
                       do sleep 5; done < /dev/null > /proc/1/fd/1 2>&1 &
             volumeMounts: [{name: data, mountPath: /data}]
+        # By default, Kubernetes evicts a head that is cut off after five minutes, which ends the Ray cluster.
+        tolerations:
+          - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 600}
         volumes: [{name: data, emptyDir: {}}]
   # One group for each volume: the pods of a group would all mount the same claim.
   workerGroupSpecs:

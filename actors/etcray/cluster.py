@@ -37,7 +37,7 @@ from etcray.errors import (
 )
 from etcray.health import kinds
 from etcray.health.supervised import with_conditions
-from etcray.launching import finding, ray_client
+from etcray.launching import finding, ray_client, supervisors
 from etcray.launching import launch as launching
 from etcray.launching.facts import Action
 from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_of, places
@@ -453,12 +453,26 @@ class Cluster(Membership, Programs):
             except ray.exceptions.OutOfMemoryError:
                 return None  # Ray restarts the supervisor, but may not repeat the call
             except ray.exceptions.RayError as error:
+                if self._follow_successor():
+                    return self.look(seconds)
                 raise self._ended(error) from error
             except msgspec.ValidationError as error:  # the first release has other fields
                 raise finding.older_release_error(self.name) from error
         if status is not None and not status.supervisor.version:
             raise finding.older_release_error(self.name)
         return status and with_conditions(status)
+
+    def _follow_successor(self) -> bool:
+        """Switch to the supervisor that a launcher has created in place of this handle's, if there is one."""
+        successor = None if self._session.is_own else supervisors.successor_of(self.name, self._supervisor)
+        if successor is not None:
+            self._connection, self._asked = (successor, self._session), None
+        return successor is not None
+
+    def _check_supervisor(self, watch: supervisors.Watch) -> None:
+        if not self._session.is_own:
+            with ray_connection.calls(self._session):
+                watch.check()
 
     def client_urls(self, status: ClusterStatus) -> Mapping[MemberId, tuple[str, ...]]:
         """The client URLs of each member in that status, as in `etcdctl member list`."""
@@ -558,6 +572,8 @@ class Cluster(Membership, Programs):
             atexit.unregister(self.stop)
             record = run_file.read(self.name) if self._launched is None else None
             try:
+                if not ray_connection.is_lost(self._session):
+                    self._follow_successor()
                 ray_runtime.stop_cluster(
                     self._supervisor,
                     lambda: ray_connection.is_lost(self._session),

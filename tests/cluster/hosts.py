@@ -51,6 +51,8 @@ class Hosts:
         self.addresses: dict[int, str] = {}
         """The current address of each host."""
         self._ports: dict[int, str] = {}
+        self.variables: dict[str, str] = {}
+        """For all programs. They override `FAST_HEALTH_CHECKS`."""
         self._boots = 0
         self._blocking: dict[int, subprocess.Popen[str]] = {}
         """The `ray start --block` of a host."""
@@ -167,6 +169,7 @@ class Hosts:
             env={
                 **os.environ,
                 **FAST_HEALTH_CHECKS,
+                **self.variables,
                 "RAY_worker_niceness": "0",  # as the manual advises where other programs keep a machine busy
                 "RAY_raylet_start_wait_time_s": "120",
                 "PYTHONPATH": os.pathsep.join(path for path in sys.path if path),

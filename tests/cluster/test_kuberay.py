@@ -200,9 +200,9 @@ class Pods:
 @pytest.fixture
 def pods(documents, monkeypatch):
     monkeypatch.setenv("PATH", f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}")
-    for variable in head_container(documents)["env"]:
-        monkeypatch.setenv(variable["name"], variable["value"])
     hosts = Hosts(5)
+    hosts.variables = {one["name"]: one["value"] for one in head_container(documents)["env"]}
+    hosts.variables["RAY_health_check_period_ms"] = "3000"  # Ray's default, on which the manifest counts
     yield Pods(hosts, documents)
     for log in (*hosts.disk(HEAD).glob("etcray.log"), *hosts.disk(HEAD).glob("data/*/supervisor.log")):
         print(log.read_text())
@@ -230,6 +230,11 @@ def test_every_pod_restarts_with_a_new_address_and_nothing_is_lost(pods):
         pods.start(number)
         pods.wait_for_members(observer, *WORKERS)
     print("after the workers:", written.status())
+
+    # A worker that loses power stays in Ray's list, beside its successor.
+    hosts.restart(WORKERS[0])
+    pods.start(WORKERS[0])
+    pods.wait_for_members(observer, *WORKERS)
 
     # 2. The head is deleted, which ends Ray on all workers. Two of them are enough for the next start.
     for number in (HEAD, *WORKERS):

@@ -19,6 +19,7 @@ Histories from real clusters:
     faults             the injected faults (fault_files, and `etcray_bench.injection`)
     dumps              compares the state of all members, byte for byte
     campaign           one history under faults: python -m tests.consistency
+    remote_clients     the clients of the campaign under network cuts, tests/examples/test_network_cuts.py
     test_mistakes      campaigns with a planted bug, which the checkers must find
     kill_cycles        compares the dumps after each kill: python -m tests.consistency.kill_cycles
 """

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 import uuid
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import msgspec
@@ -36,6 +36,13 @@ ENVIRONMENT = USERS.splitlines()[0]
 IN_REPOSITORY = f"env PYTHONPATH=${{PYTHONPATH:+$PYTHONPATH:}}{Path(__file__).parents[2]} python -m"
 RAY_STARTED = "Ray runtime started"
 POLL_SECONDS = 0.5
+CUT_SECONDS = 70
+"""Longer than Ray's default health check can take, and than `--replace-after`."""
+
+
+def around(host):
+    """The senders and receivers of the packets that a cut of this host drops."""
+    return [pair for other in {1, 2, 3} - {host} for pair in ((host, other), (other, host))]
 
 
 def service_of(unit):
@@ -54,6 +61,7 @@ class Site(ExitStack):
         self.config, self._share, self._disks = directory / "config", directory / "share", directory / name
         self._share.mkdir(exist_ok=True)
         self.is_lean = is_lean
+        self.scheme = "https"
         self._hosts = {}
 
     def __getitem__(self, number):
@@ -78,6 +86,20 @@ class Site(ExitStack):
         failures.expect("died")
         self._hosts.pop(number).cut_power()
 
+    @contextmanager
+    def dropping(self, pairs):
+        """Lose the packets from the first host of each pair to the second. The sender gets no error."""
+        if shutil.which("nft") is None:
+            pytest.skip("nft is not on PATH")
+        chain = "add table ip cut; add chain ip cut input { type filter hook input priority 0; }"
+        receivers = sorted({receiver for _, receiver in pairs})
+        for receiver in receivers:
+            senders = ", ".join(f"10.0.0.{sender}" for sender, to in pairs if to == receiver)
+            self[receiver].run(f"nft '{chain}; add rule ip cut input ip saddr {{ {senders} }} drop'")
+        yield
+        for receiver in receivers:
+            self[receiver].run("nft 'add table ip cut; delete table ip cut'")
+
     def create_configuration(self):
         self[1].run(CREATE_SECRETS + "\ncd")
         shutil.move(self[1].var / CONFIG, self.config)
@@ -90,12 +112,14 @@ class Site(ExitStack):
             shutil.copytree(self.config, host.var / CONFIG, dirs_exist_ok=True)
             host.run(ENVIRONMENT)
 
-    def start(self, number, unit, until=""):
-        """Returns the service's terminal."""
+    def start(self, number, unit, until="", *, restarts=False):
+        """Returns the service's terminal. With `restarts`, a command that fails is run again."""
         service = service_of(unit)
         command = service["ExecStart"].replace(AS_HEAD, AS_HEAD if number == 1 else AS_WORKER)
         if self.is_lean:
             command = command.replace(f"{sys.prefix}/bin/ray", f"{IN_REPOSITORY} tests.cluster.ray_command")
+        if restarts:
+            command = f"bash -c 'until {command}; do sleep {service['RestartSec']}; done'"
         script = f"cd /\n. {service['EnvironmentFile']}\necho $$ >/var/tmp/{unit}.pid\nexec {command}"
         return self[number].start(script, until=until)
 
@@ -120,7 +144,7 @@ class Site(ExitStack):
 
     def _get(self, path):
         return json.loads(
-            self[2].retry(f"curl -fsS --cacert /var/{CONFIG}/ca.pem https://10.0.0.2:2379/{path}")
+            self[2].retry(f"curl -fsS --cacert /var/{CONFIG}/ca.pem {self.scheme}://10.0.0.2:2379/{path}")
         )
 
     def wait_for_conditions(self):
@@ -141,6 +165,12 @@ class Site(ExitStack):
     def members(self):
         """By the number of their host."""
         return {int(one["node"][-1]): one for one in wait_for(self.status, "a supervisor")["members"]}
+
+    def processes(self, hosts=(1, 2, 3)):
+        """The process IDs of the members and the gateways on these hosts."""
+        status = wait_for(self.status, "a supervisor")
+        actors = (*status["members"], *status["gateways"])
+        return {one["name"]: one["process_id"] for one in actors if int(one["node"][-1]) in hosts}
 
     def wait_until_healthy(self):
         """Also until each host has a serving gateway, and the history has both copies."""
@@ -175,11 +205,21 @@ def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_di
         printed = site.start_services().output
         assert "created a new cluster" in printed
         assert "this Ray cluster" not in printed, "Ray has no token or no TLS"
+        assert "this Ray survives a network cut of about 7 days" in printed
         with (site.config / "etcray.yaml").open("a") as settings:
             settings.write("must-exist: true\n")
         site.copy_configuration()
 
         head, other = site[1], site[2]
+        site.wait_until_healthy()
+        before = site.processes()
+        with site.dropping(around(1)):
+            time.sleep(CUT_SECONDS)
+            other.retry("etcray del /absent --endpoints https://10.0.0.2:2379")
+        head.retry("etcray del /absent --endpoints https://10.0.0.1:2379")
+        site.wait_until_healthy()
+        assert site.processes() == before
+
         head.run(USERS, answers=["root's", "root's", "app's", "app's", "app's"])
         assert "transport direct" in site.check_health(1)
         assert [len(list(site[n].var.glob("lib/etcray/data/default/member*"))) for n in (1, 2, 3)] == [1] * 3

@@ -143,6 +143,32 @@ def test_all_hosts_lose_power(site):
     assert {one["id"] for one in site.members().values()} == before
 
 
+@pytest.mark.parametrize("site", ["rocksdb-direct"], indirect=True)
+def test_the_supervisor_is_replaced_while_ray_still_lists_its_lost_host(site):
+    site.start_services(launcher=3)
+    site.wait_until_healthy()
+    before = site.processes((1,))
+
+    # A new `up` waits for `--replace-after`. It does not become the launcher of another machine's cluster.
+    site.cut_power(3)
+    site.start(2, "etcray", "starting a new supervisor")
+    wait_for(site.status, "the new supervisor")
+    site.boot(3)
+    site.start(3, "ray", RAY_STARTED)
+    up = site.start(3, "etcray", "is ready")
+    site.wait_until_healthy()
+
+    # A running `up` acts as soon as the supervisor's host has rebooted, and can stop the successor.
+    site.cut_power(2)
+    site.boot(2)
+    site.start(2, "ray", RAY_STARTED)
+    up.wait_for("starting a new supervisor")
+    site.wait_until_healthy()
+    assert site.processes((1,)) == before
+    assert "by another process" not in up.interrupt()
+    site[1].retry(f"! kill -0 {' '.join(map(str, before.values()))}")
+
+
 def use(host, size):
     """Made-up cgroup files tell Ray that this much memory is in use."""
     details = f"anon {size}\nfile 0\nshmem 0\ninactive_file 0\nactive_file 0"

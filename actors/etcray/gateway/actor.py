@@ -89,6 +89,8 @@ class RaySupervisorChannel:
         try:
             return await getattr(self._handle, method).remote(*arguments)
         except RayError as error:
+            if ray_runtime.failure_of(error) is ray_runtime.Failure.DEAD:
+                self._handle = None  # a launcher may have replaced it
             raise SupervisorUnreachableError(ray_runtime.problem_of(error)) from error
 
     def _find(self) -> Any:

@@ -72,7 +72,8 @@ NO_QUORUM: Final = Kind(
     "NoQuorum",
     CRITICAL,
     "fewer than a majority of the voters answer",
-    "Bring their machines back. If their disks are lost, run `etcray recover`",
+    "Check their machines and the network. If Ray has ended a node, `ray start` on that machine may be all "
+    'that is needed. Only if their disks are lost, see "Loss of quorum" in failures.md',
     (HEALING,),
 )
 NO_LEADER: Final = Kind(
@@ -182,7 +183,8 @@ MEMBER_DOWN: Final = Kind(
     "MemberDown",
     WARNING,
     "a member does not serve, or does not answer",
-    "If this lasts, check its machine, and see `etcray logs`",
+    "If this lasts, check its machine, and see `etcray logs`. If Ray has ended its node, `ray start` on that "
+    "machine may be all that is needed",
     (HEALING,),
 )
 MEMBER_STALLED: Final = Kind(
@@ -375,7 +377,9 @@ STARTING: Final = Kind(
     degrades=(HEALING,),
     is_pending=True,
 )
-LEADER_CHANGING: Final = Kind("LeaderChanging", INFO, "all voters answer, and are changing their leader")
+LEADER_CHANGING: Final = Kind(
+    "LeaderChanging", INFO, "the voters are changing their leader, or connecting again after a network cut"
+)
 ACTOR_STARTING: Final = Kind(
     "ActorStarting",
     INFO,

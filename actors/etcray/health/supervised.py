@@ -55,6 +55,8 @@ class Observations:
     """Clients depend on every gateway, and not on any one of them."""
     voters: Voters | None = None
     """The voters are None until the member list is known."""
+    is_reconnecting: bool = False
+    """The supervisor was cut off from members that may well have a leader."""
     copies: Copies = field(default_factory=Copies)
     unreplaced: Sequence[str] = ()
     """The lost voters that have no successor."""
@@ -69,8 +71,9 @@ class Observations:
 
 
 def assess(status: ClusterStatus, seen: Observations) -> list[Condition]:
+    leadership = _of_leadership(status, seen.voters)
     found = [
-        *_of_leadership(status, seen.voters),
+        *(_while_reconnecting(one) if seen.is_reconnecting else one for one in leadership),
         *_of_members(status),
         *_of_gateways(status, are_fixed=seen.has_fixed_gateways),
         *_of_history(status, seen.copies),
@@ -183,6 +186,12 @@ def _of_leadership(status: ClusterStatus, voters: Voters | None) -> Iterator[Con
         yield from found
     elif voters is not None and voters.risk:
         yield kinds.QUORUM_AT_RISK.found(voters.risk)
+
+
+def _while_reconnecting(condition: Condition) -> Condition:
+    if condition.name not in (kinds.NO_QUORUM.name, kinds.NO_LEADER.name):
+        return condition
+    return kinds.LEADER_CHANGING.found("the supervisor has not reached the leader since a network cut")
 
 
 def _why_down(actor: ActorReport) -> str:

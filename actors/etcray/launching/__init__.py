@@ -10,5 +10,6 @@
 `ray_client` runs the launch on the head for a `ray://` address.
 
 `finding` locates a running cluster, and `survivors` detects members that outlived their Ray head. `resuming`
-gives a launcher its cluster back after it has loaded a new version.
+gives a launcher its cluster back after it has loaded a new version. `supervisors` creates the supervisor, and
+replaces one whose node is gone although Ray still lists it.
 """

@@ -21,7 +21,7 @@ from etcray.config.option_table import LaunchOptions
 from etcray.config.options import check_options, in_force
 from etcray.config.settings import changes
 from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
-from etcray.launching import reasons
+from etcray.launching import reasons, supervisors
 from etcray.launching.decisions import Decision, Refuse, Start
 from etcray.launching.facts import Action, Facts, Running
 from etcray.launching.finding import find_supervisor
@@ -34,9 +34,9 @@ from etcray.launching.rules import deciding, wording
 from etcray.protocol.spec import (
     ClusterSpec,
     encode_spec,
-    supervisor_actor_name,
 )
 from etcray.runtime import (
+    cut_tolerance,
     inventory,
     ray_connection,
     ray_runtime,
@@ -50,7 +50,6 @@ from etcray.support.job_paths import persistent_path
 from etcray.support.periodic import Periodic
 from etcray_storage.errors import DataDirectoryError
 
-SUPERVISOR_CONCURRENCY: Final = 16
 RECORD_SECONDS: Final = 2.0
 """A deleted run record is rewritten within this time."""
 
@@ -152,10 +151,14 @@ def launch(
         downloads = facts.directory / state_file.RESTORING / restoring.DOWNLOADS
 
         with closing(Inquiry(facts, report, join_ray(facts, undo, report))) as inquiry:
+            if inquiry.session is not None:
+                supervisors.Watch(options.name, factories, report).settle()
             inquiry.gather()
             start = accepted(_decide(inquiry, downloads, report))
             for line in wording.notes_of(start):
                 report(line)
+            if options.is_command and len(nodes := gathering.nodes_of(inquiry.session)) > 1:
+                report(cut_tolerance.note(nodes))
             if start.action.was_running:
                 acted = _use_running(inquiry, start, record)
             else:
@@ -260,20 +263,6 @@ def _start_supervisor(
 
 
 def create_supervisor(spec: ClusterSpec, factories: Factories) -> Any:
-    """Creates the supervisor on this node, which has the state file. It moves only if the node dies."""
-    from etcray.supervisor.actor import Supervisor
-
-    here = ray_runtime.nodes_from_here()[0]
-    node = here["NodeID"]
-    options = {
-        # Ray ignores a soft node affinity of an actor that requests no resource, and picks a random node.
-        "memory": 1 if here["Resources"].get("memory") else None,
-        "max_restarts": -1,
-        "max_task_retries": -1,
-        "max_concurrency": SUPERVISOR_CONCURRENCY,
-        "scheduling_strategy": ray_runtime.on_node(node, or_elsewhere=True),
-    }
-    arguments = (encode_spec(spec), *factories)
-    name = supervisor_actor_name(spec.name)
+    """Creates the supervisor on this node, which has the state file."""
     add_to_failure_log(time.time(), "launcher", LAUNCHED, {"cluster": spec.name})
-    return ray_runtime.create_actor(Supervisor, arguments, name=name, node=node, options=options)
+    return supervisors.create(spec.name, encode_spec(spec), factories)

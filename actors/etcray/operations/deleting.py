@@ -12,6 +12,7 @@ from etcray.launching.finding import find_supervisor, refuse_older_release
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec
 from etcray.runtime import identity, inventory, ray_connection, ray_runtime, run_file, state_file
 from etcray.runtime.identity import Entry, Found, Record
+from etcray.runtime.raylets import Contact
 from etcray_storage.errors import DataDirectoryError
 
 
@@ -29,7 +30,7 @@ def delete(
 
     Raises ClusterError or DataDirectoryError."""
     with ExitStack() as held:
-        nodes, supervisor = inventory.machines([]), None
+        nodes, supervisor, silent = inventory.machines([]), None, []
         if address is not None:
             if address.startswith(ray_connection.CLIENT_SCHEME):
                 raise OptionsError("run `etcray delete` on a node of the Ray cluster, not through Ray Client")
@@ -40,6 +41,7 @@ def delete(
                 inventory.machines(ray_runtime.nodes_from_here()),
                 find_supervisor(directory.name),
             )
+            silent = [node["NodeManagerAddress"] for node in ray_runtime.probed_nodes(Contact.SILENT)]
         entries, unanswered = inventory.take(directory, nodes)
         running = _running_in(directory, supervisor)
         clusters = identity.clusters_in(entries, [Record.of(running)] if running else [])
@@ -65,6 +67,7 @@ def delete(
             doomed, lines = list(chosen[0].entries), inventory.describe(directory, chosen, nodes)
         lines += [f"  {directory / entry.path} on {nodes[entry.node]}" for entry in doomed]
         lines += [f"warning: data may remain on {nodes[node]}: {why}" for node, why in unanswered.items()]
+        lines += [f"warning: data may remain on {host}: its Ray node does not answer" for host in silent]
         if doomed and not only_replaced:
             lines += _missed_hosts(directory, chosen[0])
         if not doomed or not confirm(lines):
@@ -72,7 +75,7 @@ def delete(
         kept = inventory.delete(directory, doomed, nodes)
         if running is not None and supervisor is not None:
             ray_runtime.wait_for([supervisor.scan_again.remote()], ray_runtime.STATUS_SECONDS)
-        if is_last and not unanswered:
+        if is_last and not unanswered and not silent:
             inventory.delete_remains(directory, nodes)
             if (record := run_file.read(directory.name)) is not None and record.data_directory == str(
                 directory

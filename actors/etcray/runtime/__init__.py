@@ -3,6 +3,9 @@
 ray_connection  this process's connection to Ray; starts a local Ray or joins a running one
 ray_settings    the environment for one `ray.init`; `idle_agent` replaces Ray's unused agents
 ray_directory   the directory of a Ray that etcray started; `ray_logs` bounds its logs
+raylets         whether a node that Ray lists is still there
+cut_tolerance   how long a network cut a joined Ray survives
+succession      what a launcher needs to replace a supervisor whose node is gone
 ray_protection  warnings about a joined Ray without authentication or TLS
 ray_runtime     Ray's nodes, actors, tasks and errors; `client_handles` adapts Ray Client's handles
 ray_deaths      asks Ray's head why actors have died

@@ -19,6 +19,9 @@ CALL_BYTES_MAX: Final = 128 * MIB
 """The inline limit for all arguments of a call together: twice the largest request to a member."""
 UNACKNOWLEDGED_SECONDS: Final = 3
 """A connection is closed when data sent on it is not acknowledged for this long. The next call reconnects."""
+IDLE_SECONDS: Final = 8
+"""A channel without calls is closed after one to two times this long; see `transport.reachability`. It
+exceeds the interval of the pings between members."""
 
 _INLINE: Final = "RAY_max_direct_call_object_size"
 _CALL: Final = "RAY_task_rpc_inlined_bytes_limit"
@@ -46,6 +49,7 @@ OF_ACTOR: Final = {
     **_EVERYWHERE,
     # The short timeout would make an actor give up on a silent head early. It exits with its raylet anyway.
     "RAY_gcs_rpc_server_reconnect_timeout_s": "100000000",
+    "RAY_grpc_client_idle_timeout_ms": str(IDLE_SECONDS * 1000),
 }
 
 

@@ -11,7 +11,7 @@ import os
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import reduce
 from importlib import import_module
 from typing import Any, Final, NamedTuple
@@ -28,6 +28,7 @@ _CONSTANTS: Final = "ray._private.ray_constants"
 _SERVICES: Final = "ray._private.services"
 _NODE: Final = "ray._private.node:Node"
 _CLIENTS: Final = "ray.util.client:ray"
+_ABSENCES: Final = "find the actors of a node that is gone"
 _AGENT_PORTS: Final = (
     "METRICS_AGENT_PORT_NAME",
     "METRICS_EXPORT_PORT_NAME",
@@ -326,6 +327,34 @@ def live_actors() -> list[tuple[str, str]]:
     actor_table = _need("ray._private.state:state.actor_table", "stop the gateways of idle nodes")
     actors = actor_table(None, actor_state_name="ALIVE").values()
     return [(actor["Address"]["NodeID"], actor["Name"]) for actor in actors]
+
+
+def actor_id(handle: Any) -> str:
+    """Raises MissingNameError."""
+    if (found := getattr(handle, "_actor_id", None)) is None:
+        raise _missing("ray.actor:ActorHandle._actor_id", _ABSENCES)
+    return str(found.hex())
+
+
+def node_of_actor(handle: Any) -> str:
+    """The node on which the head believes the actor to run; empty if it has no process. Raises
+    MissingNameError."""
+    actor = _need("ray._private.state:state.actor_table", _ABSENCES)(actor_id(handle))
+    return str(actor["Address"]["NodeID"]) if actor.get("State") == "ALIVE" else ""
+
+
+def node_start_times(seconds: float) -> dict[str, int]:
+    """When each node started, in milliseconds. Empty if Ray lacks the private name, or the head is silent."""
+    if (read := _find(f"{_HEAD_CLIENT}.get_all_node_info")) is not None:
+        with suppress(_find("ray.exceptions:RayError")):
+            return {node.node_id.hex(): node.start_time_ms for node in read(timeout=seconds).values()}
+    return {}
+
+
+def system_config() -> dict[str, Any]:
+    """The head's `--system-config`. Falls back to an empty one."""
+    read = _find("ray._private.state:state.get_system_config")
+    return {} if read is None else dict(read())
 
 
 def node_usage(seconds: float) -> dict[str, tuple[float, bool]]:

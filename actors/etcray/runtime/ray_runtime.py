@@ -17,7 +17,7 @@ import msgspec
 
 from etcray.protocol.spec import RAY_NAMESPACE
 from etcray.protocol.status import ClusterStatus, decode_status
-from etcray.runtime import actor_settings, ray_private
+from etcray.runtime import actor_settings, ray_private, raylets
 from etcray.runtime.actor_classes import portable
 from etcray.runtime.client_handles import with_positional_arguments
 from etcray.support.processes import wait_until_gone
@@ -28,6 +28,7 @@ STATUS_SECONDS: Final = 30.0
 STOP_SECONDS: Final = 60.0
 UPLOAD_SECONDS: Final = 300.0
 CAUSE_CHARACTERS_MAX: Final = 300
+ACTOR_SHARE: Final = 0.001
 
 _environment: Final[ContextVar[Mapping[str, Any] | None]] = ContextVar("environment", default=None)
 
@@ -111,11 +112,18 @@ def living_nodes() -> list[dict[str, Any]]:
     return [node for node in nodes if node["Alive"]]
 
 
+def probed_nodes(contact: raylets.Contact = raylets.Contact.ANSWERS) -> list[dict[str, Any]]:
+    """The live nodes whose probe has this result. A task for a node that does not answer may never end."""
+    nodes = living_nodes()
+    found = raylets.probe_all(nodes, own_node())
+    return [node for node in nodes if found[node["NodeID"]] is contact]
+
+
 def nodes_from_here() -> list[dict[str, Any]]:
-    """The live nodes: this process's node first, then the others in a fixed order."""
+    """The nodes that answer: this process's node first, then the others in a fixed order."""
     here = own_node()
     return sorted(
-        living_nodes(),
+        probed_nodes(),
         key=lambda node: (node["NodeID"] != here, node["NodeManagerHostname"], node["NodeManagerAddress"]),
     )
 
@@ -258,6 +266,14 @@ def create_actor(
     return configured.remote(*arguments)
 
 
+def past_other_nodes() -> dict[str, Any]:
+    """Options with which an actor's creation involves only this node and its own. Ray hands an actor that
+    requests no resource to a random node first, and waits for that even if it is gone."""
+    with suppress(ray_private.MissingNameError):
+        return {"resources": {ray_private.implicit_resource("etcray"): ACTOR_SHARE}}
+    return {}
+
+
 def prepare_actor_process(actor_class: type[Any]) -> None:
     """Keep a new actor's process small. `portable` classes, also of other versions, call this by its name."""
     import ray
@@ -388,7 +404,8 @@ def actor_on(node: str, actor_class: type) -> Any:
     import ray
 
     actor: Any = ray.remote(actor_class)
-    return actor.options(num_cpus=0, scheduling_strategy=on_node(node), **_in_environment()).remote()
+    options = _in_environment() | past_other_nodes()
+    return actor.options(num_cpus=0, scheduling_strategy=on_node(node), **options).remote()
 
 
 def on_node(node: str, *, or_elsewhere: bool = False) -> Any:

@@ -112,7 +112,7 @@ def _answers(name: str, request: tuple[bytes, str, bytes]) -> Iterator[bytes]:
     if not is_supervisor and (supervisor := ray_runtime.find_actor(supervisor_name)) is not None:
         call = supervisor.__ray_call__.remote(lambda _actor: answer(*request))
         yield from ray_runtime.wait_for([call], SUPERVISOR_SECONDS)
-    tasks = [ray_runtime.run_on(node["NodeID"], answer, *request) for node in ray_runtime.living_nodes()]
+    tasks = [ray_runtime.run_on(node["NodeID"], answer, *request) for node in ray_runtime.probed_nodes()]
     yield from ray_runtime.wait_for(tasks, NODES_SECONDS)
 
 

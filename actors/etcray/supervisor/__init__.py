@@ -10,6 +10,8 @@ Guarantees
 - A voter whose disk is damaged, or whose directory is missing for longer than a timeout, is replaced by a
   member with a new id and directory, on the node with the fewest members. Replacements go through the log one
   at a time, and never make a quorum harder to reach. They wait rather than give one machine a quorum.
+- It goes by its own evidence of which nodes are there, since Ray may list a lost one for a week. It kills no
+  actor for being cut off, and ends no node.
 - The control loop goes on while the disk of its own machine hangs or is full.
 - A drained node's leader hands over at once. Its member is replaced only if that keeps the spread.
 - No gateway opens before the Raft log has the settings of this start, whichever `cluster.json` it found.
@@ -25,6 +27,7 @@ Modules
     calls          the actor methods that the supervisor calls, with typed results
     records        one record for each actor; `supervision` is its life-cycle state machine
     lifecycle      creates, opens, polls and restarts the actors; the only writer of their records
+    stranding      decides what becomes of the actors on a silent node; `placement.presence` finds those
     facts          pure: the observed state from which membership and placement are decided
     minimum_state  pure: what a member's directory must hold, so that a clone cannot vote twice
     polling        decides which actors are asked for their status, and how often

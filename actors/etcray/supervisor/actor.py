@@ -14,6 +14,7 @@ from etcray.health.supervised import with_delays
 from etcray.protocol.goals import Forecast, decode_goal, encode_forecast
 from etcray.protocol.spec import cluster_directory, decode_spec, encode_spec
 from etcray.protocol.status import encode_status
+from etcray.runtime import succession
 from etcray.supervisor.control_loop import ControlLoop
 from etcray.supervisor.deaths import Deaths
 from etcray.supervisor.membership.controller import PendingGoal
@@ -50,7 +51,7 @@ class Supervisor:
         self._runtime = RayRuntime(
             {MemberRecord: member_class, GatewayRecord: gateway_class, HistoryRecord: history_class}
         )
-        is_restarted = get_runtime_context().was_current_actor_reconstructed
+        is_restarted = get_runtime_context().was_current_actor_reconstructed or succession.is_successor()
         self._deaths = Deaths(first.name, self._log, is_restarted=is_restarted)
         self._loop = ControlLoop(self._runtime, first, self._deaths.note, is_restarted=is_restarted)
         self._spec_store, self._membership = self._loop.spec_store, self._loop.membership
@@ -66,6 +67,9 @@ class Supervisor:
         if first.gateway_plan is not None or any(member.pin for member in first.members):
             self._loop.machines.start()  # otherwise there is this machine only
             self._autoscaling.start()
+            own, store = succession.record_of_this_actor(spec), self._spec_store
+            arguments = first.name, own, lambda: store.settings.replace_after_seconds
+            threading.Thread(target=succession.keep, args=arguments, name="succession", daemon=True).start()
         self._thread = threading.Thread(target=self._run, name="supervision", daemon=True)
         self._thread.start()
 

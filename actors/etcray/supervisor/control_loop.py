@@ -56,6 +56,8 @@ class ControlLoop:
     def turn(self, usage: Usage | None = None) -> None:
         """Do everything that is due. `usage` decides which machines are too idle for a gateway."""
         self.spec_store.write_behind()
+        self.lifecycle.follow_nodes(self.machines.listed, self.machines.head_silent_seconds)
+        self.machines.leave_out(self.lifecycle.presence.absent, self.lifecycle.presence.given_up)
         self.settings.turn()
         self._histories.turn(is_current=self.settings.is_current)
         self._gateways.turn(usage)
@@ -100,5 +102,6 @@ class ControlLoop:
         """Stop the gateways first, so that the history's last backup has every acknowledged write."""
         records = list(self.lifecycle.records.values())
         self.lifecycle.stop([one for one in records if isinstance(one, GatewayRecord)])
+        self.lifecycle.end_released()
         self.lifecycle.stop([one for one in records if not isinstance(one, MemberRecord)])
         self.lifecycle.stop([one for one in records if isinstance(one, MemberRecord)])

@@ -17,11 +17,13 @@ from __future__ import annotations
 
 import queue
 import traceback
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from math import inf
 from typing import Any, Final, TypeVar
+
+from ray.exceptions import ActorUnavailableError
 
 from etcray.protocol.logged_settings import decode_fixed, fixed_in
 from etcray.protocol.spec import ClusterSpec, GatewaySpec, NodePin, Transport, member_actor_name
@@ -34,9 +36,11 @@ from etcray.supervisor.minimum_state import is_heard, raised
 from etcray.supervisor.pacing import Pace
 from etcray.supervisor.placement.locating import SearchingError, locate
 from etcray.supervisor.placement.matching import pin_of
+from etcray.supervisor.placement.presence import Presence
 from etcray.supervisor.polling import STATUS_INTERVAL_SECONDS, Polls
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
 from etcray.supervisor.runtime import Runtime
+from etcray.supervisor.stranding import Stranding, leaders_among
 from etcray.supervisor.supervision import REFUSED_PAUSE_SECONDS, Phase
 from etcray.support.event_log import Note, nothing
 from etcray_storage.errors import (
@@ -88,6 +92,10 @@ class Lifecycle:
         self.node_name = ""
         self.addresses_version = 0
         """Incremented when a member has a new address, or was dismissed."""
+        self.presence: Final = Presence(runtime)
+        self._stranding = Stranding(runtime, self.presence)
+        self._released: dict[str, ActorRecord] = {}
+        """The stranded actors that are no longer supervised, by Ray name."""
         self._runtime = runtime
         self._cluster = cluster
         self._on_opened = on_opened
@@ -140,6 +148,7 @@ class Lifecycle:
 
     def _take_over(self, record: ActorRecord) -> None:
         self._strays.pop(record.ray_name, None)
+        self._released.pop(record.ray_name, None)
         handle = self._runtime.find_actor(record.ray_name)
         if handle is not None:
             record.handle = handle
@@ -160,6 +169,16 @@ class Lifecycle:
         self.stop([record], seconds)
         if isinstance(record, MemberRecord):
             self.addresses_version += 1
+
+    def release(self, name: str) -> None:
+        """End the supervision of a stranded actor. If its node returns, it is killed unless it is adopted in
+        the same turn."""
+        record = self.records.pop(name)
+        self._released[record.ray_name] = record
+
+    def end_released(self, except_on: Collection[str] = ()) -> None:
+        for record in [one for one in self._released.values() if one.placed_on not in except_on]:
+            self._runtime.kill_actor(self._released.pop(record.ray_name).handle)
 
     def set_aside(self, member: MemberRecord, live_nodes: Collection[str]) -> Future[Any] | None:
         """Rename the directory of a dismissed member, if its node is alive."""
@@ -242,15 +261,34 @@ class Lifecycle:
             if is_urgent or future.exception() is not None:
                 self._runtime.wake()
 
-        self._runtime.call(record.handle, method, *arguments).add_done_callback(on_done)
+        if self.presence.is_cut(record.placed_on):
+            held: Future[Any] = Future()
+            held.set_exception(ActorUnavailableError("its Ray node does not answer", None))
+            self._results.put(partial(handle, held))
+        else:
+            self._runtime.call(record.handle, method, *arguments).add_done_callback(on_done)
 
     # --- the loop -----------------------------------------------------------------------------
+
+    def follow_nodes(self, listed: Sequence[dict[str, Any]], head_silent_seconds: float) -> None:
+        """Find out which of the nodes that Ray lists are there, and give up the actors of those that have
+        ended."""
+        before = self.presence.silent
+        self._stranding.observe(self.records.values(), listed, self._cluster())
+        newly_silent = self.presence.silent - before
+        for node in listed:
+            if node["NodeID"] in newly_silent:
+                self._note("trouble", reason=f"the Ray node on {pin_of(node).name} does not answer")
+        if head_silent_seconds < SILENT_SECONDS:
+            for record, problem in self._stranding.dead(self.records.values(), self._cluster()):
+                self._on_death(record, problem)
 
     def turn(self, *, are_settings_known: bool = True, head_silent_seconds: float = 0.0) -> None:
         """Create, open and poll the actors that are due. Only members open before the settings are known."""
         now, self._live_nodes = self.clock(), None
         self._follow_spec()
         self._restart_sick(now, has_head=head_silent_seconds < SILENT_SECONDS)
+        self.end_released(except_on=self.presence.silent)
         self._restart_outdated()
         self._create_due(now)
         self._follow_placement()
@@ -285,10 +323,11 @@ class Lifecycle:
     def _restart_sick(self, now: float, *, has_head: bool) -> None:
         """See `sickness`. Without Ray's head, a kill would block this loop, and no new actor could start."""
         members, election_seconds = members_of(self.records), self._cluster().timing.election_seconds
-        answers = [member.status for member in members if member.silent_seconds(now) < SILENT_SECONDS]
-        leaders = [status for status in answers if status and status.role == "leader" and not status.stall]
+        leaders = leaders_among(members, now)
         for member in members:
-            if member.status is None:
+            if member.is_stranded:
+                symptom = ""
+            elif member.status is None:
                 is_stuck = member.sickness.was_restarted and not member.has_progressed
                 symptom = "it does not open" if is_stuck else ""
             elif member.status.stall:
@@ -369,7 +408,8 @@ class Lifecycle:
         runtime, cluster, node = self._runtime, self._cluster(), self.node
         if record.pin is not None:
             if self._live_nodes is None:
-                self._live_nodes = runtime.live_nodes()
+                absent = self.presence.absent
+                self._live_nodes = [one for one in runtime.live_nodes() if one["NodeID"] not in absent]
             nodes, others = self._live_nodes, self.records.values()
             node = locate(record, others, cluster, nodes, runtime.inspect_directory, self.clock())
         if node == self.node and isinstance(record, MemberRecord) and record.needs_directory(cluster):

@@ -4,8 +4,8 @@
 A clone of a disk looks like the disk, but has forgotten the votes and acknowledgements that came after it was
 taken. Four rules keep it from giving one member two votes:
 
-1. A member has one named actor, and gets another only when Ray has declared the first one dead, and no leader
-   hears from it any more (`is_heard`).
+1. A member has one named actor, and gets another only when the first one is dead according to Ray or to
+   `stranding`, and no leader hears from it any more (`is_heard`).
 2. A directory with a lower incarnation, or without an entry that the member acknowledged, is not used
    (`member.recovery`). The member is then missing, and is replaced like any other.
 3. A member that opens does not vote in any term that had begun before.

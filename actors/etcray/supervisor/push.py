@@ -178,8 +178,11 @@ class Pusher:
                 yield _Update(calls.STORE_HINTS, version, lambda: (encode(hints), encode(overrides)), _FILE)
 
     def _addresses(self) -> dict[int, Address]:
-        transport = self._spec_store.settings.transport
-        found = {int(one.spec.id): one.address(transport) for one in members_of(self._lifecycle.records)}
+        transport, raylet_of = self._spec_store.settings.transport, self._lifecycle.presence.raylet_of
+        found = {
+            int(one.spec.id): one.address(transport, raylet_of(one.placed_on))
+            for one in members_of(self._lifecycle.records)
+        }
         return {member: address for member, address in found.items() if address is not None}
 
     def _pinned(self) -> list[MemberRecord]:

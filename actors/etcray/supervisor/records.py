@@ -1,6 +1,7 @@
 """The supervisor's record of each actor, with a subclass for each kind: member, gateway and history copy.
 
-Only `lifecycle` writes to a record, itself or through `placement.locating`. The controllers read them."""
+Only `lifecycle` writes to a record, itself or through `placement.locating` and `stranding`. The controllers
+read them."""
 
 from __future__ import annotations
 
@@ -33,6 +34,7 @@ from etcray.protocol.spec import (
     waiting_polls_max,
 )
 from etcray.protocol.status import ActorReport, GatewayReport, HistoryReport, MemberReport
+from etcray.runtime.raylets import Endpoint
 from etcray.supervisor.placement.disks import Copy, DiskSearch
 from etcray.supervisor.sickness import Sickness
 from etcray.supervisor.supervision import ActorState, Phase
@@ -87,6 +89,8 @@ class ActorRecord(ABC):
         """The search for a missing directory, until the actor has opened again."""
         self.gone_since: float | None = None
         """Since when no live Ray node has the actor's directory, by the supervisor's clock."""
+        self.is_stranded = False
+        """Whether the actor's node is silent, although Ray lists it; see `stranding`."""
         self.is_drained = False
         """Whether the node where the actor runs, or last ran, was drained."""
         self.place: Final = place
@@ -140,6 +144,7 @@ class ActorRecord(ABC):
         """Clear what was known about a process that has ended."""
         self.process_id, self.status_calls, self.version = 0, 0, ""
         self.unanswered_since = self.settings = None
+        self.is_stranded = False
         self.locate_again_at = self.open_again_at = inf
 
     def silent_seconds(self, now: float) -> float:
@@ -241,12 +246,12 @@ class MemberRecord(ActorRecord):
         known = msgspec.structs.replace(cluster, members=members, formed=self._is_formed(cluster))
         return encode_spec(known), self.name
 
-    def address(self, transport: Transport) -> Address | None:
+    def address(self, transport: Transport, raylet: Endpoint | None = None) -> Address | None:
         """The member's address; None until it has opened."""
         if self.status is None:
             return None
         if transport is Transport.RAY:
-            return RayAddress(self.handle, self.status.ray_node)
+            return RayAddress(self.handle, self.status.ray_node, raylet)
         return self.status.stream
 
     def opened(self, answer: Any) -> None:

@@ -119,9 +119,25 @@ def observe(lifecycle: Lifecycle, status: ClusterStatus, facts: Facts | None) ->
     return dataclasses.replace(
         seen,
         voters=Voters(sum(one.serves for one in facts.voters), len(facts.voters), quorum_risk(facts)),
+        is_reconnecting=_is_reconnecting(lifecycle, facts),
         unreplaced=[one.name for one in facts.voters if facts.is_lost(one) and one.id not in replaced],
         missing_replicas=facts.replicas_wanted - sum(one.serves for one in facts.replicas),
         is_leader_misplaced=leader is not None and not leader.may_lead,
+    )
+
+
+def _is_reconnecting(lifecycle: Lifecycle, facts: Facts) -> bool:
+    """Whether a quorum's silence may be only the rest of a network cut."""
+    voters, presence = facts.voters, lifecycle.presence
+    returned = [one for one in voters if presence.has_just_returned(one.place)]
+    if returned and 2 * sum(one.serves or one in returned for one in voters) > len(voters):
+        return True
+    members, now = members_of(lifecycle.records), lifecycle.clock()
+    stranded = {one.spec.id for one in members if one.is_stranded}
+    return any(
+        one.status.leader in stranded and one.spec.id in one.status.membership.voters
+        for one in members
+        if one.status is not None and one.silent_seconds(now) < SILENT_SECONDS
     )
 
 

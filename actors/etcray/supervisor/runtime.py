@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from etcray.protocol.spec import ClusterSpec, MemberSpec, Secrets
-from etcray.runtime import inventory, ray_private, ray_runtime, spec_secrets, state_file
+from etcray.runtime import inventory, ray_private, ray_runtime, raylets, spec_secrets, state_file
 from etcray.supervisor.calls import Method
 from etcray.supervisor.placement.disks import inspector, remover
 from etcray.supervisor.placement.matching import check_directory
@@ -59,6 +59,12 @@ class Runtime(Protocol):
     def draining_nodes(self) -> frozenset[str]:
         """Return the nodes that are being drained. Raises MissingNameError if this Ray does not report
         them."""
+
+    def probe_node(self, node: dict[str, Any], listed: Sequence[dict[str, Any]]) -> Future[raylets.Contact]:
+        """See `raylets.probe`. The result never fails."""
+
+    def node_of(self, handle: Any) -> str:
+        """The node on which Ray believes the actor to run; empty if it has no known process."""
 
     def create_actor(self, record: ActorRecord, cluster: ClusterSpec, node: str) -> Any:
         """Return the new actor's handle. Raises ValueError if its name is still taken."""
@@ -118,6 +124,7 @@ class RayRuntime:
         self._classes = classes
         self._clock = TickClock(time.monotonic, TICK_SECONDS)
         self._processes = ProcessWatch()
+        self._probes = futures.ThreadPoolExecutor(raylets.PROBES_MAX, "probe")
         self.disk: Final = DiskThread()
         """The only user of this node's data directory."""
 
@@ -139,10 +146,20 @@ class RayRuntime:
     def draining_nodes(self) -> frozenset[str]:
         return ray_private.draining_nodes()
 
+    def probe_node(self, node: dict[str, Any], listed: Sequence[dict[str, Any]]) -> Future[raylets.Contact]:
+        return self._probes.submit(raylets.probe, node, listed)
+
+    def node_of(self, handle: Any) -> str:
+        try:
+            return ray_private.node_of_actor(handle)
+        except ray_private.MissingNameError:
+            return ""
+
     def create_actor(self, record: ActorRecord, cluster: ClusterSpec, node: str) -> Any:
         actor_class, arguments = self._classes[type(record)](), record.arguments(cluster)
+        options = record.options(cluster) | (ray_runtime.past_other_nodes() if record.pin else {})
         return ray_runtime.create_actor(
-            actor_class, arguments, name=record.ray_name, node=node, options=record.options(cluster)
+            actor_class, arguments, name=record.ray_name, node=node, options=options
         )
 
     def find_actor(self, name: str) -> Any:

@@ -15,5 +15,6 @@ restarted member has a higher incarnation (`protocol.envelope`), so its former p
 `calls` has all of the logic, and says how it saves calls: a batch of writes takes one from the gateway to
 the leader, and one to each follower that a quorum needs (`raft.preferred`). `ray` and `memory` only make a
 call. The simulation runs on `calls`. `large_replies` keeps Ray's calls out of its object store.
+`reachability` holds them back during a network cut.
 `addresses` keeps the name under which a socket address is pickled.
 """

@@ -14,11 +14,13 @@ from contextlib import suppress
 from typing import Any, Final
 
 import ray
-from ray.exceptions import GetTimeoutError, RayError
+from ray.exceptions import ActorUnavailableError, GetTimeoutError, RayError
 
 from etcray.protocol.methods import Kind
+from etcray.runtime.raylets import Endpoint
 from etcray.transport.large_replies import Assembly, inline_piece_bytes
 from etcray.transport.link import MemberUnreachableError
+from etcray.transport.reachability import Reachability
 from etcray_storage.limits import KIB, STREAM_CALLS_MAX
 
 ABANDONED_CALLS_MAX: Final = 4
@@ -40,8 +42,10 @@ _TAKES_PIECES: Final = b""
 class RayAddress:
     """The `calls.Callee` of one actor process. Each link has its own copy."""
 
-    def __init__(self, handle: Any, node: str) -> None:
-        """`node` is the ID of the actor's Ray node."""
+    def __init__(self, handle: Any, node: str, raylet: Endpoint | None = None) -> None:
+        """`node` is the ID of the actor's Ray node. A supervisor of an earlier release gives no `raylet`."""
+        self._raylet = raylet
+        self._reachability: Reachability | None = None
         self._handle = handle
         self._node = node
         self._unfinished: set[Future[bytes]] = set()
@@ -51,7 +55,8 @@ class RayAddress:
         self._piece_bytes = inline_piece_bytes()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return RayAddress, (self._handle, self._node)
+        # The constructor of earlier releases takes two arguments.
+        return RayAddress, (self._handle, self._node), {"_raylet": self._raylet}
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, RayAddress) and bool(self._handle == other._handle)
@@ -96,10 +101,24 @@ class RayAddress:
         """Count a call towards the limit until it ends."""
         call: Future[bytes] = reference.future()
         self._unfinished.add(call)
-        call.add_done_callback(self._unfinished.discard)
+        call.add_done_callback(self._on_end)
         return call
 
+    def _on_end(self, call: Future[bytes]) -> None:
+        self._unfinished.discard(call)
+        self.note_failure(call.exception())
+
+    def note_failure(self, error: BaseException | None) -> None:
+        if isinstance(error, ActorUnavailableError) and self._reachability is not None:
+            self._reachability.check()
+
     def _submit(self, kind: Kind, request: bytes, unfinished_max: int) -> Any:
+        if self._reachability is not None:
+            if self._reachability.is_cut():
+                raise MemberUnreachableError("the member's Ray node does not answer")
+        elif self._raylet is not None:
+            self._reachability = Reachability(self._raylet)
+            self._reachability.check()
         if len(self._unfinished) >= unfinished_max:
             self._probe()
             raise MemberUnreachableError("the member has not answered its last calls")
@@ -155,6 +174,7 @@ class _RayCall:
         except GetTimeoutError:
             return None
         except RayError as error:
+            self._address.note_failure(error)
             raise _unreachable(error) from error
         return whole
 

@@ -18,15 +18,16 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=2000)
     parser.add_argument("--from", dest="first", type=int, default=0)
     parser.add_argument("--planted", choices=PLANTED, help="put this fault back")
+    parser.add_argument("--patient", action="store_true", help="Ray lists nodes that are cut off or gone")
     options = parser.parse_args()
     counts, failed, began = Counter[str](), 0, time.process_time()
     with PLANTED[options.planted].patch if options.planted else nullcontext():
         if options.seed is not None:
-            print("\n".join(run_seed(options.seed).world.events))
+            print("\n".join(run_seed(options.seed, is_patient=options.patient).world.events))
             return 0
         for seed in range(options.first, options.first + options.seeds):
             try:
-                scenario = run_seed(seed)
+                scenario = run_seed(seed, is_patient=options.patient)
             except Exception as error:
                 failed += 1
                 print(f"seed {seed}: {type(error).__name__}: {error}", flush=True)

@@ -18,6 +18,7 @@ from etcray.config.option_table import LaunchOptions, options_from
 from etcray.config.options import merged
 from etcray.config.settings import for_launch
 from etcray.errors import OptionsError
+from etcray.launching.supervisors import patience
 from etcray.protocol.goals import Goal, Lead, Resize
 from etcray.protocol.history_copies import copies_of
 from etcray.protocol.spec import (
@@ -64,6 +65,7 @@ class Scenario:
         """Of the cluster that the operator wants."""
         self._was_resized = False
         self._is_restarted = False
+        self._supervised_at = 0.0
         self.founding_version = 0
         self.upkeep = DEFAULT_UPKEEP
         """That of a new cluster."""
@@ -112,7 +114,7 @@ class Scenario:
         world = self.world
         world.note("up starts", token=spec.token, version=spec.version, host=host.name)
         spec = self._with_options(spec)
-        pins = pins_of(world.live_nodes())
+        pins = pins_of(self._answering_nodes())
         spec = with_gateways(spec, pins[0], pins, planned_for=None)
         spec = replace(spec, founders=spec.first_members, version=spec.version + 1)
         host.disk.spec = self.first_spec = spec
@@ -159,8 +161,18 @@ class Scenario:
             upkeep=self.upkeep,
             founding_version=self.founding_version or self.upkeep.cluster_version,
         )
-        spec = place_members(spec, self.world.live_nodes(), self.placement)
+        spec = place_members(spec, self._answering_nodes(), self.placement)
         return replace(spec, history=HistorySpec(directory=f"{DIRECTORY}/history", pin=spec.members[0].pin))
+
+    def _answering_nodes(self) -> list[dict[str, Any]]:
+        return [node for node in self.world.live_nodes() if self.world.host_of(node["NodeID"])]
+
+    def _is_supervisor_given_up(self) -> bool:
+        """By Ray, or by a launcher."""
+        world, node = self.world, self.world.own_node
+        if node not in world.nodes or not world.is_patient:
+            return node not in world.nodes
+        return world.time - self._supervised_at >= patience(node, {node: world.contact(node)}, REPLACE_AFTER)
 
     def run(self, seconds: float) -> None:
         for _ in range(int(seconds)):
@@ -171,7 +183,7 @@ class Scenario:
         host = world.host_of(world.own_node)
         if host is None:
             self.loop = None
-        if self.loop is None and self.first_spec is not None and (host or world.own_node not in world.nodes):
+        if self.loop is None and self.first_spec is not None and (host or self._is_supervisor_given_up()):
             host = host or self.random.choice([one for one in world.hosts if one.node])
             world.own_node = host.node
             world.note("the supervisor starts", host=host.name)
@@ -182,6 +194,7 @@ class Scenario:
         if self.loop is None:
             world.step()
             return
+        self._supervised_at = world.time
         self.loop.machines.poll()
         self.loop.turn()
         self.loop.answer()
@@ -229,7 +242,9 @@ class Scenario:
         if preferred and voters[0].leader not in preferred:
             return "the leader does not match --leader-on"
         served = [one.host for one in world.running(Gateway)]
-        if len(served) != min(spec.client_api.gateways, len(world.nodes)) or len(set(served)) < len(served):
+        if len(served) != min(spec.client_api.gateways, len(self._answering_nodes())) or len(
+            set(served)
+        ) < len(served):
             return f"the gateways are on {[host.name for host in served]}"
         urls = {gateway.url for gateway in spec.gateways}
         active = [one for one in copies if one.is_active]
@@ -293,6 +308,13 @@ class Scenario:
         if host.node != self.world.own_node:
             host.is_paused = True
             self.world.after(self.random.randint(1, 14), lambda: setattr(host, "is_paused", False))
+
+    def cut_network(self, host: Host) -> None:
+        """Cuts this host or the supervisor's off from all others, or from one."""
+        world = self.world
+        host = self.random.choice((host, world.host_of(world.own_node) or host))
+        others = self.random.choice((world.hosts, [self.random.choice(world.hosts)]))
+        world.partition(host, others, self.random.choice((5, 15, 40)))
 
     def reboot(self, host: Host, seconds: float = 0.0) -> None:
         """The host may return under another name, and after its member was replaced."""
@@ -537,6 +559,7 @@ class Scenario:
             *2 * [self.return_stale_disk],
         ]
         faults += [self.restore] * (self.random.random() < 0.4)
+        faults += 3 * [self.cut_network, self.reboot] * self.world.is_patient
         at_risk = sum(member.host is host for member in self.world.running(Member))
         if not self.missing_members() and 2 * at_risk < self.voters and not self._was_resized:
             faults += 2 * [self.lose_host, self.wipe_disk, self.damage_log]
@@ -546,10 +569,11 @@ class Scenario:
         fault(host)
 
 
-def run_seed(seed: int) -> Scenario:
+def run_seed(seed: int, *, is_patient: bool = False) -> Scenario:
     """Raises ViolationError, or whatever the supervisor raises, with the run's events as a note."""
     scenario = Scenario(seed)
     world, random = scenario.world, scenario.random
+    world.is_patient = is_patient
     try:
         if random.random() < 0.1:
             scenario.counts["read-only founder"] += 1
@@ -573,6 +597,7 @@ def run_seed(seed: int) -> Scenario:
             scenario.run(random.choice((0, 1, 3, 8, 20)))
         scenario.heal()
     except Exception as error:
-        error.add_note("\n".join([*world.events, f"python -m tests.simulation.control_plane --seed {seed}"]))
+        command = f"python -m tests.simulation.control_plane --seed {seed}" + " --patient" * is_patient
+        error.add_note("\n".join([*world.events, command]))
         raise
     return scenario

@@ -12,6 +12,7 @@ CAMPAIGN = 2000
 GROUP = 40
 """The seeds of one test."""
 LONG = pytest.mark.long(part="seeds")
+ABSENT_NODES = pytest.mark.long(part="absent-nodes")
 
 
 def run_seeds(seeds: range) -> None:
@@ -25,6 +26,15 @@ def run_seeds(seeds: range) -> None:
 )
 def test_the_invariants_hold_and_the_cluster_heals(first: int) -> None:
     run_seeds(range(first, first + GROUP))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "first", [0, *(pytest.param(one, marks=ABSENT_NODES) for one in range(GROUP, CAMPAIGN, GROUP))]
+)
+def test_they_hold_while_ray_lists_nodes_that_are_cut_off_or_gone(first: int) -> None:
+    for seed in range(first, first + GROUP):
+        run_seed(seed, is_patient=True)
 
 
 def test_a_seed_repeats_its_run() -> None:

@@ -15,6 +15,7 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 from etcray.history.links import NoAnswerError
 from etcray.protocol.spec import ClusterSpec, Intent, MemberSpec
+from etcray.runtime.raylets import Contact
 from etcray.supervisor.calls import Method
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord
 from etcray_storage.commands import MemberAdd, MemberRemove
@@ -71,6 +72,10 @@ class World:
         self.hosts: list[Host] = []
         self.nodes: dict[str, dict[str, Any]] = {}
         """The nodes that Ray lists as alive."""
+        self.is_patient = False
+        """Whether Ray keeps listing a node that has lost power, and ends none that is cut off."""
+        self._partitions: list[set[frozenset[Host]]] = []
+        """For each network cut, the pairs of hosts between which nothing passes."""
         self.draining: set[str] = set()
         self.actors: dict[str, Actor] = {}
         self.own_node = ""
@@ -122,6 +127,7 @@ class World:
             self._booted[host.node] = host
             names = dict.fromkeys(("NodeName", "NodeManagerHostname", "NodeManagerAddress"), host.name)
             self.nodes[host.node] = {"NodeID": host.node, "Labels": {"pool": "all"}, **names}
+            self.nodes[host.node]["NodeManagerPort"] = 1
             self.note("boots", host=host.name, node=host.node)
 
     def halt(self, host: Host, noticed_after: float = 0.0) -> None:
@@ -134,10 +140,31 @@ class World:
             self.nodes.pop(node, None)
             self.draining.discard(node)
 
+        if self.is_patient and node not in self.draining:
+            return
         if noticed_after:
             self.after(noticed_after, declare_dead)
         else:
             declare_dead()
+
+    def partition(self, host: Host, others: Sequence[Host], seconds: float) -> None:
+        pairs = {frozenset((host, other)) for other in others if other is not host}
+        self._partitions.append(pairs)
+        self.after(seconds, lambda: self._partitions.remove(pairs))
+
+    def are_apart(self, one: Host | None, other: Host | None) -> bool:
+        return any(frozenset((one, other)) in pairs for pairs in self._partitions)
+
+    def _is_cut_off(self, host: Host | None) -> bool:
+        return self.are_apart(host, self.host_of(self.own_node))
+
+    def contact(self, node: str) -> Contact:
+        """A paused host is overloaded, so its kernel answers."""
+        if (host := self.host_of(node)) is not None:
+            return Contact.SILENT if self._is_cut_off(host) else Contact.ANSWERS
+        address = self.nodes.get(node, {}).get("NodeManagerAddress")
+        is_back = any(one.name == address and not self._is_cut_off(one) for one in self._booted.values())
+        return Contact.ENDED if is_back else Contact.SILENT
 
     def host_of(self, node: str) -> Host | None:
         return self._booted.get(node)
@@ -179,6 +206,7 @@ class World:
                 and one is not member
                 and one.protocol == member.protocol
                 and frozenset((one.host, member.host)) not in self.cut
+                and not self.are_apart(one.host, member.host)
             ]
         self._drained |= {
             a.id for a in self.actors.values() if a.node in self.draining and isinstance(a, Member)
@@ -192,12 +220,12 @@ class World:
                 if not any(one.id == one.leader for one in member.peers):
                     member.campaign()
         for history in self.running(History):
-            history.follow(members)
+            history.follow([one for one in members if not self.are_apart(one.host, history.host)])
 
     def _deliver(self, call: _Call) -> bool:
         """False if the call has to wait."""
         host = self.host_of(call.node)
-        if call.node in self.nodes and (host is None or host.is_paused):
+        if call.node in self.nodes and (host is None or host.is_paused or self._is_cut_off(host)):
             return False
         if host is None or (call.actor is not None and not call.actor.is_alive):
             call.future.set_exception(ActorDiedError())
@@ -278,6 +306,15 @@ class World:
                 if has_one_host_a_quorum(after) and not has_one_host_a_quorum(before):
                     raise ViolationError(f"a replacement gives {self._ran_on[intent.member].name} a quorum")
 
+    def _check_kill(self, member: Member) -> None:
+        """The kill would not arrive before the end of the cut, so a successor would run beside the member. A
+        clone that appears during the cut cannot be told from its moved disk."""
+        log = self.acknowledged.get(member.cluster.cluster_id)
+        is_cloned = any(one.member == member.id and one.inode < 0 for one in self.directories())
+        is_outdated = self.promises[member.cluster.cluster_id].broken_by_process(member.began_with)
+        if log and member.id not in log[-1].members.removed and not is_cloned and not is_outdated:
+            raise ViolationError(f"{member.name} is killed, although it is only cut off")
+
     def data_lost(self, host: Host, member: str) -> QuarantinedError:
         """The error for a missing directory, which makes the supervisor replace the member at once."""
         if (hidden := host.volume.directories.get(member)) and self._is_awaited(hidden):
@@ -318,6 +355,14 @@ class World:
     def draining_nodes(self) -> frozenset[str]:
         return frozenset(self.draining)
 
+    def probe_node(self, node: dict[str, Any], listed: Sequence[dict[str, Any]]) -> Future[Contact]:
+        future: Future[Contact] = Future()
+        future.set_result(self.contact(node["NodeID"]))
+        return future
+
+    def node_of(self, handle: Actor) -> str:
+        return handle.node
+
     def create_actor(self, record: ActorRecord, cluster: ClusterSpec, node: str) -> Actor:
         arguments = record.arguments(cluster)
         if self.find_actor(record.ray_name) is not None:
@@ -339,6 +384,8 @@ class World:
         return sorted(name for name in self.actors if name.startswith(prefix) and self.find_actor(name))
 
     def kill_actor(self, handle: Actor) -> None:
+        if isinstance(handle, Member) and handle.is_running and self._is_cut_off(handle.host):
+            self._check_kill(handle)
         handle.is_alive = False
         if self.actors.get(handle.ray_name) is handle:
             del self.actors[handle.ray_name]

@@ -39,7 +39,7 @@ from etcray.config.option_table import LaunchOptions
 from etcray.config.options import check_options
 from etcray.config.settings import settings_of
 from etcray.errors import ClusterNotFoundError, NotReadyError
-from etcray.launching import launch, ray_client, resuming
+from etcray.launching import launch, ray_client, resuming, supervisors
 from etcray.launching.decisions import Refuse, Start, Wait
 from etcray.launching.nodes.platforms import check_platform
 from etcray.launching.rules import wording
@@ -285,9 +285,11 @@ def dry_run(options: LaunchOptions, as_json: bool) -> None:
 def _show_until_signal(cluster: Cluster, around: _Surroundings) -> None:
     screen, signals = around.screen, around.signals
     informed_at, shown = time.monotonic(), set[str]()
+    watch = supervisors.Watch(cluster.name, launch.FACTORIES, screen.step)
     while not signals.wait(REFRESH_SECONDS):
         if (status := cluster.look()) is not None:
             informed_at, shown = time.monotonic(), set()
+            watch.answered()
             screen.show(status)
             around.systemd.status(headline(status))
             if around.upgrade.is_due(status, screen.step):
@@ -297,6 +299,7 @@ def _show_until_signal(cluster: Cluster, around: _Surroundings) -> None:
                 if death.name not in shown:
                     shown.add(death.name)
                     screen.step(f"warning: {death_line(death)}")
+            cluster._check_supervisor(watch)
             informed_at = time.monotonic()
 
 

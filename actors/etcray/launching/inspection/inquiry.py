@@ -79,6 +79,11 @@ class Inquiry:
             self._reach_nodes()
         machines = inventory.machines(gathering.nodes_of(self.session))
         facts = gathering.with_disks(self.facts, machines)
+        is_joined = self.session is not None and not self.session.is_own
+        if is_joined and facts.disks.stored is None:  # a node that was left out may have the cluster
+            awaiting_nodes.await_silent(self._report)
+            if (present := inventory.machines(gathering.nodes_of(self.session))) != machines:
+                machines, facts = present, gathering.with_disks(self.facts, present)
         facts = gathering.with_backups(facts)
         self.facts = gathering.with_recency(facts, machines)
 

@@ -12,7 +12,7 @@ from math import inf
 from typing import Final
 
 from etcray.errors import NotReadyError
-from etcray.runtime import autoscaler, ray_runtime
+from etcray.runtime import autoscaler, ray_runtime, raylets
 from etcray.runtime.ray_private import MissingNameError
 from etcray.supervisor.placement.matching import suited
 
@@ -29,7 +29,7 @@ def count_missing(
     least: int | None, members: int, words: Sequence[str], report: Callable[[str], None]
 ) -> int:
     """How many more nodes `awaited_nodes` would need before it enters."""
-    nodes = ray_runtime.living_nodes()
+    nodes = ray_runtime.probed_nodes()
     present = len(suited(nodes, words))
     if least is not None:
         return max(0, least - present)
@@ -47,7 +47,7 @@ def awaited_nodes(
 
     Yields whether nodes were requested from the autoscaler. They are kept until the block ends, because an
     installation or a restore can take longer than the autoscaler's idle timeout."""
-    nodes = ray_runtime.living_nodes()
+    nodes = ray_runtime.probed_nodes()
     present = len(suited(nodes, words))
     if present >= (1 if least is None else max(least, members)):
         yield False
@@ -69,6 +69,18 @@ def awaited_nodes(
         yield is_requested
 
 
+def await_silent(report: Callable[[str], None]) -> None:
+    """Give the nodes that Ray lists, but that do not answer, time to return with their data."""
+    deadline = time.monotonic() + raylets.LOST_SECONDS
+    while silent := ray_runtime.probed_nodes(raylets.Contact.SILENT):
+        names = ", ".join(sorted({node["NodeManagerAddress"] for node in silent}))
+        if time.monotonic() >= deadline:
+            report(f"warning: the disks of Ray nodes that do not answer are not searched: {names}")
+            break
+        report(f"waiting for Ray nodes that do not answer, and may have data: {names}")
+        time.sleep(REPORT_SECONDS)
+
+
 def _has_autoscaler(head: str, report: Callable[[str], None]) -> bool:
     try:
         return bool(head) and autoscaler.has_autoscaler(head)
@@ -80,7 +92,7 @@ def _has_autoscaler(head: str, report: Callable[[str], None]) -> bool:
 def _wait(least: int, members: int, words: Sequence[str], report: Callable[[str], None]) -> None:
     began, reported_at, enough_at = time.monotonic(), -inf, inf
     while True:
-        present, now = len(suited(ray_runtime.living_nodes(), words)), time.monotonic()
+        present, now = len(suited(ray_runtime.probed_nodes(), words)), time.monotonic()
         enough_at = min(enough_at, now) if present >= least else inf
         if present >= max(least, members) or now >= enough_at + OTHER_NODES_SECONDS:
             return

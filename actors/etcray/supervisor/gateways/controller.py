@@ -53,7 +53,9 @@ class GatewayController:
         if launch.gateway_plan is None or (living is self._living and usage is self._usage):
             return
         self._living = living
-        nodes = suited(living, self._spec_store.settings.placement.gateways_on)
+        served = {one.pin.address for one in launch.gateways if one.pin}
+        awaited = [node for node in self._machines.awaited if node["NodeManagerAddress"] in served]
+        nodes = suited([*awaited, *living], self._spec_store.settings.placement.gateways_on)
         if usage is not self._usage:
             self._usage = usage
             ids = defaultdict(list)
@@ -73,8 +75,11 @@ class GatewayController:
         if now is before:
             return
         kept = set(before) & set(now)
+        has_room = not is_first and launch.gateway_plan is not None and len(now) < launch.gateway_plan.limit
         for gateway in before:
-            if gateway not in kept:
+            if gateway not in kept and has_room and self._lifecycle.records[gateway.name].is_stranded:
+                self._lifecycle.release(gateway.name)  # its machine needs it again if it was only cut off
+            elif gateway not in kept:
                 is_idle = gateway.key in self._idle
                 if is_idle:
                     self._note("gateway_idle", who=gateway.name)

@@ -186,7 +186,7 @@ class HistoryController:
 
     def _observe(self, record: HistoryRecord, places: dict[str, NodePin | None]) -> ObservedCopy:
         status = record.status
-        has_process = record.is_serving
+        has_process = record.is_serving and record.gone_since is None
         is_running = has_process and record.state.silent_seconds(self._now) < SILENT_SECONDS
         own = status.copy if status is not None else None
         extent = Extent(0)
@@ -218,7 +218,8 @@ class HistoryController:
             is_current=is_usable and is_steady and has_caught_up,
             is_draining=has_process and record.placed_on in self._machines.ending,
             is_alone=self._lasted(record, "alone", is_alone) >= ALONE_SECONDS,
-            is_lost=0 < timeout <= away_seconds and (state.phase is not Phase.OPENING or cannot_open),
+            is_lost=0 < timeout <= away_seconds
+            and (state.phase is not Phase.OPENING or cannot_open or record.is_stranded),
         )
 
     # --- actions ------------------------------------------------------------------------------
@@ -249,7 +250,8 @@ class HistoryController:
 
     def _resize(self, copies: dict[str, HistoryRecord], wanted: int) -> None:
         if self._discarding:
-            if not self._lifecycle.records[self._discarding].is_serving:
+            record = self._lifecycle.records[self._discarding]
+            if not record.is_serving or record.is_stranded:
                 self._discarding = ""  # it died first; its next process is judged anew
             return
         lost = [copy.name for copy in self._seen if copy.is_lost]

@@ -119,13 +119,14 @@ class _Probe:
     has_failed: bool = False
     """Whether the last answer was an error, which says nothing about the directory."""
     copy: Copy | None = None
+    has_lacked: bool = False
 
 
 class DiskSearch:
     """The search for one directory, from its loss until its actor has opened again. Never blocks."""
 
     def __init__(self, directory: str, inspect: Inspect, now: float) -> None:
-        self.since: Final = now
+        self.since = now
         self.repeats = True
         """Whether nodes are asked again after their first answer."""
         self.chosen: str | None = None
@@ -151,6 +152,7 @@ class DiskSearch:
                 probe.has_failed = probe.task.exception() is not None
                 found = None if probe.has_failed else probe.task.result()
                 probe.task, probe.has_answered, probe.copy = None, True, Copy(*found) if found else None
+                probe.has_lacked |= not found and not probe.has_failed
         copies = {node: probe.copy for node, probe in probes.items() if probe.copy is not None}
         return Search(copies, all(self.has_covered(node, now) for node in nodes))
 
@@ -160,6 +162,10 @@ class DiskSearch:
 
     def copy_on(self, node: str) -> Copy | None:
         return self._probes[node].copy
+
+    def has_lacked(self, node: str) -> bool:
+        """Whether that node was without the directory at some time during this search."""
+        return self._probes[node].has_lacked
 
     def has_covered(self, node: str, now: float) -> bool:
         """Whether that node has answered, or is no longer waited for."""

@@ -36,7 +36,8 @@ def locate(
     actor has to wait."""
     assert record.home is not None, f"{record.name} runs with the supervisor"
     if not record.directory:
-        return choose_node(record.home, nodes, record.place)
+        record.placed_on = choose_node(record.home, nodes, record.place)
+        return record.placed_on
     living = {str(node["NodeID"]): node for node in nodes}
     if record.placed_on not in living:
         record.placed_on = ""

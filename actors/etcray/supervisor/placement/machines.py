@@ -18,8 +18,13 @@ class Machines:
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self.living: tuple[dict[str, Any], ...] = ()
+        self.listed: tuple[dict[str, Any], ...] = ()
         """Ray's descriptions of the live nodes, replaced as a whole. Empty before the first poll."""
+        self.living: tuple[dict[str, Any], ...] = ()
+        """Those that are present, as of the last `leave_out`."""
+        self.awaited: tuple[dict[str, Any], ...] = ()
+        """Those that are silent, but not lost."""
+        self._sorted: tuple[object, ...] = (self.listed,)
         self.ending: frozenset[str] = frozenset()
         """The IDs of draining nodes."""
         self.warning = ""
@@ -32,6 +37,14 @@ class Machines:
     def start(self) -> None:
         """Poll for as long as this process lives."""
         threading.Thread(target=self._run, name="machines", daemon=True).start()
+
+    def leave_out(self, absent: frozenset[str], given_up: frozenset[str]) -> None:
+        """Apply the findings of `presence`. `living` stays the same object while nothing changes."""
+        listed = self.listed
+        if listed is not self._sorted[0] or (absent, given_up) != self._sorted[1:]:
+            self._sorted, awaited = (listed, absent, given_up), absent - given_up
+            self.awaited = tuple(node for node in listed if node["NodeID"] in awaited)
+            self.living = tuple(node for node in listed if node["NodeID"] not in absent)
 
     @property
     def staying(self) -> tuple[dict[str, Any], ...]:
@@ -60,7 +73,7 @@ class Machines:
         self._unanswered_since = None
         # Ray forgets a drain when the node ends: until `living` drops the node, it stays in `ending`.
         self.ending = ending | (self.ending & {node["NodeID"] for node in self.living})
-        self.living = living or self.living
+        self.listed = living or self.listed
 
     def _run(self) -> None:
         told = ""

@@ -1,0 +1,114 @@
+"""Ray lists nodes that are cut off or gone, and the supervisor goes by its own evidence."""
+
+import dataclasses
+
+import pytest
+
+from tests.simulation.control_plane.actors import Disk, Gateway, History, Member
+from tests.simulation.control_plane.scenario import Scenario
+from tests.simulation.control_plane.test_stories import hosts_of_members
+from tests.simulation.control_plane.world import REPLACE_AFTER
+
+
+def started(hosts=3):
+    """The supervisor is on the head."""
+    scenario = Scenario(1, hosts=hosts, gateways=8)
+    scenario.world.is_patient = True
+    scenario.start_new()
+    scenario.heal()
+    scenario.run(20)
+    return scenario
+
+
+def processes(scenario):
+    return {one.process_id for kind in (Member, Gateway) for one in scenario.world.running(kind)}
+
+
+def worker_with_history(scenario):
+    return next(one.host for one in scenario.world.running(History) if one.host is not scenario.head)
+
+
+@pytest.mark.parametrize("seconds", [5, 40, 150])
+@pytest.mark.parametrize(("hosts", "kind"), [(3, "worker"), (4, "head"), (4, "link")])
+def test_a_cut_ends_no_member_and_no_gateway(hosts, kind, seconds):
+    scenario = started(hosts)
+    world, before = scenario.world, processes(scenario)
+    if kind == "link":
+        leader = next(one for one in world.running(Member) if one.host is world.hosts[1])
+        leader.directory.log = world.acknowledged[scenario.cluster_id]
+        assert leader.campaign()
+        world.partition(scenario.head, [world.hosts[2]], seconds)
+    else:
+        world.partition(scenario.head if kind == "head" else world.hosts[1], world.hosts, seconds)
+    scenario.run(seconds + 1)
+    for _ in range(30):
+        scenario.run(1)
+        assert "NoQuorum" not in [one.name for one in scenario.loop.status().conditions]
+    scenario.heal()
+    assert processes(scenario) == before
+
+
+@pytest.mark.parametrize("away", [0, 1], ids=["head", "worker"])
+def test_a_member_that_is_cut_off_does_not_start_again_from_a_copy(away):
+    scenario = started()
+    world, before = scenario.world, processes(scenario)
+    member = next(one for one in world.running(Member) if one.host is world.hosts[1])
+    scenario.head.volume.directories[member.name] = dataclasses.replace(member.directory, inode=-1)
+    world.partition(world.hosts[away], world.hosts, 150)
+    scenario.heal()
+    assert processes(scenario) == before
+
+
+@pytest.mark.parametrize("has_new_supervisor", [False, True])
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_a_rebooted_host_gets_its_actors_back(is_renamed, has_new_supervisor):
+    scenario = started()
+    world, before, host = scenario.world, hosts_of_members(scenario), worker_with_history(scenario)
+    world.halt(host)
+    scenario.run(10)
+    host.name += "-new" * is_renamed
+    world.boot(host)
+    if has_new_supervisor:
+        scenario.crash_supervisor(host)
+    scenario.run(15 if has_new_supervisor else 8)
+    assert len(world.nodes) == 4
+    assert hosts_of_members(scenario) == before
+    assert {type(one) for one in world.running(object) if one.host is host} == {Member, Gateway, History}
+
+
+def test_a_volume_is_followed_to_a_node_that_was_there_before():
+    scenario = started(hosts=4)
+    world, before = scenario.world, hosts_of_members(scenario)
+    lost, spare = world.hosts[1], world.hosts[3]
+    world.halt(lost)
+    scenario.run(10)
+    spare.volume, lost.volume = lost.volume, Disk()
+    scenario.run(15)
+    assert hosts_of_members(scenario) == {name: spare if one is lost else one for name, one in before.items()}
+
+
+def test_a_silent_node_is_lost_after_the_timeout_and_a_stop_frees_all_names():
+    scenario = started(hosts=4)
+    world, host = scenario.world, worker_with_history(scenario)
+    node, before = host.node, set(world.actors.values())
+    world.halt(host)
+    scenario.run(REPLACE_AFTER)
+    assert set(world.actors.values()) == before
+    scenario.run(30)
+    assert scenario.unfinished() == ""
+    assert scenario.loop.status().healthy
+    assert node not in {one.node for one in set(world.actors.values()) - before}
+    scenario.loop.stop()
+    assert not world.actors
+
+
+def test_the_status_suggests_ray_start_for_nodes_that_ray_has_ended():
+    scenario = started()
+    scenario.world.is_patient = False
+    for host in scenario.world.hosts[1:]:
+        scenario.world.halt(host)
+    scenario.loop.status()
+    scenario.run(70)
+    advice = {one.name: one.advice for one in scenario.loop.status().conditions}
+    assert all("`ray start`" in advice[name] for name in ("NoQuorum", "MemberDown"))
+    assert "etcray recover" not in advice["NoQuorum"]
