@@ -32,7 +32,7 @@ from etcray_storage.backup import Point, generations, inventory
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.generations import Generations
 from etcray_storage.backup.location import Location
-from etcray_storage.backup.manifests import name_of
+from etcray_storage.backup.manifests import Checker, name_of
 from etcray_storage.backup.receipts import Receipts
 from etcray_storage.backup.writing import Content, Origin, begin_generation
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
@@ -64,9 +64,13 @@ class Cluster:
     def restart(self) -> None:
         url = self.location.url
         plan = BackupPlan(directory=url, every_seconds=3600, keep=1, is_continuous=True)
-        receipts = Receipts(self.store.directory)
+        receipts = self.receipts = Receipts(self.store.directory)
         self._schedule = Schedule(
-            plan, lambda: Location(self.location.open(), url, CLUSTER.id, receipts), self, 0.0
+            plan,
+            lambda: Location(self.location.open(), url, CLUSTER.id, receipts),
+            self,
+            0.0,
+            lambda: receipts.of(url),
         )
 
     @contextmanager
@@ -136,6 +140,22 @@ def test_back_up_check_and_restore(location: AnyLocation, store, model, tmp_path
     assert "checksum mismatch" in json.loads(checked.stdout)["backups"][0]["damage"]
     (warning,) = back_up(store, location.open(), 3).warnings
     assert "has a new copy" in warning
+
+
+def test_backups_of_another_copy_during_a_step_do_not_look_lost(cluster: Cluster, monkeypatch) -> None:
+    def after_a_network_cut(**options):
+        patch.undo()
+        cluster.write()
+        other = Location(cluster.location.open(), cluster.location.url, CLUSTER.id, cluster.receipts)
+        with cluster.content() as content:
+            other.back_up(other.survey(), content, 1, Checker)
+        return cluster.content(**options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster, "content", after_a_network_cut)
+        assert not cluster.step().problem
+    status = cluster.settle()
+    assert (status.revision, status.problem, status.warning) == (cluster.revision, "", "")
 
 
 def test_a_writer_that_was_overtaken_gives_up(location: AnyLocation, store, model, monkeypatch) -> None:

@@ -52,9 +52,16 @@ class Schedule:
     """The caller runs one `step` at a time, and passes what it raises to `fail`."""
 
     def __init__(
-        self, plan: BackupPlan, open_location: Callable[[], Location], source: Source, not_before: float
+        self,
+        plan: BackupPlan,
+        open_location: Callable[[], Location],
+        source: Source,
+        not_before: float,
+        receipt: Callable[[], object] = lambda: None,
     ) -> None:
-        """`not_before` is monotonic time, and does not delay continuous backups."""
+        """`not_before` is monotonic time, and does not delay continuous backups. `receipt` returns the
+        location's receipt, which another copy of the history may update at any time."""
+        self._receipt = receipt
         self.plan: Final = plan
         self.status = BackupStatus()
         self.results = 0
@@ -95,11 +102,15 @@ class Schedule:
             return
         self._is_idle, self._listed_at, self._listed_ms = False, time.monotonic(), wall_ms()
         location, is_continuous = self._location, self.plan.is_continuous
-        generations = location.survey()
+        receipt, generations = self._receipt(), location.survey()
         if not is_continuous and location.is_compared(generations) and self._may_wait(generations):
             return
         with self._source.content(is_continuous=is_continuous) as content:
             location.check_not_ahead(generations, content)
+            if self._receipt() != receipt and not is_last:
+                # Another copy made backups while this one waited for the content, as during a network cut.
+                # They would look lost in this listing, so the next step takes a new one.
+                return
             was_added = not location.is_confirmed
             self._found = location.confirm(generations)
             if was_added:

@@ -225,7 +225,8 @@ class Backups:
                 return None
             if schedule is None or schedule.plan != plan:
                 location = partial(self._location, plan.directory, self._schedule_staging)
-                schedule = self._schedule = Schedule(plan, location, self, self._not_before)
+                receipt = partial(self._receipts.of, plan.directory)
+                schedule = self._schedule = Schedule(plan, location, self, self._not_before, receipt)
             try:
                 with self._locations.holding(plan.directory):
                     _retrying(partial(schedule.step, is_last=is_last))
