@@ -182,7 +182,11 @@ class Site(ExitStack):
             copies = [one["is_usable"] for one in (status["history"], *status["history_standbys"])]
             return copies == [True] * 2 and [one["phase"] for one in status["gateways"]] == ["serving"] * 3
 
-        wait_for(is_complete, "a healthy cluster", SECONDS_MAX)
+        wait_for(
+            is_complete,
+            lambda: f"a healthy cluster: {self._get('cluster/status')['conditions']}",
+            SECONDS_MAX,
+        )
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not on PATH")

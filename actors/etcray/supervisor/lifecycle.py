@@ -66,6 +66,7 @@ CPU."""
 STOP_CALL_SECONDS: Final = 15.0
 """A member that takes longer to stop is killed. That is safe: its log has everything that it acknowledged."""
 RESTART_SECONDS: Final = 2.0
+_SILENT_NODE: Final = "its Ray node does not answer"
 
 T = TypeVar("T")
 
@@ -251,7 +252,7 @@ class Lifecycle:
             if failed.kind is Failure.DEAD:
                 self._on_death(record, failed.problem)
             elif failed.kind is Failure.UNAVAILABLE:
-                record.state.failed(method.name, failed.problem)
+                record.state.failed(method.name, _SILENT_NODE if record.is_stranded else failed.problem)
             elif method is not calls.OPEN:
                 record.state.failed(method.name, f"{method.name}: {failed.problem}")
             then(failed)
@@ -263,7 +264,7 @@ class Lifecycle:
 
         if self.presence.is_cut(record.placed_on):
             held: Future[Any] = Future()
-            held.set_exception(ActorUnavailableError("its Ray node does not answer", None))
+            held.set_exception(ActorUnavailableError(_SILENT_NODE, None))
             self._results.put(partial(handle, held))
         else:
             self._runtime.call(record.handle, method, *arguments).add_done_callback(on_done)

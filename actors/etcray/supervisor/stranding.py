@@ -14,6 +14,7 @@ from etcray.protocol.member import MemberStatus
 from etcray.protocol.spec import ClusterSpec
 from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.minimum_state import is_heard
+from etcray.supervisor.placement import moved
 from etcray.supervisor.placement.disks import DiskSearch
 from etcray.supervisor.placement.matching import nodes_at
 from etcray.supervisor.placement.presence import Presence
@@ -38,6 +39,8 @@ class Stranding:
     def __init__(self, runtime: Runtime, presence: Presence) -> None:
         self._runtime = runtime
         self._presence = presence
+        self._found_at: dict[ActorRecord, float] = {}
+        """Since when another node has had the disk or the machine of each stranded actor."""
 
     def observe(
         self, records: Collection[ActorRecord], listed: Sequence[dict[str, Any]], cluster: ClusterSpec
@@ -66,23 +69,41 @@ class Stranding:
     ) -> Iterator[tuple[ActorRecord, str]]:
         """The actors to give up, each with the reason. This needs Ray's head."""
         now, presence = self._runtime.now(), self._presence
+        before = self._found_at
+        found = self._found_at = {}
         if not presence.absent:
             return
         heard = _heard_nodes(records, cluster, now)
+        # A new supervisor has seen no nodes together, but these ran members before it started.
+        taken_over = {
+            one.ray_node for one in records if isinstance(one, MemberRecord) and one.created_at == -inf
+        }
         for record in [one for one in records if one.state.is_alive]:
-            if record.is_unconfirmed and not record.ray_node:
-                record.placed_on = record.placed_on or self._runtime.node_of(record.handle)
+            if record.is_unconfirmed and not record.ray_node and not record.is_stranded:
+                record.placed_on = self._runtime.node_of(record.handle)
                 if not record.placed_on and record.silent_seconds(now) >= UNSTARTED_SECONDS:
                     yield record, "Ray has not started it, and may be waiting for a node that is gone"
             if record.placed_on in presence.ended:
                 yield record, "its Ray node has ended, although Ray still lists it"
             elif record.is_stranded and record.placed_on not in (heard or ()):
                 earlier = presence.contemporaries(record.placed_on)
-                if heard is None:
+                if len(presence.listed) - len(presence.absent) == 1:  # the supervisor may be cut off
                     earlier.add(self._runtime.own_node)
+                if isinstance(record, MemberRecord):
+                    earlier |= taken_over
                 if self._has_moved(record, earlier, cluster):
-                    presence.give_up(record.placed_on)
-                    yield record, "its Ray node is silent, and another node has taken its place"
+                    found[record] = before.get(record, now)
+        unaccounted = _unaccounted(records, found) if heard is None else ""
+        for record, since in found.items():
+            if unaccounted and isinstance(record, MemberRecord):
+                if now - since < moved.ABSENT_SECONDS:
+                    continue
+                record.warning = (
+                    f"{record.name} starts on another node after waiting in vain for {unaccounted}. If its "
+                    "data there is a clone, the writes since that was taken may be lost"
+                )
+            presence.give_up(record.placed_on)
+            yield record, "its Ray node is silent, and another node has taken its place"
 
     def _has_moved(self, record: ActorRecord, earlier: Collection[str], cluster: ClusterSpec) -> bool:
         """A copy that one of the `earlier` nodes has had all along is a clone, or on a shared file system. It
@@ -98,6 +119,15 @@ class Stranding:
             record.accepts(copy, cluster) and (node not in earlier or search.has_lacked(node))
             for node, copy in search.poll([node["NodeID"] for node in nodes], now, home).copies.items()
         )
+
+
+def _unaccounted(records: Collection[ActorRecord], found: Collection[ActorRecord]) -> str:
+    """Stranded voters that are a quorum may be serving beyond a cut, and a clone of one would then make a
+    second quorum here. In that case this names those whose disks were not `found` elsewhere."""
+    members = [one for one in records if isinstance(one, MemberRecord) and not one.spec.is_replica]
+    stranded = [one for one in members if one.is_stranded]
+    may_serve = 2 * len(stranded) >= len(members)  # one of the others may be a learner
+    return ", ".join(one.name for one in stranded if may_serve and one not in found)
 
 
 def _heard_nodes(records: Collection[ActorRecord], cluster: ClusterSpec, now: float) -> set[str] | None:

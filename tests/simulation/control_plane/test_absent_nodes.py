@@ -48,13 +48,16 @@ def test_a_cut_ends_no_member_and_no_gateway(hosts, kind, seconds):
     assert processes(scenario) == before
 
 
+@pytest.mark.parametrize("has_new_supervisor", [False, True])
 @pytest.mark.parametrize("away", [0, 1], ids=["head", "worker"])
-def test_a_member_that_is_cut_off_does_not_start_again_from_a_copy(away):
+def test_a_member_that_is_cut_off_does_not_start_again_from_a_copy(away, has_new_supervisor):
     scenario = started()
     world, before = scenario.world, processes(scenario)
     member = next(one for one in world.running(Member) if one.host is world.hosts[1])
     scenario.head.volume.directories[member.name] = dataclasses.replace(member.directory, inode=-1)
     world.partition(world.hosts[away], world.hosts, 150)
+    if has_new_supervisor:
+        scenario.crash_supervisor(scenario.head)
     scenario.heal()
     assert processes(scenario) == before
 
@@ -74,6 +77,29 @@ def test_a_rebooted_host_gets_its_actors_back(is_renamed, has_new_supervisor):
     assert len(world.nodes) == 4
     assert hosts_of_members(scenario) == before
     assert {type(one) for one in world.running(object) if one.host is host} == {Member, Gateway, History}
+
+
+def test_a_clone_gives_a_supervisor_that_is_cut_off_no_second_quorum():
+    scenario = started()
+    before = processes(scenario)
+    scenario.world.partition(scenario.head, scenario.world.hosts, 50)
+    scenario.clone(scenario.world.hosts[1])
+    scenario.heal()
+    assert processes(scenario) >= before
+
+
+@pytest.mark.parametrize("returning", [[1], [2], [1, 2]])
+def test_a_lost_quorum_returns_under_new_names(returning):
+    scenario = started()
+    world = scenario.world
+    for host in world.hosts[1:]:
+        world.halt(host)
+        host.name += "-new"
+    scenario.run(10)
+    for number in returning:
+        world.boot(world.hosts[number])
+    scenario.run(10 if len(returning) == 2 else 70)
+    assert any(one.has_quorum for one in world.running(Member))
 
 
 def test_a_volume_is_followed_to_a_node_that_was_there_before():

@@ -116,7 +116,7 @@ def _find(
             f"no live Ray node has its data, {record.directory}, which was on {record.home.hostname} "
             f"({record.home.name}){''.join(why[:1])}"
         )
-    statuses = [one.status for one in members if one.status is not None]
+    statuses = [one.status for one in members if one.status is not None and not one.is_stranded]
     has_moved = all(pin_of(node) != record.home for node in nodes if node["NodeID"] == chosen)
     if (
         isinstance(record, MemberRecord)
