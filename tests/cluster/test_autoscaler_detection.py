@@ -79,7 +79,7 @@ def ray(monkeypatch):
         return [HEAD, *(node(f"n{n}", "disk") for n, at in enumerate(ray.joins) if at <= ray.now)]
 
     monkeypatch.setattr(awaiting_nodes, "time", SimpleNamespace(monotonic=lambda: ray.now, sleep=sleep))
-    monkeypatch.setattr(ray_runtime, "living_nodes", nodes)
+    monkeypatch.setattr(ray_runtime, "probed_nodes", lambda silent=None: [] if silent else nodes())
     monkeypatch.setattr(autoscaler, "has_autoscaler", lambda head: ray.scales)
     monkeypatch.setattr(autoscaler, "NodeRequest", request)
     return ray

@@ -263,6 +263,8 @@ FAILURES = (
     Failure("A machine fails", "no node for a successor",
             lambda c: (c.change_spec(placement=Placement(members_on=("none",))), halt(c, c.victim)), 45,
             f"MemberNotReplaced {DOWN}", "healing", host=victim, info=CHANGING),
+    Failure("The network is cut", "one host", lambda c: c.world.partition(c.other.host, c.world.hosts, 99),
+            15, f"{DOWN} HistoryCopiesMissing", "healing", info=CHANGING),
     Failure("Loss of quorum", "machines end", lambda c: halt(c, c.victim, c.other), 4,
             "NoQuorum MemberDown HistoryCopiesMissing", "serving", NOT_READY),
     Failure("Loss of quorum", "machines are silent",

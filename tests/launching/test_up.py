@@ -32,6 +32,8 @@ LEADERLESS = conclude(msgspec.structs.replace(STATUS, serving=False, leader=0), 
 class Scripted:
     """In place of `Cluster`: each look returns or raises the next item."""
 
+    name = "jobs"
+
     def __init__(self, *looks):
         self.looks = list(looks)
         self.launches = []

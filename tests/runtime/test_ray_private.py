@@ -250,7 +250,7 @@ def test_nodes_are_listed_although_drains_cannot_be_seen(remove, monkeypatch):
     monkeypatch.setattr(ray_runtime, "own_node", lambda: "a")
     machines = Machines(RayRuntime({}))
     machines.poll()
-    assert machines.staying == ({"NodeID": "a"},)
+    assert machines.listed == ({"NodeID": "a"},)
     assert "get_draining_nodes, which etcray needs to move leaders" in machines.warning
 
 

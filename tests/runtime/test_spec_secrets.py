@@ -76,7 +76,7 @@ def test_a_node_without_a_copy_fetches_the_secrets_encrypted(spec, tmp_path, mon
     call = SimpleNamespace(remote=lambda function: remotely("supervisor", function, None))
     monkeypatch.setattr(ray_runtime, "own_actor_name", lambda: "")
     monkeypatch.setattr(ray_runtime, "find_actor", lambda _: SimpleNamespace(__ray_call__=call))
-    monkeypatch.setattr(ray_runtime, "living_nodes", lambda: [{"NodeID": "node"}])
+    monkeypatch.setattr(ray_runtime, "probed_nodes", lambda: [{"NodeID": "node"}])
     monkeypatch.setattr(ray_runtime, "run_on", remotely)
     monkeypatch.setattr(ray_runtime, "wait_for", lambda answers, seconds: answers)
     if holder is None:

@@ -63,11 +63,9 @@ class Watch:
 
     def check(self) -> None:
         """Replace the supervisor if it is time. Does nothing without Ray's head."""
-        import ray
-
         now = time.monotonic()
         since, self._absent_since = self._absent_since or now, None
-        with suppress(ray.exceptions.RayError, ray_private.MissingNameError):
+        with ray_runtime.ignoring_ray_errors(), suppress(ray_private.MissingNameError):
             # This call is the first, because the others have no timeout.
             record = None if ray_runtime.is_client() else succession.read(self._cluster)
             handle = record and find_supervisor(self._cluster)
@@ -95,9 +93,7 @@ class Watch:
 
 def successor_of(cluster: str, handle: Any) -> Any:
     """The cluster's supervisor if a launcher has replaced that of `handle`, else None."""
-    import ray
-
-    with suppress(ray.exceptions.RayError, ray_private.MissingNameError):
+    with ray_runtime.ignoring_ray_errors(), suppress(ray_private.MissingNameError):
         if not ray_runtime.is_client() and ray_private.actor_id(handle) in succession.replaced(cluster):
             deadline = time.monotonic() + RESTART_SECONDS
             while time.monotonic() < deadline:

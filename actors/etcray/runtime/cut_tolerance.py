@@ -12,7 +12,7 @@ from typing import Any, Final
 from etcray.runtime import ray_private, ray_runtime
 from etcray.runtime.autoscaler import head_of
 
-ANSWER_SECONDS: Final = 10.0
+ANSWER_SECONDS: Final = 30.0
 WORKERS_MAX: Final = 6
 """The most nodes that are asked beside the head."""
 BACKOFF_SECONDS: Final = 120.0

@@ -148,6 +148,20 @@ def failure_of(error: BaseException) -> Failure:
     return Failure.UNAVAILABLE if isinstance(error, RayActorError) else Failure.RAISED
 
 
+def unavailable(problem: str) -> Exception:
+    """The error of a call that does not reach its actor."""
+    from ray.exceptions import ActorUnavailableError
+
+    return ActorUnavailableError(problem, None)
+
+
+def ignoring_ray_errors() -> suppress:
+    """For calls to a head that may be unreachable, if the caller tries again later."""
+    from ray.exceptions import RayError
+
+    return suppress(RayError)
+
+
 def problem_of(error: BaseException) -> str:
     """A one-line summary: the cause in an error of Ray, or the last line of the traceback if the actor
     raised in a method or in its constructor."""
@@ -202,6 +216,12 @@ def own_actor_name() -> str:
 
     context = ray.get_runtime_context()
     return "" if is_client() or not context.get_actor_id() else context.get_actor_name() or ""
+
+
+def own_actor_id() -> str:
+    import ray
+
+    return str(ray.get_runtime_context().get_actor_id())
 
 
 def own_address() -> str:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -37,19 +36,15 @@ def is_successor() -> bool:
 
 
 def record_of_this_actor(spec: bytes) -> Record:
-    import ray
-
-    return Record(str(ray.get_runtime_context().get_actor_id()), spec, ray_runtime.job_environment(), 0.0)
+    return Record(ray_runtime.own_actor_id(), spec, ray_runtime.job_environment(), 0.0)
 
 
 def keep(cluster: str, own: Record, replace_after: Callable[[], float]) -> None:
     """Keep the record current, and end this process once it has a successor: after a network cut, Ray may
     need minutes to deliver the kill. Raises MissingNameError."""
-    import ray
-
     stored = None
     while True:
-        with suppress(ray.exceptions.RayError):  # the head is unreachable
+        with ray_runtime.ignoring_ray_errors():
             if stored is not None and (found := read(cluster)) is not None and found.actor != own.actor:
                 os._exit(0)
             if (own := msgspec.structs.replace(own, replace_after_seconds=replace_after())) != stored:

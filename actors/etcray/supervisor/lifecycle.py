@@ -23,12 +23,10 @@ from functools import partial
 from math import inf
 from typing import Any, Final, TypeVar
 
-from ray.exceptions import ActorUnavailableError
-
 from etcray.protocol.logged_settings import decode_fixed, fixed_in
 from etcray.protocol.spec import ClusterSpec, GatewaySpec, NodePin, Transport, member_actor_name
 from etcray.protocol.tuning import Durability
-from etcray.runtime.ray_runtime import Failure, failure_of, problem_of
+from etcray.runtime.ray_runtime import Failure, failure_of, problem_of, unavailable
 from etcray.supervisor import calls
 from etcray.supervisor.calls import CallError, Location, Method
 from etcray.supervisor.links import SILENT_SECONDS
@@ -264,7 +262,7 @@ class Lifecycle:
 
         if self.presence.is_cut(record.placed_on):
             held: Future[Any] = Future()
-            held.set_exception(ActorUnavailableError(_SILENT_NODE, None))
+            held.set_exception(unavailable(_SILENT_NODE))
             self._results.put(partial(handle, held))
         else:
             self._runtime.call(record.handle, method, *arguments).add_done_callback(on_done)

@@ -25,6 +25,7 @@ from etcray.protocol.spec import (
     gateway_actor_name,
     member_actor_name,
 )
+from etcray.runtime.raylets import Contact
 from etcray.supervisor.calls import READ_SPEC
 from etcray.supervisor.placement.matching import nodes_at, pin_of, pins_of, suited
 from etcray.supervisor.records import MemberRecord
@@ -103,7 +104,10 @@ class SpecStore:
         unopened = {one.name for one in spec.members if one.pin and (one.joining or not spec.formed)}
         if not unopened or (spec.version <= FIRST_VERSION and not is_restarted):
             return set()
-        nodes = runtime.live_nodes()
+        listed = runtime.live_nodes()
+        homes = {node for one in spec.members if one.pin for node in nodes_at(one.pin, listed)}
+        probes = [(node, runtime.probe_node(node, listed)) for node in listed if node["NodeID"] in homes]
+        nodes = [node for node, probe in probes if probe.result() is Contact.ANSWERS]
         are_all_up = all(one.pin is None or nodes_at(one.pin, nodes) for one in spec.members)
         is_own = not is_restarted or runtime.has_spec(cluster_directory(spec), spec)
         return set() if is_own and are_all_up else unopened
