@@ -84,27 +84,36 @@ class Leftovers:
         has_changed = self._follow_nodes(now)
         members = {member.name for member in spec.members}
         removed, self._members = self._members - members, members
-        is_requested = self._is_requested
-        if is_requested:
-            self._is_requested = False
-        busy = {one.placed_on for one in self._lifecycle.records.values() if one.directory}
+        due = self._due_nodes(now, after_removal=bool(removed))
         awaited = sum(node.task is not None for node in self._nodes.values())
         for node_id, node in self._nodes.items():
-            is_own, has_leftovers = node_id == self._lifecycle.node, node_id in self._with_leftovers
-            if is_requested and has_leftovers:
-                node.due = now
-            node.was_used |= is_own or node_id in busy
-            if removed and node.was_used:
-                node.due = min(node.due, now + DELAY_SECONDS)
-            pause = OWN_REPEAT_SECONDS if is_own and has_leftovers else REPEAT_SECONDS
-            is_due = now >= node.due or ((is_own or node_id in busy) and now >= node.scanned_at + pause)
             if node.task is not None:
                 has_changed |= self._collect(node_id, node, node.task, now)
-            elif is_due and awaited < TASKS_MAX:
+            elif node_id in due and awaited < TASKS_MAX:
                 node.due, node.scanned_at, awaited = inf, now, awaited + 1
                 node.task = self._runtime.scan_directory(node_id, cluster_directory(spec))
         if has_changed or removed:
             self.conditions = tuple(self._describe(spec))
+
+    def _due_nodes(self, now: float, *, after_removal: bool) -> set[str]:
+        """Update when each node is due for a scan, and return those that are due now."""
+        is_requested = self._is_requested
+        if is_requested:
+            self._is_requested = False
+        own = self._lifecycle.node
+        in_use = {own, *(one.placed_on for one in self._lifecycle.records.values() if one.directory)}
+        due = set()
+        for node_id, node in self._nodes.items():
+            has_leftovers = node_id in self._with_leftovers
+            if is_requested and has_leftovers:
+                node.due = now
+            node.was_used |= node_id in in_use
+            if after_removal and node.was_used:
+                node.due = min(node.due, now + DELAY_SECONDS)
+            pause = OWN_REPEAT_SECONDS if node_id == own and has_leftovers else REPEAT_SECONDS
+            if now >= node.due or (node_id in in_use and now >= node.scanned_at + pause):
+                due.add(node_id)
+        return due
 
     def _follow_nodes(self, now: float) -> bool:
         """Returns whether the nodes have changed."""

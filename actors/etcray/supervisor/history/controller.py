@@ -200,12 +200,6 @@ class HistoryController:
         is_steady = self._lasted(record, "running", is_running) >= STEADY_SECONDS
         has_caught_up = extent.position >= self._revision_before(STEADY_SECONDS) and erasing_seconds < 0
         place = places.get(record.placed_on, record.pin)
-        state = record.state
-        cannot_open = state.phase is Phase.REFUSED or state.deaths_in_a_row >= DEATHS_MAX
-        is_away = record.gone_since is not None or cannot_open or (record.name, "away") in self._since
-        away_seconds = self._lasted(record, "away", is_away and not has_process)
-        is_empty = record.name in self._new and not record.has_opened  # it has no data to wait for
-        timeout = SILENT_SECONDS if is_empty else self._spec_store.settings.replace_after_seconds
         is_alone = has_process and place not in places.values()
         return ObservedCopy(
             name=record.name,
@@ -218,9 +212,18 @@ class HistoryController:
             is_current=is_usable and is_steady and has_caught_up,
             is_draining=has_process and record.placed_on in self._machines.ending,
             is_alone=self._lasted(record, "alone", is_alone) >= ALONE_SECONDS,
-            is_lost=0 < timeout <= away_seconds
-            and (state.phase is not Phase.OPENING or cannot_open or record.is_stranded),
+            is_lost=self._is_lost(record, has_process=has_process),
         )
+
+    def _is_lost(self, record: HistoryRecord, *, has_process: bool) -> bool:
+        state = record.state
+        cannot_open = state.phase is Phase.REFUSED or state.deaths_in_a_row >= DEATHS_MAX
+        is_away = record.gone_since is not None or cannot_open or (record.name, "away") in self._since
+        away_seconds = self._lasted(record, "away", is_away and not has_process)
+        is_empty = record.name in self._new and not record.has_opened  # it has no data to wait for
+        timeout = SILENT_SECONDS if is_empty else self._spec_store.settings.replace_after_seconds
+        may_still_open = state.phase is Phase.OPENING and not (cannot_open or record.is_stranded)
+        return 0 < timeout <= away_seconds and not may_still_open
 
     # --- actions ------------------------------------------------------------------------------
 

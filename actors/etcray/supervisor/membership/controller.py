@@ -6,6 +6,7 @@ a time, and the next is decided only after the list shows its effect."""
 from __future__ import annotations
 
 import threading
+from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
@@ -213,15 +214,21 @@ class MembershipController:
         self._lifecycle.note_drains(zones, ending)
         self._zones = {one.name: zones.get(one.placed_on, self._zones.get(one.name, "")) for one in members}
         self._joined_at = {node: self._joined_at.get(node, now) for node in zones}
-        self._unfit_until = {node: until for node, until in self._unfit_until.items() if until > now}
         self._sick_until = {
             node: done for node, done in self._sick_until.items() if node in zones and not done.done()
         }
+        self._forget_failed_starts(members, now)
+        self._note_failed_starts(members, now)
+
+    def _forget_failed_starts(self, members: Sequence[MemberRecord], now: float) -> None:
+        self._unfit_until = {node: until for node, until in self._unfit_until.items() if until > now}
         for member in members:
             if member.has_opened and member.name in self._failing_since:
                 self._unfit_until.pop(member.ray_node, None)
         unopened = {member.name for member in members if not member.has_opened}
         self._failing_since = {name: at for name, at in self._failing_since.items() if name in unopened}
+
+    def _note_failed_starts(self, members: Sequence[MemberRecord], now: float) -> None:
         for member in members:
             listed = self.facts and self.facts.member(member.spec.id)
             if listed and listed.is_coming and member.sickness.is_sick:

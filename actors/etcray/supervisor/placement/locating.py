@@ -11,7 +11,7 @@ import msgspec
 from etcray.protocol.spec import ClusterSpec, MemberSpec, MinimumState, NodePin
 from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.minimum_state import is_heard
-from etcray.supervisor.placement import moved
+from etcray.supervisor.placement import moved, wording
 from etcray.supervisor.placement.disks import Copy, DiskSearch, Inspect, choose_copy
 from etcray.supervisor.placement.matching import choose_node, nodes_at, pin_of, suited
 from etcray.supervisor.records import ActorRecord, MemberRecord
@@ -92,39 +92,22 @@ def _find(
         raise SearchingError
     if chosen is None and home:
         if found.copies.keys().isdisjoint(home) and _awaits_volume(record, members, home):
-            otherwise = (
-                "if that is lost, wait for --replace-after or use `etcray member replace`"
-                if cluster.formed
-                else "if this cluster has never served, use `etcray down`, and `etcray up` again"
-            )
-            raise LookupError(
-                f"{record.home.hostname} ({record.home.name}) is up, but lacks {record.directory}. "
-                f"Mount its volume; {otherwise}"
-            )
+            raise LookupError(wording.lacks_volume(record.home, record.directory, is_formed=cluster.formed))
         return choose_node(record.home, nodes, record.place)  # the actor then reports its directory's problem
     if chosen is None:
-        names = {str(node["NodeID"]): pin_of(node).name for node in nodes}
-        unusable = {
-            node: "it is outdated, or of another cluster" for node in found.copies if node not in copies
-        }
-        why = [
-            f"; the copy on {names[n]} is not used: {p}"
-            for n, p in (unusable | refused).items()
-            if n in names
-        ]
-        raise LookupError(
-            f"no live Ray node has its data, {record.directory}, which was on {record.home.hostname} "
-            f"({record.home.name}){''.join(why[:1])}"
-        )
-    statuses = [one.status for one in members if one.status is not None and not one.is_stranded]
+        unusable = {node: wording.OUTDATED for node in found.copies if node not in copies}
+        raise LookupError(wording.no_usable_copy(record.home, record.directory, nodes, unusable | refused))
     has_moved = all(pin_of(node) != record.home for node in nodes if node["NodeID"] == chosen)
-    if (
-        isinstance(record, MemberRecord)
-        and has_moved
-        and is_heard(record.spec.id, statuses, cluster.timing.election_seconds)
-    ):
-        raise LookupError("Ray has lost its node, but the leader still hears from it: its copy is not used")
+    if has_moved and _is_still_heard(record, members, cluster):
+        raise LookupError(wording.STILL_HEARD)
     return chosen
+
+
+def _is_still_heard(record: ActorRecord, members: Collection[MemberRecord], cluster: ClusterSpec) -> bool:
+    statuses = [one.status for one in members if one.status is not None and not one.is_stranded]
+    return isinstance(record, MemberRecord) and is_heard(
+        record.spec.id, statuses, cluster.timing.election_seconds
+    )
 
 
 def _admit(
