@@ -85,8 +85,10 @@ def _makes_callables(target: Any) -> bool:
 
 
 def is_worker_class(function: Any) -> bool:
-    """Whether `function` is a class, or a `functools.partial` of one, that makes callables without
-    arguments."""
+    """Whether a worker should create one instance of `function`, and call that instance for each item.
+
+    This needs a class that has `__call__` and can be instantiated without arguments. A `functools.partial`
+    may supply the arguments."""
     target = function.func if isinstance(function, partial) else function
     if not _makes_callables(target):
         return False
