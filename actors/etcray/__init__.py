@@ -42,7 +42,9 @@ cluster runs in the existing Ray cluster, with each member pinned to a machine, 
 
 Out of scope
 ------------
-The loss of Ray's head node stops the cluster until it is launched again; the data survives on the disks.
+etcray does not repair a Ray that it joined. If Ray's head is down, members and gateways serve for as long as
+their nodes wait for it, but no actor is restarted. If the head returns without its state, the cluster must be
+launched again from its disks. actors/docs/production.md sets up a head that keeps its state.
 Anyone who can reach Ray's ports with its token has full control of the cluster.
 
 Importing this package imports neither Ray nor DuckDB; the names below are loaded on first use.

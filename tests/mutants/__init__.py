@@ -20,7 +20,7 @@ is not valid Python.
 
 First, every named test runs once on the unchanged sources and must pass; its duration determines its timeout
 with a mutant. `test_mutants` checks that all mutants still match and that all named tests exist.
-`.ci/long` runs them all, in three shares, and `.ci/run` one in a hundred.
+`.ci/long` runs them all, in three shares. `.ci/run` runs only `test_mutants`.
 
 Modules
 -------

@@ -39,8 +39,10 @@ class Observer(Protocol):
     def reached(self, is_reached: bool) -> None: ...
 
     def lost(self, is_late: bool = False) -> None:
-        """Envelopes may have been lost, and the peer may be dead. `is_late`: a call has timed out, as it also
-        does if the peer is busy."""
+        """A call or the connection failed, so the envelopes that were sent may not have arrived.
+
+        `is_late` is true if a call timed out, which also happens when the peer is only busy. Any other
+        failure suggests that the peer is dead."""
 
     def round_trip(self, seconds: float) -> None: ...
 

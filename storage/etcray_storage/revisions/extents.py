@@ -25,7 +25,10 @@ class Extent(msgspec.Struct, frozen=True):
 
 
 def has_all_of(one: Extent, other: Extent) -> bool:
-    """Whether `one` has lost no revision that `other` has. It may be behind."""
+    """Whether `other` could fill none of the gaps of `one`.
+
+    Revisions that retention or pruning dropped from either copy do not count. Nor do those after
+    `one.position`, so the result can be true although `one` lags behind."""
     floor = max(one.dropped_through, other.dropped_through)
     lost = [(max(first, floor + 1), min(last, other.position)) for first, last in one.gaps]
     return all(

@@ -1,7 +1,8 @@
 """Distributed objects for Ray programs: dictionaries, counters, semaphores, barriers, queues, actor state.
 
 The manual is actors/docs/ray-programs.md. Everything is built from ranges, transactions, leases and watches,
-so it works with a real etcd, and one permission on an object's prefix covers it.
+so it works with a real etcd, and one permission on an object's prefix covers it. Only a counter's addition
+uses another call, `etcraypb.Counter/Add`, if the server has it.
 
 What it promises
 ----------------
