@@ -106,6 +106,8 @@ def test_an_experiment_is_spread_and_outlasts_another_that_is_interrupted(
             {one["process_id"] for one in found["members"]} for found in (status, system.status())
         )
         assert before != after, "the killed member has another process"
+        assert system.is_spent
+        system.is_spent = False  # a clean-up that fails would set it again
 
         with system.client() as kv:
             kv.put("large", os.urandom(500_000))
