@@ -359,7 +359,8 @@ class Experiment:
 
         if faults:
             system.await_whole()
-        probers = write_probers(system.endpoints) if self.load(point).get("tolerate_failures") else []
+        is_probed = (faults or partitions) and self.load(point).get("tolerate_failures")
+        probers = write_probers(system.endpoints) if is_probed else []
         with probing(probers) if probers else nullcontext(), Schedule(faults, trial, probers) as schedule:
             sample = measure_load(
                 system,
@@ -370,7 +371,7 @@ class Experiment:
                 on_edge=on_edge,
                 own=None if function is None else (pickled(function), dict(trial.point)),
                 events=schedule.events,
-                has_faults=bool(faults),
+                has_faults=bool(faults or partitions),
                 limits=lambda: throttling.limited(system.processes(), self.options_at(point)),
             )
         if faults or partitions:

@@ -32,7 +32,7 @@ from etcray_bench.load import (
 )
 from etcray_bench.load.own import OPEN_LOOP_CLIENTS, OPTIONS, run_own_part
 from etcray_bench.load.result import together
-from etcray_bench.results.records import ELECTION, PLACES, Event, RoleUse, Sample, Slice
+from etcray_bench.results.records import ELECTION, PAUSE, PLACES, Event, RoleUse, Sample, Slice
 from etcray_bench.systems import machines
 from etcray_bench.systems.system import System
 from etcray_storage.errors import NO_SPACE
@@ -112,12 +112,14 @@ def measure_load(
     ]
     happened += [Event(at_seconds=0.0, name=PLACES, detail=places)] if (places := system.places()) else []
     conditions = {name: value for name, value in load_conditions(load).items() if not own or name in OPTIONS}
+    # Without a fault there are no probes, because their writes would change what is measured.
+    pause = {PAUSE: result.longest_pause_ms} if load.tolerate_failures and not has_faults else {}
     return replace(
         sample_of(system.name, result),
         roles=used_between(usages),
         log_entries=raft.indexes[-1] - raft.indexes[0],
         events=tuple(sorted(happened, key=lambda event: event.at_seconds)),
-        figures={**_figures_of(result, parts), **machines.conditions(*readings)},
+        figures={**_figures_of(result, parts), **pause, **machines.conditions(*readings)},
         conditions={**conditions, "processes": len(parts), **system.hardware()},
     )
 

@@ -100,6 +100,13 @@ def test_a_fault_is_followed_by_a_new_cluster_and_probes_leave_no_revision(tmp_p
     assert all(frame.pause_ms > 0)
 
 
+def test_a_load_of_reads_without_a_fault_is_measured_without_writes(tmp_path):
+    measures = {"entries": lambda trial: trial.sample.log_entries}
+    frame = on_etcd(tmp_path, 1, variables={"tolerate_failures": True}, measures=measures)
+    assert frame.entries[0] == 0
+    assert frame.pause_ms[0] > 0
+
+
 def test_a_pause_that_only_the_removal_of_its_fault_ends_is_a_lower_bound(tmp_path, monkeypatch):
     shorten = Fault("shorten", lambda _: monkeypatch.setattr(availability, "RESUME_SECONDS_MAX", 1.0), at=0)
     frame = on_etcd(tmp_path, 1, faults=[shorten, pause("leader", at=0.1)])
