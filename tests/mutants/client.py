@@ -123,13 +123,13 @@ MUTANTS = (
     Mutant(
         "a newcomer overtakes the waiters for a permit",
         "C4",
-        (Edit("_Applicant._enter", "[holds_none, nobody_waits]", "[holds_none]"),),
+        (Edit("_Applicant._enter", "[*nobody_waits, holds_none]", "[holds_none]"),),
         (_INTERLEAVED + "a_semaphore_is_bounded_fair_and_misses_no_wakeup",),
     ),
     Mutant(
         "a resent request takes a second permit",
         "C4",
-        (Edit("_Applicant._enter", "[holds_none, nobody_waits]", "[nobody_waits]"),),
+        (Edit("_Applicant._enter", "[*nobody_waits, holds_none]", "nobody_waits"),),
         (_INTERLEAVED + "a_semaphore_is_bounded_fair_and_misses_no_wakeup",),
     ),
     Mutant(

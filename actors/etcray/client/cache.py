@@ -107,12 +107,14 @@ class _StoppableCaller(Caller):
         if self._is_stopped:
             raise UnavailableError(Code.CANCELED, "the cached copy was closed")
 
-    def _repeat(self, attempt: Callable[[str, float], T], *, writes: bool) -> T:
+    def _repeat(
+        self, attempt: Callable[[str, float], T], *, writes: bool, seconds_max: float = float("inf")
+    ) -> T:
         def attempt_unless_stopped(endpoint: str, seconds: float) -> T:
             self.check()
             return attempt(endpoint, seconds)
 
-        return super()._repeat(attempt_unless_stopped, writes=writes)
+        return super()._repeat(attempt_unless_stopped, writes=writes, seconds_max=seconds_max)
 
 
 class _CacheLoader:

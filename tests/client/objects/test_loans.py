@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from etcray.client import LockLostError, NotAnsweredError
+from etcray.client import LockLostError, NotAnsweredError, UnavailableError
 from etcray.client.core import loans
 from etcray_storage.errors import Code
 
@@ -15,6 +15,7 @@ TTL = 3_600
 @pytest.fixture(autouse=True)
 def spares(kv, monkeypatch):
     monkeypatch.setattr(loans, "REUSE_SECONDS", TTL)
+    monkeypatch.setattr(loans, "USED_SECONDS_MAX", TTL / 20)
     kv._objects.receipts.spare_leases.clear()
     return kv._objects.receipts.spare_leases
 
@@ -60,7 +61,7 @@ def test_a_spare_is_not_renewed_until_it_is_needed_and_is_replaced_if_it_is_gone
     with hold("a"):
         lease = newest_lease(kv)
     assert not kv._renewer.schedule
-    spares[lease] = spares[lease]._replace(deadline=(now := time.monotonic()) + 0.8 * TTL)
+    spares[lease] = spares[lease]._replace(deadline=(now := time.monotonic()) + 0.94 * TTL)
     with hold("a"):
         assert [(one.id, one.deadline >= now + TTL) for one in kv._renewer.schedule.leases()] == [
             (lease, True)
@@ -97,3 +98,34 @@ def test_leases_beyond_a_limit_are_revoked(kv, monkeypatch, limit, value, left):
     with kv.lock("a", TTL), kv.lock("b", TTL), kv.semaphore("c", 1, TTL):
         pass
     assert len(set(kv.leases()) - before) == left
+
+
+def test_a_lease_that_is_lent_again_is_renewed_after_a_third_of_its_ttl(kv, hold, spares):
+    with hold("a"):
+        lease = newest_lease(kv)
+    spares[lease] = spares[lease]._replace(deadline=time.monotonic() + 0.99 * TTL)
+    with hold("a"):
+        (kept,) = kv._renewer.schedule.leases()
+        assert kept.deadline - kept.renewal.next_renewal == pytest.approx(TTL * 2 / 3)
+
+
+@pytest.mark.parametrize(("kind", "timeouts"), [("lock", 1), ("permit", 6)])
+def test_an_unanswered_acquire_fails_in_time_and_does_not_block_the_next(kv, monkeypatch, kind, timeouts):
+    def call_in_vain(call, real=kv._call):
+        if not waited:
+            real(call)
+        waited.append(min(kv.timeout, call.seconds_max))
+        raise (NotAnsweredError if call.writes else UnavailableError)(Code.DEADLINE_EXCEEDED, "injected")
+
+    waited, began = [], int(time.monotonic())
+    kv._objects.clock = lambda: began + sum(waited)
+    handle = kv.lock("a", 60, 0) if kind == "lock" else kv.semaphore("a", 1, 60, 0)
+    with handle:
+        pass
+    with monkeypatch.context() as silence:
+        silence.setattr(kv, "_call", call_in_vain)
+        with pytest.raises(UnavailableError):
+            handle.acquire()
+    assert waited == [kv.timeout] * timeouts + [3]
+    with handle:
+        assert not kv._objects.receipts.unrevoked

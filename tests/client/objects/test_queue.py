@@ -392,3 +392,13 @@ def test_a_consumer_keeps_its_messages_while_it_holds_the_gil_and_not_once_it_is
             finally:
                 consumer.kill()
         assert not wait_until_gone([standby], 10)
+
+
+def test_closing_takes_back_the_items_of_dead_consumers_too(local):
+    dying, closing = (local.queue("q", ttl=600, max_attempts=1) for _ in range(2))
+    dying.put_many([1, 2])
+    message = dying.get()
+    closing.get().ack()
+    local.find_lease(message._holder.lease.id).revoke()
+    closing.close()
+    assert closing.join(0)

@@ -25,6 +25,7 @@ from etcray.client import (
     UnavailableError,
     ValueTooLargeError,
 )
+from etcray_bench.etcd import EtcdCluster
 from tests.gateway.serving import ServingGateway
 
 
@@ -345,3 +346,19 @@ def test_a_scan_reads_pages_at_one_revision(kv):
     ] * 3
     assert [pair.text for pair in kv.scan("/scan/03")] == ["3"]
     assert not list(kv.scan("/scan/20", "/scan/21"))
+
+
+def test_update_stores_one_entry_after_another(local):
+    with pytest.raises(CodecError):
+        local.dict("/d/").update({"b": 1, "a": 2, "c": {3}})
+    assert local.get("/d/b").mod_revision < local.get("/d/a").mod_revision
+
+
+def test_objects_work_with_lower_request_limits(tmp_path):
+    options = {"--max-txn-ops": "16", "--max-request-bytes": "32768"}
+    with EtcdCluster(tmp_path, members=1, options=options) as etcd, Client(etcd.endpoints) as kv:
+        kv.dict("/d/").update(entries := {str(n): "x" * 4_000 for n in range(20)})
+        assert kv.dict("/d/").snapshot() == entries
+        held = [kv.semaphore("s", 20, 600).acquire(0) for _ in range(20)]
+        assert len({permit.fencing_token for permit in held}) == 20
+        assert kv.barrier("b", 1).wait() == 0

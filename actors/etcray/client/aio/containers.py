@@ -56,10 +56,6 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     async def _pairs_of(self, keys: Sequence[bytes]) -> list[KeyValue]:
         return await self._run(updates.get_many(self._context, keys))
 
-    def _encoded(self, entries: Mapping[str, V] | Iterable[tuple[str, V]]) -> dict[bytes, bytes]:
-        pairs = entries.items() if isinstance(entries, Mapping) else entries
-        return {self._key(key): codecs.encode(value, self._codec) for key, value in pairs}
-
     def _value(self, pair: KeyValue | None, key: str, default: Any) -> Any:
         if pair is not None:
             return codecs.decode(pair.value, self._codec, pair.key)
@@ -89,11 +85,10 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     async def set_many(self, entries: Mapping[str, V] | Iterable[tuple[str, V]]) -> None:
         """Write any number of entries, without a TTL. All values are encoded before the first is stored. Up
         to 1,000 entries and 1 MiB are stored atomically; more take several transactions, in order."""
-        puts = [Put(key, data) for key, data in self._encoded(entries).items()]
+        pairs = entries.items() if isinstance(entries, Mapping) else entries
+        encoded = {self._key(key): codecs.encode(value, self._codec) for key, value in pairs}
+        puts = [Put(key, data) for key, data in encoded.items()]
         await self._run(updates.set_many(self._context, self._prefix, puts))
-
-    async def _set_each(self, entries: Mapping[str, V]) -> None:
-        await self._run(updates.overwrite_each(self._context, self._encoded(entries)))
 
     async def _drop_lease(self, previous: KeyValue | None) -> None:
         if previous is not None:

@@ -36,6 +36,8 @@ class Call(Generic[Result]):
     read_answer: Callable[[bytes], Result]
     writes: bool
     """Whether sending the call twice could change the store twice."""
+    seconds_max: float = float("inf")
+    """Shortens the client's timeout for this call."""
 
 
 def _call(

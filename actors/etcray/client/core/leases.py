@@ -210,7 +210,7 @@ class KeepAliveSchedule:
 
     def add(self, lease: OwnedLease, now: float) -> None:
         interval = lease.ttl / RENEWALS_PER_TTL
-        next_renewal = min(now + interval, lease.deadline - interval)
+        next_renewal = min(now, lease.deadline - lease.ttl) + interval
         held = lease if lease.is_for_life else None
         self._kept[lease.id] = lease.renewal = Renewal(
             weakref.ref(lease), held, lease.has_standby, lease.ttl, lease.deadline, next_renewal

@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 from etcray.client.core import calls, leases, steps
 from etcray.client.core.leases import OwnedLease
 from etcray.client.core.steps import Context, Keep, SpareLease, Steps
-from etcray.client.errors import EtcrayError, NotAnsweredError
+from etcray.client.errors import EtcrayError, NotAnsweredError, UnavailableError
 from etcray.client.results import LeaseResult
 from etcray_storage.errors import Code
 
@@ -27,7 +27,10 @@ SPARES_MAX: Final = 256
 SPARE_TTL_MAX: Final = 3_600
 """A lease with a longer TTL is revoked, because it would outlast its process for too long."""
 USED_SHARE_MAX: Final = 0.1
-"""A spare that has used up more of its TTL is renewed before it is lent."""
+USED_SECONDS_MAX: Final = 1.0
+"""A spare that has used up more of its TTL than either limit is renewed before it is lent."""
+REVOKE_SHARE: Final = 0.05
+"""An acquire that the store does not answer spends at most this share of the TTL on revoking its spare."""
 REUSE_SECONDS: Final = 60.0
 """An older lease is revoked on release. That ends any key that another process has attached to it."""
 
@@ -39,7 +42,10 @@ def add_spare(spares: dict[int, SpareLease], spare: SpareLease) -> bool:
     return has_room
 
 
-def take_spare(context: Context, purpose: tuple[bytes, int]) -> Steps[SpareLease | None]:
+def take_spare(
+    context: Context, purpose: tuple[bytes, int], share_max: float, seconds_max: float = float("inf")
+) -> Steps[SpareLease | None]:
+    """The spare is renewed first if it has used up more of its TTL than either limit."""
     spares = context.receipts.spare_leases
     for lease_id, listed in reversed(spares.copy().items()):
         now = context.clock()
@@ -48,11 +54,20 @@ def take_spare(context: Context, purpose: tuple[bytes, int]) -> Steps[SpareLease
         spare = spares.pop(lease_id, None)  # None if another thread was faster
         if spare is None or spare.purpose != purpose or now >= spare.deadline:
             continue
-        if spare.deadline - now >= spare.granted.ttl * (1 - USED_SHARE_MAX):
+        if now + spare.granted.ttl - spare.deadline <= min(spare.granted.ttl * share_max, seconds_max):
             return spare
         if (yield from steps.send(context, calls.keep_alive(lease_id))) > 0:
             return spare._replace(deadline=now + spare.granted.ttl)
     return None
+
+
+def _revoke_unrevoked(context: Context, lease_id: int) -> Steps[None]:
+    try:
+        yield from steps.send(context, calls.revoke_lease(lease_id))
+    except EtcrayError as error:
+        if isinstance(error, UnavailableError):  # any other refusal must not fail every later acquire
+            raise
+    context.receipts.unrevoked.discard(lease_id)
 
 
 def _without_retries(context: Context) -> Context:
@@ -79,7 +94,9 @@ class Loan:
     def begin(self, enter: Callable[[], Steps[T]]) -> Steps[T]:
         """Get the lease, and run the holder's first write. If a spare has ended, do both again."""
         context = self._context
-        if spare := (yield from take_spare(context, (b"", self._ttl))):
+        for lease_id in context.receipts.unrevoked.copy():
+            yield from _revoke_unrevoked(context, lease_id)
+        if spare := (yield from take_spare(context, (b"", self._ttl), USED_SHARE_MAX, USED_SECONDS_MAX)):
             self._hold((yield Keep(spare.granted, spare.deadline)), spare.reused_until)
             try:
                 entered = yield from enter()
@@ -87,10 +104,24 @@ class Loan:
                     return entered
             except EtcrayError as error:
                 if error.code is not Code.NOT_FOUND:
+                    if isinstance(error, NotAnsweredError | UnavailableError):
+                        yield from self._abandon()
+                    if isinstance(error, NotAnsweredError):  # the caller holds nothing, and may try again
+                        raise UnavailableError(error.code, error.message) from error
                     raise
             yield from self.end()
         self._hold((yield from steps.kept_lease(context, self._ttl)), context.clock() + REUSE_SECONDS)
         return (yield from enter())
+
+    def _abandon(self) -> Steps[None]:
+        """Try briefly to revoke the lease. If that fails, the next loan of this process does it."""
+        lease, unrevoked = self._unended.pop(), self._context.receipts.unrevoked
+        lease._stop_renewals()
+        if len(unrevoked) < SPARES_MAX:
+            unrevoked.add(lease.id)
+        with suppress(EtcrayError):
+            yield replace(calls.revoke_lease(lease.id), seconds_max=lease.ttl * REVOKE_SHARE)
+            unrevoked.discard(lease.id)
 
     def _hold(self, lease: OwnedLease, reused_until: float) -> None:
         self.lease, self._unended, self._reused_until, self._resends = lease, [lease], reused_until, 0
@@ -98,13 +129,17 @@ class Loan:
 
     def send(self, call: calls.Call[T]) -> Steps[T]:
         """Send a write that does no harm if it is applied twice while this holder has the lease."""
-        write = replace(call, writes=True)
+        write, deadline = replace(call, writes=True), self._context.deadline(self._context.timeout)
         try:
             answer, is_resent = yield from steps.attempts(self._context, lambda _: write)
-        except NotAnsweredError:
+        except NotAnsweredError as error:
             self._resends += 1
             if self._context.retry_seconds:
                 raise
+            if not self.lease.is_released:  # only a release is worth a second timeout
+                if (left := deadline - self._context.clock()) <= 0:
+                    raise UnavailableError(error.code, error.message) from error
+                call = replace(call, seconds_max=left)
             return (yield from steps.send(self._context, steps.repeatable(call)))
         self._resends += is_resent
         return answer

@@ -119,6 +119,8 @@ class Receipts:
         self.lacks_add_until = 0.0
         """Until then, counters do not try the command ADD."""
         self.spare_leases: dict[int, SpareLease] = {}
+        self.unrevoked: set[int] = set()
+        """Former spares that may have a key, because the store did not answer."""
 
 
 class Context:
@@ -132,6 +134,7 @@ class Context:
         rng: random.Random,
         receipts: Receipts | None = None,
     ) -> None:
+        self.timeout = timeout
         self.retry_seconds = timeout * RETRY_TIMEOUTS
         self.clock = clock
         self.wall_ns = wall_ns

@@ -99,6 +99,7 @@ class Caller:
             answer = self._repeat(
                 lambda endpoint, seconds: self._channels.call(endpoint, method, request, seconds),
                 writes=call.writes,
+                seconds_max=call.seconds_max,
             )
         finally:
             known_writes.note(call)
@@ -114,12 +115,18 @@ class Caller:
                 raise
         return ask(self._repeat(self._channels.token, writes=False))
 
-    def _repeat(self, attempt: Callable[[str, float], Result], *, writes: bool) -> Result:
+    def _repeat(
+        self,
+        attempt: Callable[[str, float], Result],
+        *,
+        writes: bool,
+        seconds_max: float = float("inf"),
+    ) -> Result:
         """Call `attempt(endpoint, seconds_left)` until it succeeds or the retry rules end the call."""
         attempts = Attempts(
             writes=writes,
             endpoints=len(self.endpoints),
-            deadline=time.monotonic() + self.timeout,
+            deadline=time.monotonic() + min(self.timeout, seconds_max),
             jitter=self._jitter,
         )
         while True:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from abc import abstractmethod
-from collections.abc import Hashable, ItemsView, Iterator, Mapping, MutableMapping, ValuesView
+from collections.abc import Hashable, ItemsView, Iterator, MutableMapping, ValuesView
 from contextvars import ContextVar
 from functools import lru_cache
 from typing import Any, Final, Generic, NoReturn, TypeVar
@@ -75,8 +75,6 @@ class Operators(MutableMapping[str, V]):
     def sorted_keys(self) -> list[str]: ...
     @abstractmethod
     def snapshot(self) -> dict[str, V]: ...
-    @abstractmethod
-    def _set_each(self, entries: Mapping[str, V]) -> None: ...
 
     def __getitem__(self, key: str) -> V:
         value: V = self.get(key, MISSING)
@@ -107,14 +105,6 @@ class Operators(MutableMapping[str, V]):
     def values(self) -> ValuesView[V]:
         """The values at one revision."""
         return self.snapshot().values()
-
-    def update(self, other: Any = (), /, **kwds: V) -> None:
-        """Not atomic; see `set_many`. An iterator may be slow or read this dictionary, so each of its pairs
-        is stored before the next is taken."""
-        if isinstance(other, dict | list | tuple):
-            self._set_each(dict(other, **kwds))
-        else:
-            super().update(other, **kwds)
 
     def popitem(self) -> tuple[str, V]:
         for key in self:

@@ -34,11 +34,14 @@ from etcray.client.errors import EtcrayError, LockTimeoutError, PreconditionErro
 from etcray.client.objects.counters import count_in
 from etcray.client.results import KeyValue, PutResult, TxnResult
 from etcray.client.values import prefix_end
-from etcray_storage.errors import Code
+from etcray_storage.errors import TOO_MANY_OPS, Code
 
 TRIED_KEYS_MAX: Final = 16
 """One transaction tries this many keys in `holders/`. Each is a level of nesting, which protobuf limits."""
 SHORT_QUEUE_MAX: Final = 8
+WAITER_GROUPS: Final = 64
+"""A waiter's name begins with a random group. The store reads every key of a range that it compares, so a
+newcomer compares one group first. In a long queue that fails, and the other waiters are not read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +80,8 @@ class _Applicant:
         self._granted = prefix + b"granted"
         self._key = b""
         self._ticket = self._revision = 0
+        self._has_low_limit = False
+        """Whether the store has refused a transaction because of its `--max-txn-ops`."""
         self._used: set[bytes] = set()
         """The keys in `holders/`."""
         self._ahead: set[bytes] | None = None
@@ -108,16 +113,19 @@ class _Applicant:
 
     def _enter(self) -> Steps[TxnResult]:
         lease = self._loan.lease
-        name = b"%x-%d" % (lease.id, next(self._context.numbers))
+        group = self._context.random.randrange(WAITER_GROUPS)
+        name = b"%d-%x-%d" % (group, lease.id, next(self._context.numbers))
         self._key = self._waiters + name
         holds_none, state = Lease(self._holders, prefix=True) != lease, self._state()
         joining = when(CreateRevision(self._key) == 0, holds_none).otherwise(*state)
         joining.then(Put(self._prefix + b"tail", name, prev_kv=True))
         joining.then(Put(self._key, b"waiting", lease=lease), *state)
-        nobody_waits = Version(self._waiters, prefix=True) != 1
-        return self._try_keys([holds_none, nobody_waits], TRIED_KEYS_MAX, [], [Nested(joining)])
+        nobody_waits = [Version(self._waiters + start, prefix=True) != 1 for start in (b"0-", b"")]
+        return self._try_keys([*nobody_waits, holds_none], TRIED_KEYS_MAX, [], [Nested(joining)])
 
     def _take(self) -> Steps[Held | None]:
+        if self._ahead and self._has_low_limit:
+            return (yield from self._learn((yield from self._read())))
         if self._ahead is not None:
             is_next = [Version(key) != 1 for key in sorted(self._ahead)]
         else:
@@ -135,6 +143,18 @@ class _Applicant:
         self, conditions: list[Condition], count: int, also: list[Operation], otherwise: Sequence[Operation]
     ) -> Steps[TxnResult]:
         """If the conditions hold, create the first free one of `count` keys in `holders/`."""
+        if not self._has_low_limit:
+            try:
+                return (yield from self._loan.send(self._trial(conditions, count, also, otherwise)))
+            except EtcrayError as error:
+                if error.message != TOO_MANY_OPS.message:
+                    raise
+            self._has_low_limit = True
+        return (yield from self._loan.send(self._trial(conditions, 1, also, otherwise)))
+
+    def _trial(
+        self, conditions: list[Condition], count: int, also: list[Operation], otherwise: Sequence[Operation]
+    ) -> calls.Call[TxnResult]:
         value, lease = b"%d" % self._permits, self._loan.lease
         sample = self._context.random.sample(
             range(self._permits), min(self._permits, len(self._used) + count)
@@ -148,7 +168,7 @@ class _Applicant:
         if_unused = when(CreateRevision(self._holders, prefix=True) == 0, *conditions)
         if_unused.then(*taking).otherwise(*otherwise)
         parts = when(Value(self._holders, prefix=True) == value, *conditions)
-        return self._loan.send(calls.txn(parts.then(*trying).otherwise(Nested(if_unused)).request()))
+        return calls.txn(parts.then(*trying).otherwise(Nested(if_unused)).request())
 
     def _state(self) -> list[Range]:
         return [

@@ -224,10 +224,11 @@ def recover(context: Context, layout: Layout) -> Steps[None]:
 
 
 def sign_off(context: Context, layout: Layout, name: bytes) -> Steps[None]:
-    """Remove what is left of a consumer whose lease is revoked."""
+    """Remove what is left of a consumer whose lease is revoked, and of dead ones."""
     holds_nothing = when(CreateRevision(layout.active + name + b"/", prefix=True) == 0)
-    answer, _ = yield from steps.commit(context, holds_nothing.then(Delete(layout.owners + name)))
-    if not answer.succeeded:
+    counts = (Range(prefix, prefix=True, count_only=True) for prefix in (layout.owners, layout.consumers))
+    answer, _ = yield from steps.commit(context, holds_nothing.then(Delete(layout.owners + name), *counts))
+    if not answer.succeeded or as_range(answer.responses[1]).count > as_range(answer.responses[2]).count:
         yield from recover(context, layout)
 
 

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from etcray.client.compare import CreateRevision
 from etcray.client.core import calls, loans, steps
-from etcray.client.core.leases import OwnedLease
+from etcray.client.core.leases import RENEWALS_PER_TTL, OwnedLease
 from etcray.client.core.requests import Put, Range, TxnParts
 from etcray.client.core.steps import (
     BATCH_ITEMS_MAX,
@@ -263,7 +263,8 @@ class Consumer:
         if (holder := self._current_holder(context)) is not None:
             return holder
         layout = self._layout
-        if spare := (yield from loans.take_spare(context, (layout.prefix, self._ttl))):
+        purpose = layout.prefix, self._ttl
+        if spare := (yield from loans.take_spare(context, purpose, 1 / RENEWALS_PER_TTL)):
             lease = yield Keep(spare.granted, spare.deadline, has_standby=True)
         else:
             lease = yield from steps.kept_lease(context, self._ttl, has_standby=True)

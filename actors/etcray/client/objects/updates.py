@@ -4,14 +4,14 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
 from etcray.client.compare import Condition, ModRevision
 from etcray.client.core import calls, steps
-from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
+from etcray.client.core.requests import Delete, Operation, Put, Range, TxnParts
 from etcray.client.core.steps import RECEIPTS, Context, Pause, Steps, as_range, when
 from etcray.client.errors import (
     AccessDeniedError,
@@ -160,23 +160,6 @@ def get_many(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
 def set_many(context: Context, prefix: bytes, puts: Sequence[Put]) -> Steps[None]:
     for batch in steps.large_batches(puts):
         yield from steps.once(context, prefix, [], steps.grouped(batch, 0))
-
-
-def overwrite_each(context: Context, values: Mapping[bytes, bytes]) -> Steps[None]:
-    """`overwrite` and `drop_lease` for each key, in shared requests. Unlike `set_many`, it is not atomic,
-    and needs no receipt."""
-    for keys in steps.batches(values, lambda key: 2 * len(key) + len(values[key])):
-        current = {pair.key: pair for pair in (yield from _listed(context, keys))}
-        puts = (
-            Nested(when(_is_unchanged(key, current.get(key))).then(Put(key, values[key]))) for key in keys
-        )
-        answer, is_resent = yield from steps.commit(context, TxnParts().then(*puts))
-        for key, response in zip(keys, answer.responses, strict=True):
-            previous = current.get(key)
-            if not (response.succeeded or is_resent):
-                previous = yield from overwrite(context, key, Put(key, values[key]))
-            if previous is not None:
-                yield from drop_lease(key, previous.lease)
 
 
 def _despite_compaction(read: Callable[[], Steps[V]]) -> Steps[V]:
