@@ -354,3 +354,13 @@ def test_a_removed_members_directory_is_set_aside_unless_it_has_another_owner(
         (path / "identity.json").write_text("damaged")
     ray.runtime.set_aside("head", removed).result()
     assert [one.name for one in path.parent.iterdir()] == ["m1" if stays else "m1.removed-1"]
+
+
+def test_a_copy_is_locked_only_while_its_member_has_it_open(ray, tmp_path):
+    member = ray.spec.members[0]
+    ray.join("a")
+    search = DiskSearch(member.name, ray.runtime.inspect_directory, 0.0)
+    opened = DataDirectory.open(tmp_path / "a" / member.name, 1, member.id, "test", member.name)
+    assert all(search.poll(["a"], now).copies["a"].is_locked for now in range(100))
+    opened.close()
+    assert not search.poll(["a"], 100 + disks.REPEAT_SECONDS_MIN).copies["a"].is_locked

@@ -107,7 +107,7 @@ class Stranding:
 
     def _has_moved(self, record: ActorRecord, earlier: Collection[str], cluster: ClusterSpec) -> bool:
         """A copy that one of the `earlier` nodes has had all along is a clone, or on a shared file system. It
-        is no sign that the actor has ended."""
+        is no sign that the actor has ended, and neither is a copy that is still locked."""
         now, absent = self._runtime.now(), self._presence.absent
         nodes = [node for node in self._presence.listed if node["NodeID"] not in absent]
         home = nodes_at(record.home, nodes) if record.home else []
@@ -116,7 +116,9 @@ class Stranding:
         search = record.search or DiskSearch(record.directory, self._runtime.inspect_directory, now)
         record.search = search
         return any(
-            record.accepts(copy, cluster) and (node not in earlier or search.has_lacked(node))
+            record.accepts(copy, cluster)
+            and not copy.is_locked
+            and (node not in earlier or search.has_lacked(node))
             for node, copy in search.poll([node["NodeID"] for node in nodes], now, home).copies.items()
         )
 

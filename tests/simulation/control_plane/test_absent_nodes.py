@@ -88,6 +88,19 @@ def test_a_clone_gives_a_supervisor_that_is_cut_off_no_second_quorum():
     assert processes(scenario) >= before
 
 
+@pytest.mark.parametrize("away", [0, 1], ids=["head", "worker"])
+def test_a_node_that_joins_with_a_shared_file_system_ends_no_member_that_is_cut_off(away):
+    scenario = started()
+    world, before = scenario.world, processes(scenario)
+    shared = Disk({one.name: one.directory for one in world.running(Member)})
+    seconds = REPLACE_AFTER if away else 150
+    world.partition(world.hosts[away], world.hosts, seconds)
+    scenario.run(3)
+    world.boot(world.add_host(shared))
+    scenario.run(seconds)
+    assert processes(scenario) >= before
+
+
 @pytest.mark.parametrize("returning", [[1], [2], [1, 2]])
 def test_a_lost_quorum_returns_under_new_names(returning):
     scenario = started()

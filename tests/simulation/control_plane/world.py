@@ -426,7 +426,8 @@ class World:
                 return None
             owner = (f"{found.cluster:x}", f"{found.member:x}") if found.member else ("", "")
             members = msgspec.json.encode(found.spec.members if found.spec else ()).decode()
-            return found.inode, int(found.written_at), owner, found.incarnation, members
+            is_locked = any(one.directory is found for one in self.running(Member))
+            return found.inode, int(found.written_at), owner, found.incarnation, members, is_locked
 
         return self._task(node, inspect)
 

@@ -24,7 +24,7 @@ nodes, and then for a new leader, which at first reports that it has heard from 
 REPEAT_SECONDS_MIN: Final = 5.0
 REPEAT_SECONDS_MAX: Final = 300.0
 """Nodes are asked again with exponential backoff, in case a disk was attached. The machine that had the
-directory is always asked at the shortest interval."""
+directory is always asked at the shortest interval, and so is a node whose copy is locked."""
 
 TASKS_MAX: Final = 64
 """The most tasks of one search that are awaited at once."""
@@ -45,6 +45,8 @@ class Copy(NamedTuple):
     incarnation: int = 0
     members: str = "[]"
     """The members in its copy of the spec, as JSON."""
+    is_locked: bool = False
+    """Whether a member has it open. On a shared file system, that member may run on another node."""
 
 
 class Search(NamedTuple):
@@ -61,6 +63,7 @@ def inspector() -> Callable[[str], tuple[Any, ...] | None]:
 
     def inspect(directory: str) -> tuple[Any, ...] | None:
         import contextlib
+        import fcntl
         import json
         import pathlib
 
@@ -85,7 +88,13 @@ def inspector() -> Callable[[str], tuple[Any, ...] | None]:
         members = []
         with contextlib.suppress(*unreadable):
             members = json.loads((path / "cluster.json").read_bytes())["cluster"]["members"]
-        return *found, owner, incarnation, json.dumps(members)
+        is_locked = False
+        try:
+            with open(path / "LOCK", "rb") as lock:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError as error:
+            is_locked = isinstance(error, BlockingIOError)
+        return *found, owner, incarnation, json.dumps(members), is_locked
 
     return inspect
 
@@ -199,7 +208,8 @@ class DiskSearch:
     def _is_due(self, probe: _Probe | None, now: float, is_home: bool) -> bool:
         if probe is None:
             return True
-        lasted = 0.0 if is_home else probe.asked_at - probe.first_asked_at
+        is_locked = probe.copy is not None and probe.copy.is_locked
+        lasted = 0.0 if is_home or is_locked else probe.asked_at - probe.first_asked_at
         pause = min(max(lasted, REPEAT_SECONDS_MIN), REPEAT_SECONDS_MAX)
         return self.repeats and probe.task is None and now >= probe.asked_at + pause
 
@@ -221,6 +231,7 @@ def choose_copy(
     A copy that looks identical from several nodes is on a shared file system, and says nothing about where
     the actor belongs. `neighbours`, the nodes that ran alongside the actor's last node, do not take over such
     a copy, because that would undo the spread. Among the other nodes, the order of `preferred` decides."""
+    copies = {node: copy._replace(is_locked=False) for node, copy in copies.items()}
     seen = Counter(copies.values())
     usable = [
         node
