@@ -25,6 +25,9 @@ OVERDUE_SECONDS: Final = 1.5
 """A node is probed when one of its actors has owed an answer for this long."""
 UNSTARTED_SECONDS: Final = 15.0
 """An actor that was taken over, and has no process after this long, may wait for an absent node."""
+LEADERLESS_SECONDS: Final = 20.0
+"""While no leader answers, no member is given up for a shorter silence. Ray's default health check takes
+about as long."""
 
 
 def leaders_among(members: Collection[MemberRecord], now: float) -> list[MemberStatus]:
@@ -93,9 +96,12 @@ class Stranding:
                     earlier |= taken_over
                 if self._has_moved(record, earlier, cluster):
                     found[record] = before.get(record, now)
-        unaccounted = _unaccounted(records, found) if heard is None else ""
+        unaccounted = _unaccounted(records, found)
         for record, since in found.items():
-            if unaccounted and isinstance(record, MemberRecord):
+            may_serve = heard is None and isinstance(record, MemberRecord)
+            if may_serve and presence.silent_seconds(record.placed_on) < LEADERLESS_SECONDS:
+                continue
+            if may_serve and unaccounted:
                 if now - since < moved.ABSENT_SECONDS:
                     continue
                 record.warning = (

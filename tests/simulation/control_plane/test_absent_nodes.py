@@ -4,6 +4,7 @@ import dataclasses
 
 import pytest
 
+from etcray.supervisor.stranding import LEADERLESS_SECONDS
 from tests.simulation.control_plane.actors import Disk, Gateway, History, Member
 from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.test_stories import hosts_of_members
@@ -79,11 +80,13 @@ def test_a_rebooted_host_gets_its_actors_back(is_renamed, has_new_supervisor):
     assert {type(one) for one in world.running(object) if one.host is host} == {Member, Gateway, History}
 
 
-def test_a_clone_gives_a_supervisor_that_is_cut_off_no_second_quorum():
+@pytest.mark.parametrize(("clones", "seconds"), [(1, 50), (2, 20)])
+def test_a_clone_gives_a_supervisor_that_is_cut_off_no_second_quorum(clones, seconds):
     scenario = started()
     before = processes(scenario)
-    scenario.world.partition(scenario.head, scenario.world.hosts, 50)
-    scenario.clone(scenario.world.hosts[1])
+    scenario.world.partition(scenario.head, scenario.world.hosts, seconds)
+    for host in scenario.world.hosts[1 : 1 + clones]:
+        scenario.clone(host)
     scenario.heal()
     assert processes(scenario) >= before
 
@@ -108,7 +111,7 @@ def test_a_lost_quorum_returns_under_new_names(returning):
     for host in world.hosts[1:]:
         world.halt(host)
         host.name += "-new"
-    scenario.run(10)
+    scenario.run(LEADERLESS_SECONDS)
     for number in returning:
         world.boot(world.hosts[number])
     scenario.run(10 if len(returning) == 2 else 70)

@@ -111,6 +111,10 @@ class Presence:
     def missed_since(self, node: str) -> float | None:
         return self._nodes[node].missed_since
 
+    def silent_seconds(self, node: str) -> float:
+        since = self._nodes[node].failing_since
+        return 0.0 if since is None else self._runtime.now() - since
+
     def is_cut(self, node: str) -> bool:
         """Whether calls to the node are held back, for the reason that `transport.reachability` gives."""
         return node in self.silent and self._nodes[node].was_reached
