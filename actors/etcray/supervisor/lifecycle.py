@@ -196,7 +196,8 @@ class Lifecycle:
     def stop(self, group: list[ActorRecord], seconds: float = STOP_CALL_SECONDS) -> None:
         """Give the actors `seconds` to stop cleanly, all at once, and then kill them."""
         runtime, living = self._runtime, [record for record in group if record.handle is not None]
-        runtime.wait_for([runtime.call(record.handle, calls.STOP) for record in living], seconds)
+        reachable = [record for record in living if not self.presence.is_cut(record.placed_on)]
+        runtime.wait_for([runtime.call(record.handle, calls.STOP) for record in reachable], seconds)
         for record in living:
             runtime.kill_actor(record.handle)
             record.handle = None

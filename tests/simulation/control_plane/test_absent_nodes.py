@@ -1,6 +1,7 @@
 """Ray lists nodes that are cut off or gone, and the supervisor goes by its own evidence."""
 
 import dataclasses
+from unittest import mock
 
 import pytest
 
@@ -141,6 +142,17 @@ def test_a_silent_node_is_lost_after_the_timeout_and_a_stop_frees_all_names():
     assert scenario.loop.status().healthy
     assert node not in {one.node for one in set(world.actors.values()) - before}
     scenario.loop.stop()
+    assert not world.actors
+
+
+def test_a_stop_does_not_wait_for_the_actors_of_a_silent_node():
+    scenario = started()
+    world = scenario.world
+    world.halt(worker_with_history(scenario))
+    scenario.run(10)
+    with mock.patch.object(world, "wait_for", wraps=world.wait_for) as wait_for:
+        scenario.loop.stop()
+    assert {call.done() for wait in wait_for.call_args_list for call in wait.args[0]} == {True}
     assert not world.actors
 
 
