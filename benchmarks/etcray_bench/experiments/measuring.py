@@ -32,7 +32,7 @@ from etcray_bench.load import (
 )
 from etcray_bench.load.own import OPEN_LOOP_CLIENTS, OPTIONS, run_own_part
 from etcray_bench.load.result import together
-from etcray_bench.results.records import ELECTION, PAUSE, PLACES, Event, RoleUse, Sample, Slice
+from etcray_bench.results.records import ELECTION, PAUSE, PLACES, UNTIMED, Event, RoleUse, Sample, Slice
 from etcray_bench.systems import machines
 from etcray_bench.systems.system import System
 from etcray_storage.errors import NO_SPACE
@@ -160,7 +160,7 @@ class RaftWatcher:
         with self._system.client() as client:
             status = client.status()
         self.indexes.append(status.raft_index)
-        self._note(status.raft_term, ", at an unknown time before this")
+        self._note(status.raft_term, UNTIMED)
         if len(self.indexes) == 1 and self._polls:
             self._thread.start()
 

@@ -18,8 +18,8 @@ TIMEOUT: Final = "election_timeout"
 SLOPE_MAX: Final = 0.2
 """A pause in which followers wait for the timeout grows with a slope of 1 or more."""
 NOTICED_AT_ONCE: Final = (
-    "the pause does not follow the election timeout, because a crashed leader is noticed at once. "
-    "The timeout matters when a leader falls silent"
+    f"the pause does not follow the election timeout (its slope here is below {SLOPE_MAX}), because a "
+    "crashed leader is noticed at once. The timeout matters when a leader falls silent"
 )
 
 

@@ -456,7 +456,7 @@ def timeline(axes: Axes, panel: Panel, plot: Plot) -> str:
         highest = max(highest, *rates)
         axes.stairs(rates, edges, baseline=None, linewidth=1.4, **_of_line(place, line))
         faults |= {(round(event.at_seconds, 1), event.name): None for event in timelines.faults_of(sample)}
-        if times := [event.at_seconds for event in timelines.elections_of(sample)]:
+        if times := timelines.election_times(sample):
             how: dict[str, Any] = {"color": f"C{place}", "transform": axes.get_xaxis_transform()}
             axes.vlines(times, 0, 1, linestyle=":", linewidth=1.0, **how)
             axes.plot(

@@ -10,7 +10,7 @@ from etcray_bench.report.intervals import contrast
 from etcray_bench.report.lines import Mark, Panel
 from etcray_bench.report.measures import THROUGHPUT, Quantity, title_of, values
 from etcray_bench.report.wording import counted, number, sentence
-from etcray_bench.results.records import AT_LEAST, ELECTION, PAUSE, PLACES, Event, Sample
+from etcray_bench.results.records import AT_LEAST, ELECTION, PAUSE, PLACES, UNTIMED, Event, Sample
 
 
 def faults_of(sample: Sample) -> list[Event]:
@@ -21,6 +21,10 @@ def faults_of(sample: Sample) -> list[Event]:
 
 def elections_of(sample: Sample) -> list[Event]:
     return [event for event in sample.events if event.name == ELECTION]
+
+
+def election_times(sample: Sample) -> list[float]:
+    return [event.at_seconds for event in elections_of(sample) if not event.detail.endswith(UNTIMED)]
 
 
 def has_events(sample: Sample) -> bool:

@@ -54,6 +54,8 @@ CODE: Final = "code"
 
 PLACES: Final = "places"
 """The name of an event whose detail says what runs on which of several nodes."""
+UNTIMED: Final = ", at an unknown time before this"
+"""Ends the detail of an election that was noticed only after the measurement."""
 ELECTION: Final = "election"
 HEALED: Final = "healed"
 """The end of a fault. Events of any other name are faults."""

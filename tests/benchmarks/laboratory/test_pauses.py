@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,7 +13,8 @@ from etcray_bench.load import availability
 from etcray_bench.report import comparison, summary
 from etcray_bench.report.charts import charts_of
 from etcray_bench.report.contents import report_json
-from etcray_bench.results.records import AT_LEAST, Event
+from etcray_bench.report.timelines import election_times
+from etcray_bench.results.records import AT_LEAST, ELECTION, UNTIMED, Event
 from tests.benchmarks.laboratory.synthetic import killed, run_of
 from tests.etcd_tools import require_etcd
 
@@ -112,3 +114,9 @@ def test_a_pause_that_only_the_removal_of_its_fault_ends_is_a_lower_bound(tmp_pa
     frame = on_etcd(tmp_path, 1, faults=[shorten, pause("leader", at=0.1)])
     assert "pause_ms" not in frame
     assert frame.pause_ms_lower_bound[0] > 0
+
+
+def test_an_election_at_an_unknown_time_gets_no_marker():
+    details = {1.5: "term 2", 3.0: f"term 3{UNTIMED}"}
+    events = [Event(at_seconds=at, name=ELECTION, detail=detail) for at, detail in details.items()]
+    assert election_times(SimpleNamespace(events=events)) == [1.5]
