@@ -72,8 +72,9 @@ NO_QUORUM: Final = Kind(
     "NoQuorum",
     CRITICAL,
     "fewer than a majority of the voters answer",
-    "Check their machines and the network. If Ray has ended a node, `ray start` on that machine may be all "
-    'that is needed. Only if their disks are lost, see "Loss of quorum" in failures.md',
+    "Check their machines and the network: if the machine that reports this is cut off, the others may "
+    "still serve. If Ray has ended a node, `ray start` on that machine may be all that is needed. Only if "
+    'their disks are lost, see "Loss of quorum" in failures.md',
     (HEALING,),
 )
 NO_LEADER: Final = Kind(

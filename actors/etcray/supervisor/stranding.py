@@ -101,7 +101,7 @@ class Stranding:
             may_serve = heard is None and isinstance(record, MemberRecord)
             if may_serve and presence.silent_seconds(record.placed_on) < LEADERLESS_SECONDS:
                 continue
-            if may_serve and unaccounted:
+            if heard is None and unaccounted and isinstance(record, MemberRecord):
                 if now - since < moved.ABSENT_SECONDS:
                     continue
                 record.warning = (
