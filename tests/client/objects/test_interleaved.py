@@ -47,12 +47,11 @@ def test_a_write_to_a_dictionary_is_never_repeated_after_a_later_one(kv, seed):
 
     def write(name):
         for number in range(8):
-            context, value = world.context(), f"{name}{number}".encode()
-            yield from {
-                "a": updates.overwrite(context, b"/d/k", Put("/d/k", value)),
-                "b": updates.overwrite_each(context, {b"/d/k": value}),
-                "c": updates.set_many(context, b"/d/", [Put("/d/k", value)]),
-            }[name]
+            put = Put("/d/k", f"{name}{number}")
+            if name == "c":
+                yield from updates.set_many(world.context(), b"/d/", [put])
+            else:
+                yield from updates.overwrite(world.context(), b"/d/k", put)
 
     for name in "abc":
         world.start(write(name))
