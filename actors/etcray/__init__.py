@@ -29,6 +29,7 @@ Packages
     maps          optional: `Cluster.map`: Ray tasks that resume after a crash
     client, cli   the Python client and the `etcray` command; `sql` converts query results for both
     testing       a store in a test's own process, and its pytest fixture
+    health        the conditions that every status shows
     transport     carries the messages between the actors, which `protocol` defines
     runtime       Ray and the machine, for actors and the launcher; `support` has general-purpose modules
 

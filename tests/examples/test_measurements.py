@@ -17,6 +17,7 @@ SMALLER = {
     "programs kills": "--items 2400 --kills 4",
     "programs waiters": "--waiters 30",
     "programs tasks": "--tasks 50 --turns 1",
+    "programs crawler": "--pages 30 --turns 1",
     "programs soak": "--tasks 500",
     "programs adders": "--kills 2",
     "programs cache": "--keys 100 --hits 1000 --tasks 10",

@@ -1,4 +1,4 @@
-"""The optional parts. The store and its history work without them, and never import them.
+"""The optional parts. Of the store and its history, only the entry points import them.
 
     postgres     serves SQL over PostgreSQL's protocol; its dialect is in `etcray_storage.addons`
     console      the web console

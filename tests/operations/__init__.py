@@ -1,1 +1,0 @@
-"""Operations on an existing cluster."""
