@@ -31,7 +31,11 @@ def build(monkeypatch):
         built = hook(str(ROOT), {}, None, None, "", "wheel", SimpleNamespace(display_warning=warnings.append))
         built.initialize("standard", data)
         built.finalize("standard", data, "")
-        assert list(data.pop("force_include").values()) == ["etcray/sources.zip"]
+        assert list(data.pop("force_include").values()) == [
+            "etcray/sources.zip",
+            "etcray/gateway/console/static",
+            "etcray/gateway/postgres/results.py",
+        ]
         assert data == {}
         return "\n".join(warnings)
 

@@ -43,6 +43,9 @@ def repository(tmp_path):
     for package in ("actors/etcray", "storage/etcray_storage", "benchmarks/etcray_bench"):
         (directory / package).mkdir(parents=True)
         (directory / package / "__init__.py").touch()
+    for name in ("console/static/index.html", "postgres/results.py"):  # the build copies these
+        (path := directory / "actors/etcray/addons" / name).parent.mkdir(parents=True)
+        path.touch()
     run(directory, "git", "init", "-q")
     return directory
 
