@@ -46,6 +46,7 @@ class MemberCalls:
         self._address = address
         self._lock = threading.Lock()
         self._idle: list[Wire] = []
+        self._is_closed = False
 
     def call(self, kind: Kind, request: bytes, seconds: float) -> bytes:
         """Return the member's reply. Raises MemberUnreachableError, also if its handler failed."""
@@ -63,8 +64,9 @@ class MemberCalls:
         return frame.payload
 
     def close(self) -> None:
-        """Close the idle connections. Running calls continue."""
+        """Close the idle connections. Running calls continue, and close theirs when they end."""
         with self._lock:
+            self._is_closed = True
             idle, self._idle = self._idle, []
         for connection in idle:
             connection.close()
@@ -83,7 +85,7 @@ class MemberCalls:
 
     def _give_back(self, connection: Wire) -> None:
         with self._lock:
-            if len(self._idle) < IDLE_MAX:
+            if not self._is_closed and len(self._idle) < IDLE_MAX:
                 self._idle.append(connection)
                 return
         connection.close()
