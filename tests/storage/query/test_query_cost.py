@@ -15,7 +15,7 @@ from etcray_storage.history import erasing
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.limits import MIB
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
-from etcray_storage.query.execution import gathering, instances, narrowing
+from etcray_storage.query.execution import constants, gathering, instances, narrowing
 from etcray_storage.query.limits import QueryLimits
 from etcray_storage.query.messages import Query
 from etcray_storage.query.workers.pool import QueryPool
@@ -136,6 +136,20 @@ def test_times_ranges_and_deletions_give_the_same_rows(tmp_path, monkeypatch, se
 def test_a_short_history_is_scanned_without_a_query_for_the_time(store, monkeypatch):
     monkeypatch.delattr(narrowing.Narrowing, "_first_within_times")
     assert rows_of(ask(store, "FROM history WHERE committed_at > to_timestamp(1)"))
+
+
+def test_time_bounds_share_an_instance_until_their_zone_or_settings_differ():
+    evaluator, midnight = constants.Constants(), "SELECT epoch_ms('1970-01-01'::TIMESTAMPTZ)"
+    assert evaluator.value(midnight, (), "UTC", ()) == 0
+    engine, first = evaluator._engine, evaluator.value("SELECT epoch_us(now())", (), "UTC", ())
+    assert evaluator.value("SELECT epoch_us(now())", (), "UTC", ()) > first
+    assert evaluator.value("SELECT $1 / 2", [3], "UTC", ()) == 1.5
+    assert evaluator._engine is engine
+    assert evaluator.value("SELECT $1 / 2", [3], "UTC", ["SET integer_division = true"]) == 1
+    assert evaluator.value(midnight, (), "Europe/Berlin", ()) == -3_600_000
+    assert evaluator.value("SELECT 'noon'::TIMESTAMPTZ", (), "Europe/Berlin", ()) is None
+    assert evaluator.value(midnight, (), "Nowhere", ()) is None
+    assert evaluator.value(midnight, (), "UTC", ()) == 0
 
 
 def test_the_newest_changes_warn_only_if_they_reach_a_gap(store):

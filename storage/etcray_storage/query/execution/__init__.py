@@ -7,6 +7,7 @@
 2. Decide. `deciding` chooses what the statement runs on, and its warnings. `wording` has the sentences.
 3. Act. `instances` defines the views in a new DuckDB instance, and `results` writes the Arrow stream.
 
+    constants       evaluates the bounds on times
     readable        hides the rows that the user may not read
     large_values    reads the values that are too large for DuckDB's joins
     raft_log        finds the entries of the members' logs that `raft_log()` needs

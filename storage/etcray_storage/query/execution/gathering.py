@@ -24,6 +24,7 @@ from etcray_storage.query.engine import (
     failed,
 )
 from etcray_storage.query.execution.completeness import TableUse
+from etcray_storage.query.execution.constants import Constants
 from etcray_storage.query.execution.deciding import with_parts
 from etcray_storage.query.execution.instances import ROWS_PER_BATCH, Instances
 from etcray_storage.query.execution.narrowing import Narrowed, Narrowing
@@ -55,15 +56,18 @@ class Gatherer:
         self,
         instances: Instances,
         parser: Parser,
+        constants: Constants,
         run: Run,
         relations: Mapping[str, pa.Table],
         prepared: Prepared,
     ) -> None:
         self._instances = instances
         self._parser = parser
+        self._constants = constants
         self._run = run
         self._relations = relations
         self._prepared = prepared
+        self._settings = [one for one in prepared.definitions if one.startswith("SET ")]
 
     def gap_times(self) -> list[GapTime]:
         """Computed from all rows, because the numbers and times of revisions are not secret."""
@@ -89,7 +93,7 @@ class Gatherer:
             return self._side_query(with_parts(run, parts), given, names, sql)
 
         try:
-            narrowing = Narrowing(run, self._parser, ask, prepared.only_reader)
+            narrowing = Narrowing(run, self._parser, ask, self._greatest_ms, prepared.only_reader)
             if prepared.only_reader.table != "kubernetes_history":
                 return narrowing.narrowed()
             sources = self._instances.sources(run, relations["tail"])
@@ -136,6 +140,18 @@ class Gatherer:
             return None
         return tuple(column[0].as_py() for column in table.columns)
 
+    def _greatest_ms(self, times: Sequence[Node]) -> int | None:
+        """The latest of these constant times; None if one cannot be evaluated."""
+        run, parser = self._run, self._parser
+        listed = ", ".join(f"({parser.expression(one)})::TIMESTAMPTZ" for one in times)
+        planner = partial(self._instances.planner, run, self._relations, frozenset(), self._settings)
+        typed = self._prepared.dialect.with_types(
+            planner, parser, f"SELECT epoch_ms(greatest({listed}))", run.query
+        )
+        parameters = used_parameters(typed.sql, typed.parameters)
+        found: int | None = self._constants.value(typed.sql, parameters, run.query.time_zone, self._settings)
+        return found
+
     def _side_query(
         self,
         run: Run,
@@ -146,7 +162,7 @@ class Gatherer:
     ) -> pa.Table:
         """Run a query that is made of parts of the user's statement, with that user's permissions."""
         instances, prepared = self._instances, self._prepared
-        more = [one for one in prepared.definitions if one.startswith("SET ")]
+        more = [*self._settings]
         if "wanted" in relations:
             more.append("CREATE VIEW wanted AS FROM store.wanted")
         planner = partial(instances.planner, run, relations, tables, more)

@@ -16,7 +16,7 @@ A statement about all deletions needs every part, but only the keys that were ev
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple, Protocol
 
 import pyarrow as pa
@@ -24,7 +24,7 @@ import pyarrow.compute as compute
 
 from etcray_storage.query.changes.limited import CANDIDATES, CHEAP_COLUMNS, Limited, limited_pairs
 from etcray_storage.query.changes.sources import Sources
-from etcray_storage.query.engine import Failure, Parser, QueryFailedError
+from etcray_storage.query.engine import Parser
 from etcray_storage.query.messages import Run
 from etcray_storage.query.syntax.references import (
     Node,
@@ -81,9 +81,16 @@ class Narrowed(NamedTuple):
 class Narrowing:
     """This applies to a statement that reads the history's rows through one reference only."""
 
-    def __init__(self, run: Run, parser: Parser, ask: Ask, reference: Reference) -> None:
+    def __init__(
+        self,
+        run: Run,
+        parser: Parser,
+        ask: Ask,
+        greatest_ms: Callable[[Sequence[Node]], int | None],
+        reference: Reference,
+    ) -> None:
         assert reference.select is not None, "a reference without a SELECT"
-        self._run, self._parser, self._ask = run, parser, ask
+        self._run, self._parser, self._ask, self._greatest_ms = run, parser, ask, greatest_ms
         self._reference, self._select = reference, reference.select
 
     def narrowed(self) -> Narrowed:
@@ -170,14 +177,7 @@ class Narrowing:
         run, bounds = self._run, self._reference.earliest
         if not bounds or len(run.part_times) <= FEW_PARTS:
             return 0
-        times = ", ".join(f"({self._parser.expression(one)})::TIMESTAMPTZ" for one in bounds)
-        try:
-            earliest_ms = self._ask((), f"SELECT epoch_ms(greatest({times}))", with_tail=False)[0][0].as_py()
-        except QueryFailedError as error:
-            if error.failure is Failure.INTERRUPTED:
-                raise
-            return 0
-        first = 0
+        first, earliest_ms = 0, self._greatest_ms(bounds)
         for (_, last), latest_ms in zip(run.part_ranges, run.part_times, strict=True):
             if earliest_ms is None or latest_ms >= earliest_ms:
                 break

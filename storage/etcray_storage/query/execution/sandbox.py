@@ -22,6 +22,7 @@ from etcray_storage.query.checking.preparing import Prepared, prepare, used_para
 from etcray_storage.query.engine import Failure, Parser, QueryEngine, QueryFailedError, failed
 from etcray_storage.query.execution import deciding, results, wording
 from etcray_storage.query.execution.completeness import Completeness
+from etcray_storage.query.execution.constants import Constants
 from etcray_storage.query.execution.gathering import Gatherer, local_times
 from etcray_storage.query.execution.instances import ROWS_PER_BATCH, Instances
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA, PAYLOAD_MARK, macro, ranges_of
@@ -44,6 +45,7 @@ class Sandbox:
     def __init__(self, dialect_of: Callable[[Query], Dialect]) -> None:
         self._dialect_of = dialect_of
         self._parser = Parser()
+        self._constants = Constants()
         self._running: Instances | None = None
         """It is set while a query runs, so that another thread can call `interrupt`."""
         self._interrupted = False
@@ -140,7 +142,7 @@ class Sandbox:
         notes: list[str],
     ) -> tuple[bytes, int]:
         """Gather, decide and act. The facts for the warnings come last, because they need the instance."""
-        gatherer = Gatherer(instances, self._parser, run, relations, prepared)
+        gatherer = Gatherer(instances, self._parser, self._constants, run, relations, prepared)
         gap_times = gatherer.gap_times() if deciding.needs_gap_times(run.query, prepared) else []
         scope = deciding.scope_of(run, relations, prepared, gatherer.narrowed())
         opening = instances.with_tables(
