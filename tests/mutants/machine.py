@@ -92,7 +92,7 @@ MUTANTS = (
         "M8",
         (
             Edit("txn._choose", "succeeded = all(_holds", "succeeded = any(_holds"),
-            Edit("plain.execute_txn", "succeeded = all(_holds", "succeeded = any(_holds"),
+            Edit("plain_apply._choose", "succeeded = all(_holds", "succeeded = any(_holds"),
         ),
         (_TXN + "::test_all_compares_must_hold",),
     ),
@@ -105,7 +105,7 @@ MUTANTS = (
     Mutant(
         "a plain transaction may change a key twice",
         "M8",
-        (Edit("_changes_no_key_twice", "len(set(changed)) == len(changed)", "True"),),
+        (Edit("_changed_keys", "len(distinct) == len(changed)", "True"),),
         (_PLAIN + "::test_plain_requests_come_to_what_protobuf_makes_of_them",),
     ),
     Mutant(
@@ -113,7 +113,7 @@ MUTANTS = (
         "M10",
         (
             Edit(
-                "plain.execute_txn",
+                "plain_apply.execute_txn",
                 "    for operation in operations:\n"
                 "        if operation.lease and operation.lease not in leases:\n"
                 "            raise error_by_number(errors.LEASE_NOT_FOUND.number)\n",
@@ -121,6 +121,24 @@ MUTANTS = (
             ),
         ),
         (_PLAIN + "::test_plain_requests_come_to_what_protobuf_makes_of_them",),
+    ),
+    Mutant(
+        "a plain transaction reads beyond the budget",
+        "M10",
+        (Edit("plain_apply.execute_txn", "budget.charge(ranges,", "budget.charge([],"),),
+        ("tests/storage/machine/test_budget.py",),
+    ),
+    Mutant(
+        "a nested plain transaction needs no permission",
+        "A4",
+        (Edit("Access._plain_operation", "self.txn(operation.nested)", "pass"),),
+        (_PLAIN + "::test_plain_requests_meet_the_same_permissions_and_quotas",),
+    ),
+    Mutant(
+        "a plain compare of a range needs permission only for its first key",
+        "A4",
+        (Edit("Access.txn", "plain_compare.range_end", 'b""'),),
+        (_PLAIN + "::test_plain_requests_meet_the_same_permissions_and_quotas",),
     ),
     Mutant(
         "a key of the range that holds is enough",
@@ -140,7 +158,7 @@ MUTANTS = (
         (
             Edit("_compare_record", "actual > expected", "actual < expected "),
             Edit("_compare_record", "actual < expected  # type: ignore[operator]\n", "actual > expected\n"),
-            Edit("plain._holds", "if result == _GREATER", "if result == _LESS"),
+            Edit("plain_apply._holds", "if result == plain.GREATER", "if result == plain.LESS"),
         ),
         (_TXN + "::test_operators_compare_the_stored_with_the_given",),
     ),

@@ -100,8 +100,8 @@ class Sender:
 class AuthDriver(MachineDriver):
     """With root's user and role from the beginning, and authentication off."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, **options: int) -> None:
+        super().__init__(**options)
         self.nobody = Sender(self, None)
         self.own = self.user(OWN)
         self.add_user("root", "root")

@@ -24,7 +24,7 @@ Permissions are checked when a command is applied or a read is served (`access`,
 change takes effect for all clients at one log index.
 
 Common commands have fast paths: plain puts reach the store a batch at a time (`Store.put_plain`), and `plain`
-runs single-key transactions and ranges without protobuf objects. The general path gives the same results.
+and `plain_apply` run most transactions without protobuf objects. The general path gives the same results.
 
 `read` serves from the same state without a log entry; ReadIndex has already established that it is fresh.
 Responses are bytes without the response header, which is prepended later.

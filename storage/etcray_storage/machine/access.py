@@ -158,7 +158,7 @@ class Access:
         self.anybody(None)
         if isinstance(request, PlainTxn):
             for plain_compare in request.compares:
-                self.to_read(plain_compare.key, b"")
+                self.to_read(plain_compare.key, plain_compare.range_end)
             for operation in request.success + request.failure:
                 self._plain_operation(operation)
             return
@@ -170,10 +170,14 @@ class Access:
             self._operation(op)
 
     def _plain_operation(self, operation: PlainOperation) -> None:
-        if operation.kind == plain.RANGE:
+        if operation.nested is not None:
+            self.txn(operation.nested)
+        elif operation.range_request:
+            self.range(RangeRequest.FromString(operation.range_request))
+        elif operation.kind == plain.RANGE:
             self.to_read(operation.key, b"")
         elif operation.kind == plain.PUT:
-            self._put(operation.key, operation.lease, False)
+            self._put(operation.key, operation.lease, operation.prev_kv)
         else:
             self.to_write(operation.key, b"")
 

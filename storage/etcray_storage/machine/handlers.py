@@ -47,7 +47,7 @@ from etcray_storage.commands import (
 from etcray_storage.control import AddRemovals, SetSettings, decode_change
 from etcray_storage.errors import EtcdError, error_by_number
 from etcray_storage.limits import REQUEST_BYTES_MAX
-from etcray_storage.machine import counters, plain, validate
+from etcray_storage.machine import counters, plain, plain_apply, validate
 from etcray_storage.machine.access import Access
 from etcray_storage.machine.alarms import Alarms
 from etcray_storage.machine.auth import Auth
@@ -260,7 +260,7 @@ class Handlers:
         self.txns += 1
         self._store.begin(time_ms)
         try:
-            body = plain.execute_txn(self._store, self._leases, txn)
+            body = plain_apply.execute_txn(self._store, self._leases, self.budget, txn)
         except EtcdError as refused:
             return refused.number, b""
         self._store.end()
@@ -361,7 +361,7 @@ class Handlers:
         if isinstance(request, PlainTxn):
             self._refuse_write(needs_space=request.has_put())
             self._store.begin(self._clock.time_ms)
-            body = plain.execute_txn(self._store, self._leases, request)
+            body = plain_apply.execute_txn(self._store, self._leases, self.budget, request)
         else:
             validate.check_txn(request, _TXN_OPS_UNLIMITED)
             self._refuse_write(needs_space=validate.has_put(request))
@@ -419,7 +419,7 @@ class Handlers:
     def _range(self, request: PlainOperation | RangeRequest) -> bytes:
         self.ranges += 1
         if isinstance(request, PlainOperation):
-            return self._store.marked(references.RANGE, plain.execute_range(self._store, request.key))
+            return self._store.marked(references.RANGE, plain_apply.read_key(self._store, request.key))
         validate.check_range(request)
         return self._store.marked(references.RANGE, execute_range(self._store, request))
 
@@ -427,7 +427,9 @@ class Handlers:
         if isinstance(request, PlainTxn):
             if not request.is_read_only():
                 raise error_by_number(errors.MALFORMED_REQUEST.number)
-            return self._store.marked(references.TXN, plain.execute_txn(self._store, self._leases, request))
+            return self._store.marked(
+                references.TXN, plain_apply.execute_txn(self._store, self._leases, self.budget, request)
+            )
         validate.check_txn(request, _TXN_OPS_UNLIMITED)
         if not validate.is_read_only_txn(request):
             raise error_by_number(errors.MALFORMED_REQUEST.number)

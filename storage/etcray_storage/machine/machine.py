@@ -36,6 +36,7 @@ from etcray_storage.machine import (
     leases,
     members,
     plain,
+    plain_apply,
     quotas,
     sessions,
     source,
@@ -377,7 +378,7 @@ class StateMachine:
                 key_end = wire.plain_get(request)
                 if key_end == 0:
                     return None
-                bodies.append(store.marked(references.RANGE, plain.execute_range(store, request[2:key_end])))
+                bodies.append(store.marked(references.RANGE, plain_apply.read_key(store, request[2:key_end])))
         finally:
             self._end_read()
         self._handlers.ranges += len(bodies)

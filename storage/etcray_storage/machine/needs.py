@@ -53,10 +53,8 @@ def _of_command(kind: int, data: bytes, for_responses: bool, found: list[KeyRang
         txn = plain.read_txn(data)
         if txn is None:
             _of_txn(TxnRequest.FromString(data), for_responses, found)
-            return
-        found += [(one.key, b"") for one in txn.compares if one.target == Compare.VALUE]
-        if for_responses:
-            found += [(one.key, b"") for one in txn.success + txn.failure if one.kind == plain.RANGE]
+        else:
+            _of_plain_txn(txn, for_responses, found)
     elif kind == CommandKind.PUT:
         _of_put(PutRequest.FromString(data), for_responses, found)
     elif kind == CommandKind.ADD:
@@ -73,6 +71,23 @@ def _of_put(put: PutRequest, for_responses: bool, found: list[KeyRange]) -> None
         found.append((put.key, b""))
 
 
+def _of_range(read: RangeRequest, for_responses: bool, found: list[KeyRange]) -> None:
+    returns_values = for_responses and not read.keys_only
+    if not read.count_only and (returns_values or read.sort_target == RangeRequest.VALUE):
+        found.append((read.key, read.range_end))
+
+
+def _of_plain_txn(txn: plain.PlainTxn, for_responses: bool, found: list[KeyRange]) -> None:
+    found += [(one.key, one.range_end) for one in txn.compares if one.target == plain.VALUE]
+    for operation in txn.success + txn.failure:
+        if operation.nested is not None:
+            _of_plain_txn(operation.nested, for_responses, found)
+        elif operation.range_request:
+            _of_range(RangeRequest.FromString(operation.range_request), for_responses, found)
+        elif for_responses and (operation.kind == plain.RANGE or operation.prev_kv):
+            found.append((operation.key, b""))
+
+
 def _of_txn(txn: TxnRequest, for_responses: bool, found: list[KeyRange]) -> None:
     found += [(one.key, one.range_end) for one in txn.compare if one.target == Compare.VALUE]
     _of_operations(txn.success, for_responses, found)
@@ -86,9 +101,6 @@ def _of_operations(operations: Iterable[RequestOp], for_responses: bool, found: 
         elif operation.HasField("request_txn"):
             _of_txn(operation.request_txn, for_responses, found)
         elif operation.HasField("request_range"):
-            read = operation.request_range
-            returns_values = for_responses and not read.keys_only
-            if not read.count_only and (returns_values or read.sort_target == RangeRequest.VALUE):
-                found.append((read.key, read.range_end))
+            _of_range(operation.request_range, for_responses, found)
         elif for_responses and operation.request_delete_range.prev_kv:
             found.append((operation.request_delete_range.key, operation.request_delete_range.range_end))

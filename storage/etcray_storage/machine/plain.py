@@ -1,9 +1,10 @@
 # etcray: pure, compiled
-"""The fast path for plain transactions and ranges, without protobuf objects.
+"""Reads plain transactions and ranges without protobuf objects, for the fast path `plain_apply`.
 
-A plain transaction is what Kubernetes and STMs send: compares of single keys, then puts, deletes and reads of
-single keys, without options. `read_txn` and `read_range` return None for anything else, including invalid
-requests. Those go to protobuf, `validate` and `txn`, which give the same results for plain requests too.
+A plain transaction is what Kubernetes, STMs, locks and queues send: compares, reads of the newest revision,
+puts of a given value, deletes of single keys, and such transactions nested. `read_txn` and `read_range`
+return None for anything else, including invalid requests. Those go to protobuf, `validate` and `txn`, which
+give the same results for plain requests too.
 
 As in protobuf, fields may come in any order, and the last of several counts.
 """
@@ -12,32 +13,32 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from librt.strings import BytesWriter
 from mypy_extensions import i64
-
-from etcray_storage import errors, wire
-from etcray_storage.errors import error_by_number
-from etcray_storage.machine.leases import Leases
-from etcray_storage.mvcc import pair as pairs
-from etcray_storage.mvcc.memory.store import Store
 
 RANGE: Final = 1
 PUT: Final = 2
 DELETE_RANGE: Final = 3
+TXN: Final = 4
 """Fields of a RequestOp, and of a ResponseOp."""
 
-_VERSION: Final = 0
-_CREATE: Final = 1
-_MOD: Final = 2
-_VALUE: Final = 3
-_LEASE: Final = 4
+VERSION: Final = 0
+CREATE: Final = 1
+MOD: Final = 2
+VALUE: Final = 3
+LEASE: Final = 4
 """The targets of a compare. The expected value's field number is the target plus `_EXPECTED`."""
 _EXPECTED: Final = 4
 
-_EQUAL: Final = 0
-_GREATER: Final = 1
-_LESS: Final = 2
-_NOT_EQUAL: Final = 3
+EQUAL: Final = 0
+GREATER: Final = 1
+LESS: Final = 2
+NOT_EQUAL: Final = 3
+
+_SORT_ORDER_MAX: Final = 2
+_SORT_TARGET_MAX: Final = 4
+
+DEPTH_MAX: Final = 24
+"""Protobuf decides on transactions that are nested more deeply, because it has a limit of its own."""
 
 _NUMBER: Final = 0
 _BYTES: Final = 2
@@ -48,10 +49,13 @@ _INT64_MIN: Final = -(1 << 63)
 
 @final
 class PlainCompare:
-    __slots__ = ("expected", "expected_value", "key", "result", "target")
+    __slots__ = ("expected", "expected_value", "key", "range_end", "result", "target")
 
-    def __init__(self, key: bytes, target: i64, result: i64, expected: i64, expected_value: bytes) -> None:
+    def __init__(
+        self, key: bytes, range_end: bytes, target: i64, result: i64, expected: i64, expected_value: bytes
+    ) -> None:
         self.key = key
+        self.range_end = range_end
         self.target = target
         self.result = result
         self.expected = expected
@@ -61,7 +65,7 @@ class PlainCompare:
 
 @final
 class PlainOperation:
-    __slots__ = ("is_serializable", "key", "kind", "lease", "value")
+    __slots__ = ("is_serializable", "key", "kind", "lease", "nested", "prev_kv", "range_request", "value")
 
     def __init__(self, kind: i64, key: bytes, value: bytes, lease: i64, is_serializable: bool) -> None:
         self.kind = kind
@@ -69,27 +73,41 @@ class PlainOperation:
         self.value = value
         self.lease = lease
         self.is_serializable = is_serializable
+        self.prev_kv = False
+        self.range_request = b""
+        """The serialized RangeRequest, which is valid, of a read that has an end or options."""
+        self.nested: PlainTxn | None = None
 
 
 @final
 class PlainTxn:
-    """A transaction that is valid except possibly for its length. Only a missing lease can make it fail."""
+    """A transaction that is valid except possibly for its length. Only a missing lease or the budget can make
+    it fail."""
 
-    __slots__ = ("compares", "failure", "success")
+    __slots__ = ("compares", "failure", "succeeded", "success")
 
     def __init__(self) -> None:
         self.compares: list[PlainCompare] = []
         self.success: list[PlainOperation] = []
         self.failure: list[PlainOperation] = []
+        self.succeeded = False
+        """`plain_apply` sets this when it evaluates the compares."""
 
     def width(self) -> int:
-        """The length of its longest list."""
+        """The lowest `ops_max` with which it passes `validate.check_txn`."""
+        inner = 0
+        for operation in self.success + self.failure:
+            if operation.nested is not None:
+                inner = max(inner, operation.nested.width())
         branch = max(len(self.success), len(self.failure))
-        return max(len(self.compares), branch)
+        return max(len(self.compares), branch) + inner
 
     def has_put(self) -> bool:
         """The result equals that of `validate.has_put`."""
-        return any(operation.kind == PUT for operation in self.success + self.failure)
+        return any(
+            operation.kind == PUT or (operation.nested is not None and operation.nested.has_put())
+            for operation in self.success + self.failure
+        )
 
     def is_read_only(self) -> bool:
         """The result equals that of `validate.is_read_only_txn`."""
@@ -102,9 +120,20 @@ class PlainTxn:
 
 def read_txn(data: bytes) -> PlainTxn | None:
     """A serialized TxnRequest, if it is plain."""
+    txn = _read_txn(data, 0, len(data), 0)
+    if txn is None:
+        return None
+    return txn if _changes_no_key_twice(txn.success) and _changes_no_key_twice(txn.failure) else None
+
+
+def read_range(data: bytes) -> PlainOperation | None:
+    """A serialized RangeRequest, if it reads one key without options."""
+    operation = _read_operation(RANGE << 3 | _BYTES, data, 0, len(data))
+    return None if operation is None or operation.range_request else operation
+
+
+def _read_txn(data: bytes, position: i64, end: i64, depth: i64) -> PlainTxn | None:
     txn = PlainTxn()
-    position: i64 = 0
-    end: i64 = len(data)
     while position < end:
         tag, start, position = _field(data, position, end)
         if tag == 1 << 3 | _BYTES:
@@ -116,22 +145,20 @@ def read_txn(data: bytes) -> PlainTxn | None:
             tag_of_kind, inner, inner_end = _field(data, start, position)
             if inner_end != position:
                 return None
-            operation = _read_operation(tag_of_kind, data, inner, inner_end)
+            if tag_of_kind == TXN << 3 | _BYTES:
+                operation = _read_nested(data, inner, inner_end, depth + 1)
+            else:
+                operation = _read_operation(tag_of_kind, data, inner, inner_end)
             if operation is None:
                 return None
             (txn.success if tag == 2 << 3 | _BYTES else txn.failure).append(operation)
         else:
             return None
-    return txn if _changes_no_key_twice(txn.success) and _changes_no_key_twice(txn.failure) else None
-
-
-def read_range(data: bytes) -> PlainOperation | None:
-    """A serialized RangeRequest, if it is plain."""
-    return _read_operation(RANGE << 3 | _BYTES, data, 0, len(data))
+    return txn
 
 
 def _read_compare(data: bytes, position: i64, end: i64) -> PlainCompare | None:
-    key = expected_value = b""
+    key = range_end = expected_value = b""
     target: i64 = 0
     result: i64 = 0
     expected: i64 = 0
@@ -145,47 +172,84 @@ def _read_compare(data: bytes, position: i64, end: i64) -> PlainCompare | None:
             target = start
         elif tag == 3 << 3 | _BYTES:
             key = data[start:position]
-        elif tag == _EXPECTED + _VALUE << 3 | _BYTES:
+        elif tag == 64 << 3 | _BYTES:
+            range_end = data[start:position]
+        elif tag == _EXPECTED + VALUE << 3 | _BYTES:
             expects = field
             expected_value = data[start:position]
-        elif tag & 7 == _NUMBER and _EXPECTED <= field <= _EXPECTED + _LEASE and field != _EXPECTED + _VALUE:
+        elif tag & 7 == _NUMBER and _EXPECTED <= field <= _EXPECTED + LEASE and field != _EXPECTED + VALUE:
             expects = field
             expected = start
         else:
             return None
-    if not key or not expects or expects != target + _EXPECTED or not _EQUAL <= result <= _NOT_EQUAL:
+    if not key or not expects or expects != target + _EXPECTED or not EQUAL <= result <= NOT_EQUAL:
         return None
-    return PlainCompare(key, target, result, expected, expected_value)
+    return PlainCompare(key, range_end, target, result, expected, expected_value)
 
 
 def _read_operation(tag_of_kind: i64, data: bytes, position: i64, end: i64) -> PlainOperation | None:
     if tag_of_kind & 7 != _BYTES or not RANGE <= tag_of_kind >> 3 <= DELETE_RANGE:
         return None
     kind = tag_of_kind >> 3
-    key = value = b""
-    lease: i64 = 0
-    is_serializable = False
+    operation = PlainOperation(kind, b"", b"", 0, False)
+    begin, has_options = position, False
     while position < end:
         tag, start, position = _field(data, position, end)
         if tag == 1 << 3 | _BYTES:
-            key = data[start:position]
+            operation.key = data[start:position]
         elif kind == PUT and tag == 2 << 3 | _BYTES:
-            value = data[start:position]
+            operation.value = data[start:position]
         elif kind == PUT and tag == 3 << 3 | _NUMBER:
-            lease = start
+            operation.lease = start
+        elif kind == PUT and tag == 4 << 3 | _NUMBER:
+            operation.prev_kv = start != 0
         elif kind == RANGE and tag == 7 << 3 | _NUMBER:
-            is_serializable = start != 0
+            operation.is_serializable = start != 0
+        elif kind == RANGE and _is_range_option(tag, start):
+            has_options = True
         else:
             return None
-    return PlainOperation(kind, key, value, lease, is_serializable) if key else None
+    if has_options:
+        operation.range_request = data[begin:end]
+    return operation if operation.key else None
+
+
+def _is_range_option(tag: i64, number: i64) -> bool:
+    """Whether this is a valid end, limit, sort option or filter. A revision could make the read fail."""
+    if tag == 5 << 3 | _NUMBER:
+        return 0 <= number <= _SORT_ORDER_MAX
+    if tag == 6 << 3 | _NUMBER:
+        return 0 <= number <= _SORT_TARGET_MAX
+    if tag & 7 == _NUMBER:
+        return tag >> 3 == 3 or 8 <= tag >> 3 <= 13
+    return tag == 2 << 3 | _BYTES
+
+
+def _read_nested(data: bytes, position: i64, end: i64, depth: i64) -> PlainOperation | None:
+    if depth > DEPTH_MAX:
+        return None
+    operation = PlainOperation(TXN, b"", b"", 0, False)
+    operation.nested = _read_txn(data, position, end, depth)
+    return None if operation.nested is None else operation
 
 
 def _field(data: bytes, position: i64, end: i64) -> tuple[i64, i64, i64]:
     """Decode one field: its tag, its integer value or the start of its bytes, and its end. The tag is 0 if
     there is no complete integer or bytes field."""
-    tag: i64 = data[position] if position < end else 0
-    number, position = _number(data, position + 1, end)
-    if position == 0 or tag >= _MORE_FOLLOW:
+    if position + 1 >= end:
+        return 0, 0, end
+    tag: i64 = data[position]
+    number: i64 = data[position + 1]
+    if tag >= _MORE_FOLLOW:
+        if not 0 < number < _MORE_FOLLOW:
+            return 0, 0, end
+        tag = tag - _MORE_FOLLOW | number << 7
+        number, position = _number(data, position + 2, end)
+    elif number >= _MORE_FOLLOW:
+        number, position = _number(data, position + 1, end)
+    else:
+        position += 2
+    if position == 0:
         return 0, 0, end
     if tag & 7 == _NUMBER:
         return tag, number, position
@@ -211,65 +275,22 @@ def _number(data: bytes, position: i64, end: i64) -> tuple[i64, i64]:
 
 
 def _changes_no_key_twice(operations: list[PlainOperation]) -> bool:
-    if len(operations) < 2:
+    if not operations or (len(operations) == 1 and operations[0].nested is None):
         return True
-    changed = [operation.key for operation in operations if operation.kind != RANGE]
-    return len(changed) < 2 or len(set(changed)) == len(changed)
+    return _changed_keys(operations) is not None
 
 
-def execute_range(store: Store, key: bytes) -> bytes:
-    """The body of the RangeResponse."""
-    pair = store.index.pair(key)
-    return wire.found_pair(store.one_for_response(pair)) if pair else b""
-
-
-def execute_txn(store: Store, leases: Leases, txn: PlainTxn) -> bytes:
-    """The body of the TxnResponse. The store's change is open if the transaction can write.
-
-    Raises LEASE_NOT_FOUND before anything changed."""
-    succeeded = all(_holds(store, store.index.pair(compare.key), compare) for compare in txn.compares)
-    operations = txn.success if succeeded else txn.failure
+def _changed_keys(operations: list[PlainOperation]) -> set[bytes] | None:
+    """The keys that may change. None if one of them could change twice."""
+    changed: list[bytes] = []
     for operation in operations:
-        if operation.lease and operation.lease not in leases:
-            raise error_by_number(errors.LEASE_NOT_FOUND.number)
-    response = BytesWriter()
-    if succeeded:
-        response.write(wire.SUCCEEDED)
-    for operation in operations:
-        if operation.kind == PUT:
-            store.put(operation.key, operation.value, operation.lease)
-            body = b""
-        elif operation.kind == DELETE_RANGE:
-            body = wire.delete_range_response(store.delete(operation.key, b""), [])
-        else:
-            body = execute_range(store, operation.key)
-        wire.write_response_op(response, operation.kind, store.visible_revision, body)
-    return response.getvalue()
-
-
-def _holds(store: Store, pair: bytes, compare: PlainCompare) -> bool:
-    """For a missing key, all numbers are 0 and every value compare fails."""
-    target, result = compare.target, compare.result
-    if target == _VALUE:
-        if not pair:
-            return False
-        value, expected_value = store.value(pair), compare.expected_value
-        is_equal, is_greater = value == expected_value, value > expected_value
-    else:
-        actual: i64 = 0
-        if not pair:
-            pass
-        elif target == _MOD:
-            actual = pairs.mod_revision(pair)
-        elif target == _CREATE:
-            actual = pairs.create_revision(pair)
-        elif target == _VERSION:
-            actual = pairs.version(pair)
-        else:
-            actual = pairs.lease(pair)
-        is_equal, is_greater = actual == compare.expected, actual > compare.expected
-    if result == _EQUAL:
-        return is_equal
-    if result == _NOT_EQUAL:
-        return not is_equal
-    return is_greater if result == _GREATER else not is_greater and not is_equal
+        nested = operation.nested
+        if nested is not None:
+            success, failure = _changed_keys(nested.success), _changed_keys(nested.failure)
+            if success is None or failure is None:
+                return None
+            changed.extend(success | failure)  # only one branch runs
+        elif operation.kind != RANGE:
+            changed.append(operation.key)
+    distinct = set(changed)
+    return distinct if len(distinct) == len(changed) else None

@@ -16,7 +16,7 @@ from etcray_storage import errors, wire
 from etcray_storage.commands import PrefixQuotas, decode_prefix_quotas, encode_prefix_quotas
 from etcray_storage.errors import error_by_number
 from etcray_storage.gil import EVERY, yield_gil
-from etcray_storage.machine.plain import PUT, PlainTxn
+from etcray_storage.machine.plain import PUT, PlainOperation, PlainTxn
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.mvcc.rows import StateItem
@@ -71,7 +71,7 @@ class Quotas:
         """Raises NO_SPACE."""
         if isinstance(request, PlainTxn):
             for operations in (request.success, request.failure):
-                self._check([(one.key, len(one.value)) for one in operations if one.kind == PUT])
+                self._check(_plain_puts_of(operations))
         else:
             self._check(_puts_of(request.success))
             self._check(_puts_of(request.failure))
@@ -127,5 +127,16 @@ def _puts_of(operations: Iterable[RequestOp]) -> Iterator[_Put]:
             yield put.key, len(put.value)
         elif operation.HasField("request_txn"):
             inner = operation.request_txn
-            branches = [list(_puts_of(inner.success)), list(_puts_of(inner.failure))]
-            yield from max(branches, key=lambda puts: sum(len(key) + size for key, size in puts))
+            yield from _larger(_puts_of(inner.success), _puts_of(inner.failure))
+
+
+def _plain_puts_of(operations: list[PlainOperation]) -> Iterator[_Put]:
+    for operation in operations:
+        if operation.kind == PUT:
+            yield operation.key, len(operation.value)
+        elif (inner := operation.nested) is not None:
+            yield from _larger(_plain_puts_of(inner.success), _plain_puts_of(inner.failure))
+
+
+def _larger(success: Iterable[_Put], failure: Iterable[_Put]) -> list[_Put]:
+    return max(list(success), list(failure), key=lambda puts: sum(len(key) + size for key, size in puts))

@@ -25,6 +25,8 @@ from etcray_storage.proto.rpc_pb2 import (
 )
 from tests.storage.auth_driver import READWRITE, WRITE, AuthDriver
 
+pytestmark = pytest.mark.usefixtures("either_path")
+
 DENIED = errors.PERMISSION_DENIED.number
 
 

@@ -12,6 +12,8 @@ from etcray_storage.machine.budget import DELETED_BYTES_MAX, KEY_BYTES, READ_BYT
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.storage.machine_driver import SESSION, MachineDriver
 
+pytestmark = pytest.mark.usefixtures("either_path")
+
 KEY_LENGTH = 1_000 - KEY_BYTES
 KEYS = 100
 ALL = {"key": b"k", "range_end": b"l"}

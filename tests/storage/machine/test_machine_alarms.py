@@ -24,6 +24,8 @@ from etcray_storage.proto.rpc_pb2 import (
 from etcray_storage.types import MemberId
 from tests.storage.machine_driver import MachineDriver
 
+pytestmark = pytest.mark.usefixtures("either_path")
+
 PUT = PutRequest(key=b"a")
 PLAIN_PUT = PutRequest(key=b"a", value=b"1")
 """One that has a shorter way through the machine, as nearly all have."""

@@ -11,8 +11,19 @@ import random
 import pytest
 
 from etcray.protocol.spec import TXN_OPS_MAX
-from etcray_storage.commands import Batch, CommandKind, ReadKind
+from etcray_storage import errors
+from etcray_storage.commands import (
+    INTERNAL_SESSION,
+    Batch,
+    ByUser,
+    CommandKind,
+    PrefixQuotas,
+    ReadKind,
+    encode_auth,
+    encode_prefix_quotas,
+)
 from etcray_storage.machine import plain, validate
+from etcray_storage.machine.needs import needed_ranges
 from etcray_storage.mvcc.memory.key_index import AHEAD
 from etcray_storage.proto.rpc_pb2 import (
     CompactionRequest,
@@ -24,41 +35,69 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
 )
 from tests.gateway.watch.truth import fields
+from tests.storage.auth_driver import READ, WRITE, AuthDriver
 from tests.storage.machine_driver import SESSION, MachineDriver, with_rows
 
 UNKNOWN_FIELD = b"\x78\x01"
 KEYS = [b"a", b"b", b"c" * 130, b"\xff"]
 NUMBERS = [0, 1, 2, 3, 5, 130, 1 << 40, (1 << 63) - 1, -1, -(1 << 63)]
 TARGETS = {"version": 0, "create_revision": 1, "mod_revision": 2, "value": 3, "lease": 4}
+ENDS = [b"\0", b"a", b"b\0", b"d"]
+RANGE_OPTIONS = {
+    "limit": [-1, 1, 2],
+    "revision": [-2, 1 << 40],
+    "sort_order": [1, 2, 3],
+    "sort_target": [1, 2, 3, 4, 5],
+    "keys_only": [True],
+    "count_only": [True],
+    "min_mod_revision": NUMBERS,
+    "max_create_revision": NUMBERS,
+}
 LEASE = 7
 TELLING_BYTES = [0, 1, 2, 8, 10, 16, 18, 24, 56, 127, 128, 255]
 
 
 def a_compare(draw: random.Random) -> Compare:
     union, target = draw.choice(list(TARGETS.items()))
-    compare = Compare(key=draw.choice(KEYS), target=target, result=draw.randrange(3))  # type: ignore[arg-type]
+    compare = Compare(key=draw.choice(KEYS), target=target, result=draw.randrange(4))  # type: ignore[arg-type]
+    if draw.random() < 0.3:
+        compare.range_end = draw.choice(ENDS)
     if draw.random() < 0.03:
         union = "lease"
     setattr(compare, union, draw.choice([b"", b"1", b"2"]) if union == "value" else draw.choice(NUMBERS))
     return compare
 
 
-def an_operation(draw: random.Random) -> RequestOp:
+def a_range(draw: random.Random, key: bytes) -> RangeRequest:
+    request = RangeRequest(key=key, serializable=draw.random() < 0.5)
+    if draw.random() < 0.5:
+        request.range_end = draw.choice(ENDS)
+    for name in draw.sample(list(RANGE_OPTIONS), draw.choice([0, 0, 1, 2])):
+        setattr(request, name, draw.choice(RANGE_OPTIONS[name]))
+    return request
+
+
+def an_operation(draw: random.Random, depth: int) -> RequestOp:
     key = draw.choice(KEYS)
-    match draw.randrange(4):
-        case 0:
-            return RequestOp(request_range=RangeRequest(key=key, serializable=draw.random() < 0.5))
-        case 1:
+    match draw.randrange(6):
+        case 0 | 1:
+            return RequestOp(request_range=a_range(draw, key))
+        case 2:
             return RequestOp(request_delete_range=DeleteRangeRequest(key=key))
-    lease = draw.choice([0, 0, 0, 0, LEASE, LEASE, LEASE + 1])
-    return RequestOp(request_put=PutRequest(key=key, value=draw.choice([b"", b"1", b"2"]), lease=lease))
+        case 3 if depth:
+            return RequestOp(request_txn=a_txn(draw, depth - 1))
+    lease, value = (
+        draw.choice([0, 0, 0, 0, LEASE, LEASE, LEASE + 1]),
+        draw.choice([b"", b"1", b"2", b"3" * 99]),
+    )
+    return RequestOp(request_put=PutRequest(key=key, value=value, lease=lease, prev_kv=draw.random() < 0.3))
 
 
-def a_txn(draw: random.Random) -> TxnRequest:
+def a_txn(draw: random.Random, depth: int = 3) -> TxnRequest:
     return TxnRequest(
         compare=[a_compare(draw) for _ in range(draw.choice([0, 1, 1, 2]))],
-        success=[an_operation(draw) for _ in range(draw.choice([0, 1, 1, 2, 3]))],
-        failure=[an_operation(draw) for _ in range(draw.choice([0, 1, 1, 2]))],
+        success=[an_operation(draw, depth) for _ in range(draw.choice([0, 1, 1, 2, 3]))],
+        failure=[an_operation(draw, depth) for _ in range(draw.choice([0, 1, 1, 2]))],
     )
 
 
@@ -102,6 +141,47 @@ def test_plain_requests_come_to_what_protobuf_makes_of_them(seed: int) -> None:
     assert plain_ones > 300
 
 
+def restricted() -> AuthDriver:
+    """It caches no value, `a` has a quota, and ann may neither read `b` nor write the last key."""
+    driver = AuthDriver(cache_bytes=0)
+    driver.grant(LEASE)
+    quotas = encode_prefix_quotas(PrefixQuotas(((b"a", 60),)))
+    driver.apply_batches(Batch(INTERNAL_SESSION, 5, 0, bytes([CommandKind.PREFIX_QUOTAS]), [quotas]))
+    driver.add_role("most", (READ, b"a", b"b"), (READ, b"c", b"\0"), (WRITE, b"a", b"d"))
+    driver.add_user("ann", "most")
+    assert driver.enable() == 0
+    return driver
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_plain_requests_meet_the_same_permissions_and_quotas(seed: int) -> None:
+    draw, one, other, numbers = random.Random(seed), restricted(), restricted(), set()
+    for step in range(1_000):
+        data, user = a_txn(draw).SerializeToString(), draw.choice(["ann", "ann", "root"])
+        outcomes = []
+        for driver, request in ((one, data), (other, UNKNOWN_FIELD + data)):
+            command = encode_auth(ByUser(user, 0, 0, 0, CommandKind.TXN, request))
+            batch = Batch(SESSION, 1, 0, bytes([CommandKind.AS_USER]), [command])
+            answer = driver.apply_command(CommandKind.AS_USER, command)
+            needs = needed_ranges(batch, False), needed_ranges(batch, True)
+            outcomes.append((answer, needs, driver.machine.state_hash))
+            numbers.update(answer.errors)
+            if step % 10 == 0:
+                driver.flush()
+        assert outcomes[0] == outcomes[1], data
+    assert numbers >= {0, errors.PERMISSION_DENIED.number, errors.NO_SPACE.number}
+
+
+def test_protobuf_accepts_the_deepest_plain_transaction() -> None:
+    request = guarded(RequestOp(request_put=PutRequest(key=b"k")))
+    for _ in range(plain.DEPTH_MAX):
+        request = guarded(RequestOp(request_txn=request))
+    assert plain.read_txn(request.SerializeToString()) is not None
+    assert TxnRequest.FromString(request.SerializeToString()) == request
+    assert plain.read_txn(guarded(RequestOp(request_txn=request)).SerializeToString()) is None
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_a_gateway_learns_the_same_of_a_plain_request(seed: int) -> None:
     """Whether it is valid, only reads, and may be answered by any member."""
@@ -113,6 +193,8 @@ def test_a_gateway_learns_the_same_of_a_plain_request(seed: int) -> None:
         if (txn := plain.read_txn(data)) is not None:
             message = TxnRequest.FromString(data)
             validate.check_txn(message, txn.width())
+            with pytest.raises(errors.EtcdError, match="too many operations"):
+                validate.check_txn(message, txn.width() - 1)
             assert txn.has_put() == validate.has_put(message)
             assert txn.is_read_only() == validate.is_read_only_txn(message)
             assert not txn.is_read_only() or txn.is_serializable() == validate.is_serializable_txn(message)

@@ -13,6 +13,8 @@ from etcray_storage.machine.quotas import PrefixUse
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.storage.machine_driver import MachineDriver
 
+pytestmark = pytest.mark.usefixtures("either_path")
+
 LARGE = b"x" * 300
 
 

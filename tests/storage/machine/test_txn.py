@@ -17,6 +17,8 @@ from etcray_storage.proto.rpc_pb2 import (
 )
 from tests.storage.machine_driver import MachineDriver
 
+pytestmark = pytest.mark.usefixtures("either_path")
+
 ALL = b"\0"
 
 
