@@ -31,8 +31,8 @@ class Reading:
     busy_seconds: float
     interrupt_seconds: float
     """The part of `busy_seconds` that belongs to no process."""
-    own_seconds: float
-    """CPU time of the experiment's processes."""
+    own_seconds: dict[str, float]
+    """The CPU time of each of the experiment's processes, by its id. A sum would fall when one is killed."""
     workers: int
     """Members, gateways, histories and generators."""
 
@@ -49,7 +49,7 @@ def read_machine(own: Iterable[int], workers: int) -> Reading:
         cores=len(_CORES),
         busy_seconds=interrupts + sum(times.user + times.nice + times.system + times.steal for times in ours),
         interrupt_seconds=interrupts,
-        own_seconds=sum(cpu_seconds(process_id, with_children=True) for process_id in set(own)),
+        own_seconds={str(one): cpu_seconds(one, with_children=True) for one in own},
         workers=workers,
     )
 
@@ -64,7 +64,11 @@ def conditions(before: Sequence[Reading], after: Sequence[Reading]) -> dict[str,
     for pairs in machines.values():
         first, last = max(pairs, key=lambda pair: pair[0].cores)
         seconds, busy = last.at - first.at, last.busy_seconds - first.busy_seconds
-        own = sum(max(0.0, new.own_seconds - old.own_seconds) for old, new in pairs)
+        own = sum(
+            max(0.0, used - old.own_seconds.get(process, 0.0))
+            for old, new in pairs
+            for process, used in new.own_seconds.items()
+        )
         figures = {
             "other_cores": (busy - (last.interrupt_seconds - first.interrupt_seconds) - own) / seconds,
             "busy_share": min(1.0, busy / seconds / first.cores),

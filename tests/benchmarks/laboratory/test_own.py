@@ -243,7 +243,7 @@ def test_conditions_are_those_of_the_worst_machine_and_nodes_on_one_kernel_share
             cores=4,
             busy_seconds=busy,
             interrupt_seconds=0,
-            own_seconds=own,
+            own_seconds={"1": own},
             workers=workers,
         )
 
@@ -256,6 +256,9 @@ def test_conditions_are_those_of_the_worst_machine_and_nodes_on_one_kernel_share
     }
     crowded = conditions([*before, reading("a", 0, 0, 0, 1)], [*after, reading("a", 10, 30, 1, 1)])
     assert crowded["machine.shared_cores"] == 1.0
+    with_leader = replace(before[0], own_seconds={"1": 0, "killed": 100})
+    restarted = replace(after[0], own_seconds={"1": 25, "successor": 5})
+    assert conditions([with_leader], [restarted])["machine.other_cores"] == 0
 
 
 @pytest.mark.slow
