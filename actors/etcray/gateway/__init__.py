@@ -21,7 +21,7 @@ The path of a request
 Other modules
 -------------
     server, actor            `server` assembles a gateway, and `actor` is its Ray shell
-    watch/                   serves all watchers from one event stream from the leader
+    watch/                   serves all watchers from one event stream of one member
     addon_interfaces         how `actor` hands in the console and the PostgreSQL port
     history_channel          carries queries to the history's active copy
     tls/, auth/              certificates; passwords and tokens
