@@ -70,32 +70,32 @@ class Value(Target[Data]):
     """Comparison target: the key's value, compared bytewise."""
 
     def _message(self, operand: Data) -> rpc_pb2.Compare:
-        return rpc_pb2.Compare(target=rpc_pb2.Compare.CompareTarget.VALUE, value=to_bytes(operand))
+        return rpc_pb2.Compare(target=rpc_pb2.Compare.VALUE, value=to_bytes(operand))
 
 
 class Version(Target[int]):
     """Comparison target: the number of writes since the key was created; 0 if it does not exist."""
 
     def _message(self, operand: int) -> rpc_pb2.Compare:
-        return rpc_pb2.Compare(target=rpc_pb2.Compare.CompareTarget.VERSION, version=operand)
+        return rpc_pb2.Compare(target=rpc_pb2.Compare.VERSION, version=operand)
 
 
 class CreateRevision(Target[int]):
     """Comparison target: the revision that created the key."""
 
     def _message(self, operand: int) -> rpc_pb2.Compare:
-        return rpc_pb2.Compare(target=rpc_pb2.Compare.CompareTarget.CREATE, create_revision=operand)
+        return rpc_pb2.Compare(target=rpc_pb2.Compare.CREATE, create_revision=operand)
 
 
 class ModRevision(Target[int]):
     """Comparison target: the revision of the key's last write, as used for optimistic updates."""
 
     def _message(self, operand: int) -> rpc_pb2.Compare:
-        return rpc_pb2.Compare(target=rpc_pb2.Compare.CompareTarget.MOD, mod_revision=operand)
+        return rpc_pb2.Compare(target=rpc_pb2.Compare.MOD, mod_revision=operand)
 
 
 class Lease(Target[LeaseOrId]):
     """Comparison target: the lease that the key is attached to; 0 for none."""
 
     def _message(self, operand: LeaseOrId) -> rpc_pb2.Compare:
-        return rpc_pb2.Compare(target=rpc_pb2.Compare.CompareTarget.LEASE, lease=id_of(operand))
+        return rpc_pb2.Compare(target=rpc_pb2.Compare.LEASE, lease=id_of(operand))

@@ -93,7 +93,7 @@ def range_request(key: Data, range_end: Data | None, options: RangeOptions) -> r
     sort, is_descending = fields.pop("sort", "key"), fields.pop("descending", False)
     if sort not in _SORT_TARGETS:
         raise ValueError(f"sort must be one of {', '.join(_SORT_TARGETS)}, not {sort!r}")
-    orders = rpc_pb2.RangeRequest.SortOrder
+    orders = rpc_pb2.RangeRequest
     # Key order is what a range gives by itself; asking for it would cost the server a sort.
     order = orders.DESCEND if is_descending else orders.NONE if sort == "key" else orders.ASCEND
     return rpc_pb2.RangeRequest(
@@ -167,11 +167,18 @@ class TxnParts:
         return self
 
     def request(self) -> rpc_pb2.TxnRequest:
-        return rpc_pb2.TxnRequest(
-            compare=[condition.message for condition in self._compare],
-            success=[operation.message for operation in self._then],
-            failure=[operation.message for operation in self._otherwise],
-        )
+        request = rpc_pb2.TxnRequest()
+        self._fill(request)
+        return request
+
+    def _fill(self, request: rpc_pb2.TxnRequest) -> None:
+        """A message's constructor would copy each part by serializing and parsing it."""
+        for condition in self._compare:
+            request.compare.add().CopyFrom(condition.message)
+        for operation in self._then:
+            request.success.add().CopyFrom(operation.message)
+        for operation in self._otherwise:
+            request.failure.add().CopyFrom(operation.message)
 
 
 class Nested(Operation):
@@ -179,4 +186,6 @@ class Nested(Operation):
     before the outer transaction."""
 
     def __init__(self, parts: TxnParts) -> None:
-        super().__init__(rpc_pb2.RequestOp(request_txn=parts.request()))
+        super().__init__(rpc_pb2.RequestOp())
+        self.message.request_txn.SetInParent()
+        parts._fill(self.message.request_txn)
