@@ -151,6 +151,9 @@ class Handlers:
         self.txns = 0
         self._commands = self._all_commands(members)
         self._reads = self._all_reads(members)
+        self._by_protobuf: dict[int, _Handler] = {
+            CommandKind.TXN: (TxnRequest.FromString, self._access.txn, self._txn)
+        }
 
     def _all_commands(self, members: Members) -> dict[int, _Handler]:
         may, alarms, auth = self._access, self._alarms, self._auth
@@ -254,9 +257,12 @@ class Handlers:
             return errors.MALFORMED_REQUEST.number, b""
         return self._answer_as(by, self._commands, by.kind, by.request)
 
-    def unchecked_txn(self, txn: PlainTxn, time_ms: int) -> tuple[int, bytes]:
-        """This works like `command`, for a plain transaction. Call it only while no permission, alarm or
-        quota could refuse the transaction."""
+    def unchecked_txn(self, data: bytes, time_ms: int) -> tuple[int, bytes]:
+        """This works like `command`, for a transaction. Call it only while no permission, alarm or quota
+        could refuse the transaction."""
+        txn = plain.read_txn(data)
+        if txn is None:
+            return self._answer(self._by_protobuf, CommandKind.TXN, data)
         self.txns += 1
         self._store.begin(time_ms)
         try:

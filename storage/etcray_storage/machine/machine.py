@@ -35,7 +35,6 @@ from etcray_storage.machine import (
     control,
     leases,
     members,
-    plain,
     plain_apply,
     quotas,
     sessions,
@@ -306,8 +305,8 @@ class StateMachine:
                     bodies += [b""] * count
                     position += count
                     continue
-            if kind == _TXN and takes_any_write and (txn := plain.read_txn(requests[position])) is not None:
-                number, body = handlers.unchecked_txn(txn, time_ms)
+            if kind == _TXN and takes_any_write:
+                number, body = handlers.unchecked_txn(requests[position], time_ms)
             else:
                 number, body = handlers.command(kind, requests[position], is_own)
                 takes_any_write = self._takes_any_write()

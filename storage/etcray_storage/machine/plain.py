@@ -6,14 +6,19 @@ puts of a given value, deletes of single keys, and such transactions nested. `re
 return None for anything else, including invalid requests. Those go to protobuf, `validate` and `txn`, which
 give the same results for plain requests too.
 
-As in protobuf, fields may come in any order, and the last of several counts.
+As in protobuf, fields may come in any order, and the last of several counts. Unlike protobuf, this accepts a
+length that is padded beyond five bytes. Members of all versions must agree on such requests, and those up to
+3668e8d9 leave a transaction with ranges, options or nesting to protobuf. So protobuf must accept those, too.
 """
 
 from __future__ import annotations
 
 from typing import Final, final
 
+from google.protobuf.message import DecodeError
 from mypy_extensions import i64
+
+from etcray_storage.proto.rpc_pb2 import TxnRequest
 
 RANGE: Final = 1
 PUT: Final = 2
@@ -65,7 +70,17 @@ class PlainCompare:
 
 @final
 class PlainOperation:
-    __slots__ = ("is_serializable", "key", "kind", "lease", "nested", "prev_kv", "range_request", "value")
+    __slots__ = (
+        "has_options",
+        "is_serializable",
+        "key",
+        "kind",
+        "lease",
+        "nested",
+        "prev_kv",
+        "range_request",
+        "value",
+    )
 
     def __init__(self, kind: i64, key: bytes, value: bytes, lease: i64, is_serializable: bool) -> None:
         self.kind = kind
@@ -73,6 +88,7 @@ class PlainOperation:
         self.value = value
         self.lease = lease
         self.is_serializable = is_serializable
+        self.has_options = False
         self.prev_kv = False
         self.range_request = b""
         """The serialized RangeRequest, which is valid, of a read that has an end or options."""
@@ -84,12 +100,14 @@ class PlainTxn:
     """A transaction that is valid except possibly for its length. Only a missing lease or the budget can make
     it fail."""
 
-    __slots__ = ("compares", "failure", "succeeded", "success")
+    __slots__ = ("compares", "failure", "has_options", "succeeded", "success")
 
     def __init__(self) -> None:
         self.compares: list[PlainCompare] = []
         self.success: list[PlainOperation] = []
         self.failure: list[PlainOperation] = []
+        self.has_options = False
+        """Whether it has a range, an option or a nested transaction, even an empty one."""
         self.succeeded = False
         """`plain_apply` sets this when it evaluates the compares."""
 
@@ -123,6 +141,11 @@ def read_txn(data: bytes) -> PlainTxn | None:
     txn = _read_txn(data, 0, len(data), 0)
     if txn is None:
         return None
+    if txn.has_options:
+        try:
+            TxnRequest.FromString(data)  # this costs little: objects are made only when fields are read
+        except DecodeError:
+            return None
     return txn if _changes_no_key_twice(txn.success) and _changes_no_key_twice(txn.failure) else None
 
 
@@ -137,7 +160,7 @@ def _read_txn(data: bytes, position: i64, end: i64, depth: i64) -> PlainTxn | No
     while position < end:
         tag, start, position = _field(data, position, end)
         if tag == 1 << 3 | _BYTES:
-            compare = _read_compare(data, start, position)
+            compare = _read_compare(txn, data, start, position)
             if compare is None:
                 return None
             txn.compares.append(compare)
@@ -151,13 +174,15 @@ def _read_txn(data: bytes, position: i64, end: i64, depth: i64) -> PlainTxn | No
                 operation = _read_operation(tag_of_kind, data, inner, inner_end)
             if operation is None:
                 return None
+            if operation.has_options or operation.nested is not None:
+                txn.has_options = True
             (txn.success if tag == 2 << 3 | _BYTES else txn.failure).append(operation)
         else:
             return None
     return txn
 
 
-def _read_compare(data: bytes, position: i64, end: i64) -> PlainCompare | None:
+def _read_compare(txn: PlainTxn, data: bytes, position: i64, end: i64) -> PlainCompare | None:
     key = range_end = expected_value = b""
     target: i64 = 0
     result: i64 = 0
@@ -174,6 +199,7 @@ def _read_compare(data: bytes, position: i64, end: i64) -> PlainCompare | None:
             key = data[start:position]
         elif tag == 64 << 3 | _BYTES:
             range_end = data[start:position]
+            txn.has_options = True
         elif tag == _EXPECTED + VALUE << 3 | _BYTES:
             expects = field
             expected_value = data[start:position]
@@ -192,7 +218,7 @@ def _read_operation(tag_of_kind: i64, data: bytes, position: i64, end: i64) -> P
         return None
     kind = tag_of_kind >> 3
     operation = PlainOperation(kind, b"", b"", 0, False)
-    begin, has_options = position, False
+    begin = position
     while position < end:
         tag, start, position = _field(data, position, end)
         if tag == 1 << 3 | _BYTES:
@@ -203,13 +229,14 @@ def _read_operation(tag_of_kind: i64, data: bytes, position: i64, end: i64) -> P
             operation.lease = start
         elif kind == PUT and tag == 4 << 3 | _NUMBER:
             operation.prev_kv = start != 0
+            operation.has_options = True
         elif kind == RANGE and tag == 7 << 3 | _NUMBER:
             operation.is_serializable = start != 0
         elif kind == RANGE and _is_range_option(tag, start):
-            has_options = True
+            operation.has_options = True
         else:
             return None
-    if has_options:
+    if kind == RANGE and operation.has_options:
         operation.range_request = data[begin:end]
     return operation if operation.key else None
 

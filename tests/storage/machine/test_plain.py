@@ -173,6 +173,30 @@ def test_plain_requests_meet_the_same_permissions_and_quotas(seed: int) -> None:
     assert numbers >= {0, errors.PERMISSION_DENIED.number, errors.NO_SPACE.number}
 
 
+def padded(number: int, body: bytes, size: int) -> bytes:
+    """A field whose length takes `size` bytes."""
+    length = [len(body)] if size == 1 else [len(body) | 128, *[128] * (size - 2), 0]
+    return bytes([number << 3 | 2, *length]) + body
+
+
+@pytest.mark.parametrize("size", range(1, 12))
+def test_padded_lengths_have_the_answers_of_earlier_releases(size: int) -> None:
+    key = padded(1, b"a", size)
+    put = padded(2, padded(2, key, 1), 1)
+    assert (MachineDriver().apply_command(CommandKind.TXN, put).errors == [0]) == (size < 10)
+    for data in (
+        padded(2, padded(1, key + b"\x18\x01", 1), 1),  # a limit
+        padded(2, padded(2, key + b"\x20\x00", 1), 1),  # prev_kv is false
+        put + padded(1, b"\x1a\x01a\x20\x00\x82\x04\x00", 1),  # a compare with an empty end
+        put + padded(3, padded(4, b"", 1), 1),
+        padded(2, padded(4, put, 1), 1),
+    ):
+        one, other = (
+            MachineDriver().apply_command(CommandKind.TXN, front + data) for front in (b"", UNKNOWN_FIELD)
+        )
+        assert one == other, data
+
+
 def test_protobuf_accepts_the_deepest_plain_transaction() -> None:
     request = guarded(RequestOp(request_put=PutRequest(key=b"k")))
     for _ in range(plain.DEPTH_MAX):
