@@ -13,6 +13,7 @@ import random
 import sys
 import traceback
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
@@ -94,6 +95,10 @@ class RaySupervisorChannel:
             raise SupervisorUnreachableError(ray_runtime.problem_of(error)) from error
 
     def _find(self) -> Any:
+        # Ray would import the actor's class under a lock that every reply from a member needs. The import can
+        # fail once another version is installed, which Ray copes with.
+        with suppress(Exception):
+            import_module("etcray.supervisor.actor")
         try:
             return ray_runtime.find_actor(self._name)
         except RayError:  # the head did not answer
