@@ -106,6 +106,8 @@ def spreading(data: str) -> None:
 
 def autoscaled(data: str) -> None:
     request_resources(bundles=[{"head": 1}])
+    # Ray's first autoscaler may launch a node too many, and remove it before its gateway has a process.
+    failures.expect("died", matching="process=0 who=gateway.*its node has died")
     options = {"members_on": "disk", "replace_after": 5, "gateway_idle_timeout": IDLE_SECONDS}
     with Cluster.launch(data_dir=data, history=False, **options) as cluster:
         # 1. The launch had no node for members, and requested three.
