@@ -10,6 +10,8 @@ trap 'rm -rf "$work"' EXIT
 declare -A background
 
 export ETCRAY_TEST_NO_SKIPS=1 ETCRAY_TEST_FAILED_LIST=$work/failed-tests ETCRAY_TEST_COSTS=$work/costs.tsv
+# Or pytest would be compiled anew for every mutant, and Ray in every process of the stress test.
+unset PYTHONDONTWRITEBYTECODE
 export PYTEST_ADDOPTS="--durations=20 ${PYTEST_ADDOPTS:-}"
 
 # stage NAME COMMAND... The summary is a file, so that stages in the background can add to it.
