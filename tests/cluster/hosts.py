@@ -254,6 +254,8 @@ class Hosts:
         failures.expect("died")
         for process in reversed(self.running):
             process.kill()
+        # A program outlives its `nsenter`, and keeps the pipes open until its host has ended.
+        for process in reversed(self.running):
             process.communicate()
         self.running.clear()
         shutil.rmtree(self.directory, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""A test does not depend on the user's shell, or on the memory, files and disk space of earlier tests."""
+"""A test does not depend on the user's shell, or on what earlier tests have left running or stored."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster.hosts import Hosts
 from tests.this_process import memory_grows_by_less_than, open_files_in
 
 MIB = 1 << 20
@@ -81,3 +82,15 @@ def test_no_variable_of_the_users_shell_is_set() -> None:
 def test_exported_variables_do_not_reach_a_test() -> None:
     command = [sys.executable, "-m", "pytest", f"{__file__}::test_no_variable_of_the_users_shell_is_set"]
     subprocess.run(command, env=os.environ | dict.fromkeys(EXPORTED, "exported"), check=True)
+
+
+@pytest.mark.slow
+def test_hosts_end_with_a_program_that_would_never_end() -> None:
+    hosts = Hosts(1)
+    try:
+        program = hosts.start(1, "sh", "-c", "echo started; exec sleep infinity")
+        hosts.running.append(program)
+        assert program.stdout.readline() == "started\n"
+    finally:
+        hosts.end()
+    assert program.stdout.closed
