@@ -94,8 +94,11 @@ def run(experiment: Experiment, clusters: Clusters) -> list[Point]:
 
 
 def settings_of(experiment: Experiment, clusters: Clusters) -> Settings:
-    """What happens in thirds of the time needs more of it, also on a busy machine."""
-    seconds = 3.0 if experiment.name.startswith("slow-") else clusters.settings.seconds
+    seconds = clusters.settings.seconds
+    if experiment.name.startswith("slow-"):
+        seconds = 3.0  # it has three phases
+    elif experiment.name == "overload":
+        seconds = experiment.seconds  # an answer may take until the deadline of its request
     return replace(clusters.settings, seconds=max(seconds, experiment.seconds_min))
 
 
