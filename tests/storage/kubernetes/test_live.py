@@ -72,7 +72,7 @@ def test_a_restarted_api_server_lists_500_mb(tmp_path):
         with api_server(tmp_path / "second", address) as kubectl:
             # Resource version 0 is served from its cache, which it has filled with a list of all objects.
             path = "/api/v1/namespaces/default/configmaps?resourceVersion=0"
-            listed = json.loads(kubectl("get", "--raw", path))["items"]
+            listed = json.loads(kubectl("get", "--disable-compression", "--raw", path))["items"]
     found = {one["metadata"]["name"]: one["data"] for one in listed}
     rng.seed(1)
     assert len(found) == count
