@@ -10,6 +10,7 @@ from random import Random
 import pytest
 from typer.testing import CliRunner
 
+from etcray.cli.history.key_log import Display, changed_fields, shown_value
 from etcray.cli.main import app
 from etcray.client import Delete, Put
 from etcray_storage.history.parts import may_be_damage
@@ -88,6 +89,21 @@ def test_generated_keys_and_values_fail_nothing(tmp_path, seed):
             words += [f"--endpoints={served.gateway.address}", "--command-timeout=120s"]
             done = CliRunner().invoke(app, words, catch_exceptions=False)
             assert (done.exit_code, bool(done.stdout)) == (0, True), (words, done.stderr)
+
+
+@pytest.mark.parametrize("full", [False, True])
+def test_a_line_of_the_log_is_utf_8_whatever_an_object_holds(full):
+    rng, display = Random(1), Display(full=full, show_secrets=False)
+    for _ in range(3_000):
+        old, new = display.pair(odd_object(rng), odd_object(rng))
+        line = shown_value(new, full=full) + changed_fields(old, new, full=full)
+        assert not any("\ud800" <= character <= "\udfff" for character in line), (old, new)
+
+
+def test_half_of_a_surrogate_pair_in_a_kind_is_shown_as_in_the_whole_object():
+    value = rb'{"apiVersion": "v1", "kind": "P\ud800d", "metadata": {"uid": "u"}}'
+    assert shown_value(value, full=False) == "P?d"
+    assert '"kind": "P?d"' in shown_value(value, full=True)
 
 
 @pytest.mark.parametrize(("name", "is_damage"), [("utf_16_le.py", False), ("00000001-2-9.parquet", True)])

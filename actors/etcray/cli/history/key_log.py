@@ -230,7 +230,7 @@ def log_line(row: dict[str, Any], *, with_key: bool, full: bool) -> str:
 def shown_value(value: bytes | None, revision: int | None = None, *, full: bool) -> str:
     """The value of a put, for one line of `log`."""
     if not full and (found := _kubernetes_object(value, revision)):
-        return str(found["kind"])
+        return str(found["kind"]).encode(errors="replace").decode()  # JSON allows half of a surrogate pair
     shown = _as_kubectl_shows(value, revision)
     text = ERASED if shown is None else text_of(shown)
     return text if full else _beginning(text)
