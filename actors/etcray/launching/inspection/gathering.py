@@ -83,7 +83,7 @@ def with_supervisor(facts: Facts) -> Facts:
     """Needs a connection to Ray."""
     running = Running(facts.running.record)
     if (supervisor := find_supervisor(facts.options.name)) is not None:
-        # The previous release has no method for this.
+        # No version of the supervisor has a method for this, and an earlier one may be running.
         call = supervisor.__ray_call__.remote(lambda actor: (actor.spec(), actor._stopping.is_set()))
         running = running._replace(has_supervisor=True)
         for spec, is_stopping in ray_runtime.wait_for([call], ray_runtime.STATUS_SECONDS):
