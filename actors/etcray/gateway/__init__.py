@@ -23,7 +23,7 @@ Other modules
     server, actor            `server` assembles a gateway, and `actor` is its Ray shell
     watch/                   serves all watchers from one event stream of one member
     addon_interfaces         how `actor` hands in the console and the PostgreSQL port
-    history_channel          carries queries to the history's active copy
+    history_copies           chooses the copy of the history for a query; `history_channel` calls it
     tls/, auth/              certificates; passwords and tokens
     request_limits           the configured limits on requests
     unauthenticated_limits   the limits on clients that have not logged in; `refusals` logs rejected clients

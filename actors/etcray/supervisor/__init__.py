@@ -26,7 +26,8 @@ Modules
     runtime        the loop's only way to Ray, processes, disks and time; the simulation replaces it
     calls          the actor methods that the supervisor calls, with typed results
     records        one record for each actor; `supervision` is its life-cycle state machine
-    lifecycle      creates, opens, polls and restarts the actors; the only writer of their records
+    lifecycle      creates, opens, polls and restarts the actors, and keeps their records
+    sickness       pure: decides when a member that runs, but does not work, is restarted
     stranding      decides what becomes of the actors on a silent node; `placement.presence` finds those
     facts          pure: the observed state from which membership and placement are decided
     minimum_state  pure: what a member's directory must hold, so that a clone cannot vote twice

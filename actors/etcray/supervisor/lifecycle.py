@@ -1,5 +1,5 @@
-"""Creates, opens, polls and restarts the actors, and is the only writer of their records. `supervision`
-decides when an actor is created, `placement.locating` where, and `polling` when it is polled.
+"""Creates, opens, polls and restarts the actors, and keeps their records. `supervision` decides when an
+actor is created, `placement.locating` where, and `polling` when it is polled.
 
 Calls do not block the control loop: their results are queued, and handled by `wait`. Results from an earlier
 generation of an actor are dropped.
