@@ -6,10 +6,10 @@ program of the old version, the import fails with an error that names the upgrad
 
 from __future__ import annotations
 
-import sys
-from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
+
+import etcray_storage.moved as storage
 
 MOVED = {
     # The classes of the parameters of `Cluster.launch`.
@@ -64,17 +64,7 @@ MOVED = {
     "etcray.launching.wording": "etcray.launching.rules.wording",
     "etcray.mirror": "etcray.addons.mirror",
     "etcray.operations.migration": "etcray.addons.migration",
-    "etcray_storage.child_environment": "etcray_storage.support.child_environment",
-    "etcray_storage.compiled": "etcray_storage.support.compiled",
-    "etcray_storage.extents": "etcray_storage.revisions.extents",
-    "etcray_storage.field_changes": "etcray_storage.query.changes.field_changes",
-    "etcray_storage.hidden_packages": "etcray_storage.support.hidden_packages",
-    "etcray_storage.histogram": "etcray_storage.support.histogram",
-    "etcray_storage.progress": "etcray_storage.support.progress",
-    "etcray_storage.query.postgres": "etcray_storage.addons.postgres",
-    "etcray_storage.query_limits": "etcray_storage.query.limits",
-    "etcray_storage.timeline": "etcray_storage.revisions.timeline",
-    "etcray_storage.urls": "etcray_storage.files.urls",
+    **storage.MOVED,
 }
 _FORMER = {new: old for old, new in MOVED.items()}
 # Not in _FORMER: e5b45ba8 has stored hashes with the new name.
@@ -102,28 +92,24 @@ def upgrade_error(module: str) -> ModuleNotFoundError:
 
 def former_name(module: str) -> str:
     """The name under which a module was released. Stored hashes of classes and functions use it."""
-    return _FORMER.get(module, module)
+    return storage.renamed(module, _FORMER) or module
 
 
 def present_name(module: str) -> str | None:
     """None for a module that has not moved."""
-    moved = module
-    while moved and moved not in MOVED:
-        moved = moved.rpartition(".")[0]
-    return MOVED[moved] + module.removeprefix(moved) if moved else None
+    return storage.renamed(module, MOVED)
 
 
-class Importer:
-    """A finder, and the loader of what it finds. It comes before Python's own finders, which would load a
-    second copy of each module in a moved package."""
+class Importer(storage.Importer):
+    """It finds the storage's old names too, because `own_release` comes before the storage's own importer."""
+
+    def __init__(self) -> None:
+        super().__init__(MOVED)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if present_name(name) or name in REMOVED else None  # type: ignore[arg-type]
-
-    def create_module(self, spec: ModuleSpec) -> None:
-        return None
+        return ModuleSpec(name, self) if name in REMOVED else super().find_spec(name)  # type: ignore[arg-type]
 
     def exec_module(self, module: ModuleType) -> None:
         if module.__name__ in REMOVED:
             raise upgrade_error(module.__name__)
-        sys.modules[module.__name__] = import_module(str(present_name(module.__name__)))
+        super().exec_module(module)

@@ -17,7 +17,8 @@ Layers, from the disk up:
 `commands`, `control`, `errors`, `limits`, `lineage`, `recency`, `types`, `versions`, `wire` and `proto` are
 definitions that several layers share, and `support` and `gil` are small helpers. `recover` turns one member's
 directory into a one-member cluster after the loss of a quorum. Do not move these modules: after an upgrade,
-running processes of 3668e8d9 and earlier still import or unpickle them by these names.
+running processes of 3668e8d9 and earlier still import or unpickle them by these names. `moved` keeps the
+former names of the others importable in new processes.
 
 The log is the truth: an entry that is in the log of a majority has happened. The tables hold the result of
 applying the log. They are written in the background, each time together with the index of the last entry that
@@ -32,3 +33,9 @@ This package never imports `etcray`; a test enforces that.
 
 PYTEST_DONT_REWRITE: see `etcray`.
 """
+
+import sys
+
+from etcray_storage.moved import MOVED, Importer
+
+sys.meta_path.insert(0, Importer(MOVED))

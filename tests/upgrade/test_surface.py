@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from etcray.errors import OptionsError
-from etcray.moved import MOVED, REMOVED
+from etcray.moved import MOVED, REMOVED, former_name
 from etcray.tuning import without_effect
 from tests.upgrade.modules import lines_of
 from tests.upgrade.releases import ROLLING
@@ -109,6 +111,21 @@ def test_without_effect_lists_unused_choices_and_checks_the_transport() -> None:
 @pytest.mark.parametrize("old", MOVED)
 def test_a_moved_module_is_the_same_module_by_its_old_name(old: str) -> None:
     assert import_module(old) is import_module(MOVED[old])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("old", [name for name in MOVED if not name.startswith("etcray.")])
+def test_an_old_name_works_in_a_program_that_does_not_import_etcray(old):
+    """The released `kuberay.Dockerfile` has such a program."""
+    program = (
+        f"import {old} as old, {MOVED[old]} as new, sys; assert old is new and 'etcray' not in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_the_modules_of_a_moved_package_keep_their_names_in_hashes():
+    assert former_name("etcray.addons.mirror.plan") == "etcray.mirror.plan"
+    assert former_name("etcray.addons.mirrored") == "etcray.addons.mirrored"
 
 
 def test_the_modules_of_a_moved_package_are_not_loaded_twice():
