@@ -77,10 +77,7 @@ class Stranding:
         if not presence.absent:
             return
         heard = _heard_nodes(records, cluster, now)
-        # A new supervisor has seen no nodes together, but these ran members before it started.
-        taken_over = {
-            one.ray_node for one in records if isinstance(one, MemberRecord) and one.created_at == -inf
-        }
+        taken_over = _taken_over_nodes(records)
         for record in [one for one in records if one.state.is_alive]:
             if record.is_unconfirmed and not record.ray_node and not record.is_stranded:
                 record.placed_on = self._runtime.node_of(record.handle)
@@ -89,19 +86,31 @@ class Stranding:
             if record.placed_on in presence.ended:
                 yield record, "its Ray node has ended, although Ray still lists it"
             elif record.is_stranded and record.placed_on not in (heard or ()):
-                earlier = presence.contemporaries(record.placed_on)
-                if len(presence.listed) - len(presence.absent) == 1:  # the supervisor may be cut off
-                    earlier.add(self._runtime.own_node)
-                if isinstance(record, MemberRecord):
-                    earlier |= taken_over
+                earlier = self._earlier_nodes(record, taken_over)
                 if self._has_moved(record, earlier, cluster):
                     found[record] = before.get(record, now)
-        unaccounted = _unaccounted(records, found)
-        for record, since in found.items():
-            may_serve = heard is None and isinstance(record, MemberRecord)
+        yield from self._give_up_moved(_unaccounted(records, found), now, has_leader=heard is not None)
+
+    def _earlier_nodes(self, record: ActorRecord, taken_over: set[str]) -> set[str]:
+        """The nodes that have run, or may have run, at the same time as this actor's node."""
+        presence = self._presence
+        earlier = presence.contemporaries(record.placed_on)
+        if len(presence.listed) - len(presence.absent) == 1:  # the supervisor may be cut off
+            earlier.add(self._runtime.own_node)
+        if isinstance(record, MemberRecord):
+            earlier |= taken_over
+        return earlier
+
+    def _give_up_moved(
+        self, unaccounted: str, now: float, *, has_leader: bool
+    ) -> Iterator[tuple[ActorRecord, str]]:
+        """While no leader answers, a member may still be serving beyond a cut, so it is given up later."""
+        presence = self._presence
+        for record, since in self._found_at.items():
+            may_serve = not has_leader and isinstance(record, MemberRecord)
             if may_serve and presence.silent_seconds(record.placed_on) < LEADERLESS_SECONDS:
                 continue
-            if heard is None and unaccounted and isinstance(record, MemberRecord):
+            if not has_leader and unaccounted and isinstance(record, MemberRecord):
                 if now - since < moved.ABSENT_SECONDS:
                     continue
                 record.warning = (
@@ -127,6 +136,11 @@ class Stranding:
             and (node not in earlier or search.has_lacked(node))
             for node, copy in search.poll([node["NodeID"] for node in nodes], now, home).copies.items()
         )
+
+
+def _taken_over_nodes(records: Collection[ActorRecord]) -> set[str]:
+    """A new supervisor has seen no nodes together, but these ran members before it started."""
+    return {one.ray_node for one in records if isinstance(one, MemberRecord) and one.created_at == -inf}
 
 
 def _unaccounted(records: Collection[ActorRecord], found: Collection[ActorRecord]) -> str:
