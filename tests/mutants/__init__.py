@@ -24,8 +24,7 @@ with a mutant. `test_mutants` checks that all mutants still match and that all n
 
 Modules
 -------
-The catalogue has one module per area: `raft`, `raft_membership`, `log`, `mvcc`, `machine`, `auth`,
-`leases_and_members`, `member`, `watch`, `gateway`, `supervisor`, `snapshots`; `catalogue` combines them. Bugs
+The catalogue has one module per area, such as `raft`, `mvcc` or `gateway`; `catalogue` combines them. Bugs
 that show only in a whole cluster, over many steps, are in `tests.simulation.mutants`. They are listed too,
 and run with the simulation's tests.
 

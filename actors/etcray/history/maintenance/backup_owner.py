@@ -1,7 +1,7 @@
 """Keeps `etcray backup --take-over` from superseding a cluster that still runs.
 
-A start makes the same check in `launching.deciding`. This one runs in the history, because the location may
-exist only on its machine, and because it must tell the history's own writes from those of another cluster.
+A start makes the same check in `launching.rules.deciding`. This one runs in the history, because the location
+may exist only on its machine, and because it must tell the history's own writes from another cluster's.
 """
 
 from __future__ import annotations
