@@ -88,6 +88,10 @@ MEMORY_LIMIT_MIB_MAX: Final = 1 << 24
 LONG_WRITE_SECONDS: Final = 0.5
 """Scans wait for a write that takes longer, since the cache is unlimited meanwhile."""
 
+LIFT_WAIT_SECONDS: Final = 30.0
+LIFT_RETRY_SECONDS: Final = 0.005
+"""Lifting the memory limit is tried for this long, and this often, while reads hold all memory."""
+
 BATCH_ROWS: Final = 64
 """The default number of rows that are converted to Python objects at once."""
 
@@ -308,10 +312,11 @@ class Engine:
     def _more_memory(self, more_mib: int) -> Iterator[None]:
         """Raise the instance's limit by this much for the block, beside what other reads were granted."""
         memory = self._memory
+        with memory.changed:
+            self._lift_limit()
+            memory.granted_mib += more_mib
+            self._limit_memory()
         try:
-            with memory.changed:
-                memory.granted_mib += more_mib
-                self._limit_memory()
             yield
         finally:
             with memory.changed:
@@ -323,13 +328,12 @@ class Engine:
         """The instance has no memory limit during this block. Every method that may write uses it. Changing
         the limit takes time, so put one block around several of their calls."""
         memory = self._memory
+        with memory.changed:
+            self._lift_limit()
+            memory.writes += 1
+            if memory.writes == 1:
+                memory.writing_since = time.monotonic()
         try:
-            with memory.changed:
-                memory.writes += 1
-                if memory.writes == 1:
-                    memory.writing_since = time.monotonic()
-                    with suppress(duckdb.Error):  # an invalidated instance: the write will report it
-                        self._connection.execute(f"SET memory_limit = '{_NO_LIMIT}'")
             yield
         finally:
             with memory.changed:
@@ -344,6 +348,21 @@ class Engine:
         with memory.changed:
             if memory.writes and time.monotonic() - memory.writing_since > LONG_WRITE_SECONDS:
                 memory.changed.wait()
+
+    def _lift_limit(self) -> None:
+        """Even this statement needs 2 KiB within the old limit, so it may have to wait until a read frees
+        some. Call under the memory's lock. Raises StorageMemoryError after LIFT_WAIT_SECONDS."""
+        memory, deadline = self._memory, time.monotonic() + LIFT_WAIT_SECONDS
+        while not memory.writes:
+            try:
+                self._connection.execute(f"SET memory_limit = '{_NO_LIMIT}'")
+                return
+            except duckdb.OutOfMemoryException as e:
+                if time.monotonic() >= deadline:
+                    raise failure("lift the memory limit", e, StorageMemoryError) from e
+            except duckdb.Error:  # an invalidated instance: the next statement will report it
+                return
+            memory.changed.wait(LIFT_RETRY_SECONDS)
 
     def _limit_memory(self) -> None:
         """Set the limit to the granted amount, or higher if more cannot be evicted, such as the WAL's rows.

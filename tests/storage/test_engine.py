@@ -8,6 +8,8 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing, suppress
+from threading import Event
 
 import duckdb
 import pyarrow as pa
@@ -15,7 +17,7 @@ import pytest
 
 from etcray_storage import engine as engine_module
 from etcray_storage.engine import Engine
-from etcray_storage.errors import StorageFullError
+from etcray_storage.errors import StorageFullError, StorageMemoryError
 
 
 @pytest.fixture
@@ -108,6 +110,62 @@ def test_no_statement_fails_for_the_limit_and_the_limit_returns(tmp_path) -> Non
     assert sum(map(len, engine.stream("SELECT a FROM large", 4))) == 20
     assert engine.query(LIMIT) == [("8.0 MiB",)]
     engine.close()
+
+
+class WithoutMemory:
+    """A connection whose next statements fail as they do while other connections hold all memory."""
+
+    def __init__(self, connection, failures):
+        self.connection, self.failures, self.close = connection, failures, connection.close
+
+    def execute(self, *arguments):
+        if self.failures:
+            self.failures -= 1
+            raise duckdb.OutOfMemoryException("Out of Memory Error: failed to allocate data of size 2.0 KiB")
+        return self.connection.execute(*arguments)
+
+
+@pytest.mark.parametrize("failures", [1, 2, 20])
+def test_a_write_begins_only_when_the_limit_is_lifted(engine, failures):
+    engine._connection = WithoutMemory(engine._connection, failures)
+    with engine.transaction():
+        assert "PiB" in engine.query(LIMIT)[0][0]
+    assert engine.query(LIMIT) == [("80.0 MiB",)]
+
+
+@pytest.mark.parametrize("method", ["execute", "query"])
+def test_a_statement_has_no_effect_if_the_limit_cannot_be_lifted(engine, method, monkeypatch):
+    monkeypatch.setattr(engine_module, "LIFT_WAIT_SECONDS", 0)
+    engine._connection = WithoutMemory(engine._connection, 1 if method == "execute" else 2)
+    with pytest.raises(StorageMemoryError, match="lift the memory limit"):
+        getattr(engine, method)("INSERT INTO numbers VALUES (1)")
+    engine.execute("INSERT INTO numbers VALUES (2)")
+    assert engine.query("SELECT a FROM numbers") == [(2,)]
+    assert engine.query(LIMIT) == [("80.0 MiB",)]
+
+
+@pytest.mark.slow
+def test_no_write_has_a_limit_beside_reads_that_exhaust_it(tmp_path):
+    is_over = Event()
+
+    def exhaust(reader):
+        with closing(reader):
+            while not is_over.is_set():
+                with suppress(duckdb.OutOfMemoryException):  # `query` would raise the limit
+                    reader._connection.execute("SELECT max(a) FROM large").fetchall()
+
+    with closing(Engine.open(tmp_path / "a.duckdb", 1)) as engine, ThreadPoolExecutor(3) as pool:
+        engine.execute("CREATE TABLE large AS SELECT repeat(md5(i::VARCHAR), 600) AS a FROM range(100) t(i)")
+        engine.execute("CHECKPOINT")
+        readers = [pool.submit(exhaust, engine.cursor()) for _ in range(3)]
+        try:
+            for _ in range(2_000):
+                with engine.writing():
+                    assert "PiB" in engine.query(LIMIT)[0][0]
+        finally:
+            is_over.set()
+        for reader in readers:
+            reader.result()
 
 
 def test_a_scan_waits_for_a_long_write_only(engine: Engine, monkeypatch) -> None:
