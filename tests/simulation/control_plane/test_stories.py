@@ -8,7 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from etcray.protocol.goals import Remove, Replace, Resize
+from etcray.protocol.goals import Lead, Remove, Replace, Resize
+from etcray.protocol.member import TransferRequest, encode
 from etcray.runtime.inventory import ANSWER_SECONDS
 from etcray.supervisor.leftovers import DELAY_SECONDS, REPEAT_SECONDS, TASKS_MAX
 from etcray.supervisor.links import BROKEN_SECONDS
@@ -36,6 +37,22 @@ def hosts_of_members(scenario: Scenario) -> dict[str, Host]:
 def a_worker(scenario: Scenario) -> Member:
     """A member that does not run beside the supervisor."""
     return next(one for one in scenario.world.running(Member) if one.node != scenario.world.own_node)
+
+
+@pytest.mark.parametrize("tenths", range(0, 24, 3))
+def test_a_goal_is_not_reached_by_a_status_from_before_it(tenths):
+    """As when `etcdctl move-leader` is undone at once, at any time between two polls."""
+    scenario = started()
+    scenario.run(IDLE_AFTER_SECONDS + tenths / 10)
+    members = list(scenario.world.running(Member))
+    first = next(one for one in members if one.leader == one.id)
+    second = next(one for one in members if one is not first)
+    first.transfer_leadership(encode(TransferRequest(second.id)))
+    assert first.leader == second.id
+    pending = scenario.pursue(Lead(first.id))
+    scenario.run(10)
+    assert pending.ended.is_set()
+    assert (pending.refusal, first.leader) == ("", first.id)
 
 
 # --- a founder that never opens ---------------------------------------------------------------

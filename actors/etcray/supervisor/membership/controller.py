@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -79,6 +80,10 @@ class PendingGoal:
     goal: Goal
     ended: threading.Event = field(default_factory=threading.Event)
     refusal: str = ""
+    asked_at: dict[MemberId, float] = field(default_factory=dict)
+    """When each leader was last asked for its status on behalf of this goal."""
+    refreshed: set[MemberId] = field(default_factory=set)
+    """The leaders for which such a call has returned."""
 
 
 @dataclass(slots=True)
@@ -195,13 +200,26 @@ class MembershipController:
 
     def _follow(self, decided: Plan, pending: PendingGoal | None, now: float, facts: Facts) -> None:
         self.doing = decided.doing
-        if pending is not None and decided.refusal:
+        would_end = bool(decided.refusal) or decided.is_done
+        if pending is not None and would_end and facts.leader not in pending.refreshed:
+            self._refresh_leader(pending, facts.leader, now)
+        elif pending is not None and decided.refusal:
             self._end(pending, decided.refusal)
         elif pending is not None and decided.is_done:
             self.problem = ""
             self._end(pending)
         elif decided.change is not None:
             self._begin(decided.change, now, facts)
+
+    def _refresh_leader(self, pending: PendingGoal, leader: MemberId, now: float) -> None:
+        """A status that is older than the goal must not end it: `etcdctl` may just have moved the leader or
+        changed the member list. The call is repeated, because its result is dropped if the actor dies."""
+        if now >= pending.asked_at.get(leader, -inf) + CHANGE_SECONDS:
+            pending.asked_at[leader] = now
+            self._lifecycle.refresh(self._record_of(leader), lambda: pending.refreshed.add(leader))
+
+    def _record_of(self, member: MemberId) -> MemberRecord:
+        return next(one for one in members_of(self._lifecycle.records) if one.spec.id == member)
 
     # --- facts --------------------------------------------------------------------------------
 
@@ -484,7 +502,7 @@ class MembershipController:
         if isinstance(change, RecordIntents):
             self._spec_store.set_settings(replace(self._spec_store.settings, intents=change.intents))
             return
-        leader = next(m for m in members_of(self._lifecycle.records) if m.spec.id == facts.leader)
+        leader = self._record_of(facts.leader)
         self._in_flight = _ChangeInFlight(change, facts.leader, now + CHANGE_SECONDS)
         then = partial(self._on_reply, leader, self._in_flight)
         if isinstance(change, HandOver):
