@@ -271,6 +271,8 @@ class Scenario:
         reported = {one.name: one.node for one in status.actors}
         stored = {one.name: one.pin for one in (*spec.members, *copies_of(spec))}
         for actor in (*members, *copies):
+            if self.loop.lifecycle.records[actor.name].gone_since is not None:
+                return f"{actor.name} runs, and counts as missing"
             pin = pin_of(world.nodes[actor.node])
             if (reported.get(actor.name), stored.get(actor.name)) != (pin.name, pin):
                 return f"the supervisor has an outdated machine for {actor.name}"

@@ -50,6 +50,20 @@ def test_a_cut_ends_no_member_and_no_gateway(hosts, kind, seconds):
     assert processes(scenario) == before
 
 
+@pytest.mark.parametrize("seconds", [6, 10, 17])
+@pytest.mark.parametrize("kind", [Member, History])
+def test_an_actor_that_crashes_during_a_short_cut_is_not_replaced(kind, seconds):
+    scenario = started(hosts=4)
+    world, host = scenario.world, worker_with_history(scenario)
+    before = {one.name: one.host for one in world.running(kind)}
+    world.partition(host, world.hosts, seconds)
+    scenario.run(3)
+    next(one for one in world.running(kind) if one.host is host).is_alive = False
+    scenario.run(4 * REPLACE_AFTER)
+    scenario.heal()
+    assert {one.name: one.host for one in world.running(kind)} == before
+
+
 @pytest.mark.parametrize("has_new_supervisor", [False, True])
 @pytest.mark.parametrize("away", [0, 1], ids=["head", "worker"])
 def test_a_member_that_is_cut_off_does_not_start_again_from_a_copy(away, has_new_supervisor):

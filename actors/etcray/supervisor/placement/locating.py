@@ -63,6 +63,7 @@ def locate(
                 _admit(record, record.search, pin_of(living[found]), others, now)
         record.move_to(found, pin_of(living[found]), living)
         record.is_at_home = found in nodes_at(record.home, nodes)
+    record.gone_since = None  # also if it stays on its node, which was silent when it died
     record.pin = pin_of(living[record.placed_on])  # an actor that was taken over may have an older pin
     return record.placed_on
 
