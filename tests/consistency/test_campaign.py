@@ -19,7 +19,7 @@ CLUSTERS = {
     "direct": ("direct", 2, ("pause", "broken-disk")),
     "relays": ("ray", RELAY_ABOVE_GATEWAYS + 1, ("pause", "hung-writes", "broken-disk")),
 }
-LARGER = pytest.mark.long(part="larger")
+LONG = pytest.mark.long(part="consistency")
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ LARGER = pytest.mark.long(part="larger")
             pytest.param(False, *CLUSTERS[one], id=f"usual-{one}", marks=REPEAT)
             for one in ("direct", "relays")
         ),
-        *(pytest.param(True, *CLUSTERS[one], id=f"long-{one}", marks=LARGER) for one in CLUSTERS),
+        *(pytest.param(True, *CLUSTERS[one], id=f"long-{one}", marks=LONG) for one in CLUSTERS),
     ],
 )
 def test_a_history_under_faults_is_strictly_serializable(

@@ -40,11 +40,11 @@ def rows(keys, mains, *, is_deleted):
     ("count", "key_bytes"),
     [
         (160, MIB),
-        pytest.param(1_000_000, 80, marks=pytest.mark.long(part="larger")),
+        pytest.param(1_000_000, 80, marks=pytest.mark.long(part="gigabytes")),
         pytest.param(
             2_200,
             MIB,
-            marks=[pytest.mark.long(part="larger"), pytest.mark.timeout(900)],
+            marks=[pytest.mark.long(part="gigabytes"), pytest.mark.timeout(900)],
         ),
     ],
 )

@@ -179,7 +179,7 @@ def test_a_scan_waits_for_a_long_write_only(engine: Engine, monkeypatch) -> None
         waiting.result()
 
 
-@pytest.mark.long(part="larger")
+@pytest.mark.long(part="gigabytes")
 def test_a_stream_goes_on_where_a_batch_exceeds_an_arrow_array(engine: Engine) -> None:
     """As when a member loads 2,048 keys of a megabyte, or a restore sorts as many values."""
     size = "CASE WHEN i < 2048 THEN 1 ELSE 1 << 20 END"

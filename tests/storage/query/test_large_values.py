@@ -82,7 +82,7 @@ def test_large_values_elsewhere_do_not_change_the_plan(tmp_path, monkeypatch):
         assert rows_of(ask(opened, sql)) == [(2,)]
 
 
-@pytest.mark.long(part="larger")
+@pytest.mark.long(part="gigabytes")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("size", "keys", "versions"), [(1500 * KIB, 350, 3), (10 * MIB, 1, 150)])
 def test_the_default_memory_answers_the_manuals_questions(tmp_path, size, keys, versions):
