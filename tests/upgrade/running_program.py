@@ -4,6 +4,7 @@ Each stops at its second item until a line arrives on standard input. That worke
 items need a worker that starts with the new files.
 """
 
+import ctypes
 import json
 import os
 import sys
@@ -67,7 +68,16 @@ def consumers():
     return with_queue("consumers", lambda handle, queue: ray.get(consume.remote(handle, queue)))
 
 
+def hold_the_gil():
+    """The standby process unpickles its client only when a renewal is overdue."""
+    with kv.queue("gil", ttl=6) as queue:
+        queue.put(0)
+        queue.get()
+        ctypes.PyDLL(None).sleep(5)
+
+
 with Cluster.connect("rolling") as cluster, cluster.client(60) as kv, ThreadPoolExecutor(4) as pool:
+    hold_the_gil()
     running = {}
     for part in (function, model, drain, consumers):
         running[part.__name__] = future = pool.submit(part)

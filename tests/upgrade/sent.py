@@ -7,6 +7,7 @@ new files. They are read from the release's sources, which finds more names than
   remote call, and every class whose instances can be called.
 - Every actor class, and the classes that its methods take and return.
 - Every class that says how it is pickled, with its subclasses and what its pickle calls.
+- The classes that a queue's consumer sends to its standby process, which also starts from the new files.
 - Every class in the signature or the fields of one of those.
 
 `test_rolling_upgrade` checks that the record has every name that the processes of a real cluster unpickle.
@@ -24,6 +25,7 @@ USES_RAY = re.compile(
 )
 SENT_WHOLE = re.compile(r"etcray\.maps\.(workers\.)?(actor|task|arguments|causes)$|.*\.draining$")
 """The classes of these modules are the messages between a job's driver and its workers."""
+SENT_TO_STANDBY = (("etcray.client.core.tls", "TlsOptions"), ("etcray.client.core.identity", "Identity"))
 LOCAL_CALLS = ("isinstance", "suppress", "map", "undo.callback")
 DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
@@ -123,7 +125,9 @@ def sent_directly(module, modules):
 
 def sent(commit):
     modules = {module.name: module for module in modules_of(commit)}
-    waiting, found = [one for module in modules.values() for one in sent_directly(module, modules)], set()
+    waiting = [one for module in modules.values() for one in sent_directly(module, modules)]
+    waiting += SENT_TO_STANDBY
+    found = set()
     while waiting:
         home, name = waiting.pop()
         if home not in modules or (home, name) in found:
