@@ -280,7 +280,7 @@ MUTANTS = (
                 "        current = position\n",
             ),
         ),
-        (_TEST_WATCH + "own_earlier_write_is_never_news",),
+        ("tests/gateway/watch/test_hub.py::test_new_watcher_starts_after_a_write_that_the_hub_has_not_seen",),
     ),
     Mutant(
         "the filters for puts and deletions are swapped",

@@ -1,4 +1,4 @@
-"""The hub's progress notifications, and duplicate watch IDs."""
+"""The hub's progress notifications, duplicate watch IDs, and where a new watcher starts."""
 
 from __future__ import annotations
 
@@ -86,3 +86,12 @@ def test_id_that_is_taken_is_refused_and_its_watch_goes_on() -> None:
     assert (refused.created, refused.canceled, refused.cancel_reason) == (True, True, DUPLICATE_ID_TEXT)
     hub.polled(events(b"mine", 6))
     assert [(one.watch_id, len(one.events)) for one in taken(hub, stream)] == [(4, 1)]
+
+
+def test_new_watcher_starts_after_a_write_that_the_hub_has_not_seen() -> None:
+    hub, stream = begin(WatchCreateRequest(key=b"other"))
+    hub.create(stream, WatchCreateRequest(key=b"mine"), answered_revision=6, now=0.0)
+    assert [(response.created, response.header.revision) for response in taken(hub, stream)] == [(True, 6)]
+    hub.polled(events(b"mine", 6))
+    hub.polled(events(b"mine", 7))
+    assert [event.kv.mod_revision for response in taken(hub, stream) for event in response.events] == [7]
