@@ -11,7 +11,7 @@ included. Members of two versions serve together during an upgrade, so messages 
 
 `pickled_by_COMMIT.txt` has a pickle of each public class that can be pickled without a server (`pickles`).
 
-`sent_by_COMMIT.txt` has the names by which its processes ask a Ray worker for a class or a function (`sent`).
+`sent_by_COMMIT.txt` has the names by which its processes ask one another for a class or a function (`sent`).
 The releases that must be stopped for an upgrade have no such file.
 
 `stored_by_COMMIT.tar.xz` is the data directory of three members after SIGKILL (`stored`): journals, segments,
@@ -21,5 +21,5 @@ history parts; that of 7824fbb has users, a TLS certificate, a prefix quota, an 
 `expected.json` has the responses that clients got. f40fae55 is no release, and has only this file: the same
 data at cluster version 7.
 
-Recorded files never change; a new release adds its own.
+A recorded file changes only to gain a name that the recording missed; a new release adds its own.
 """
