@@ -13,6 +13,7 @@ from etcray.protocol.member import TransferRequest, encode
 from etcray.runtime.inventory import ANSWER_SECONDS
 from etcray.supervisor.leftovers import DELAY_SECONDS, REPEAT_SECONDS, TASKS_MAX
 from etcray.supervisor.links import BROKEN_SECONDS
+from etcray.supervisor.membership.controller import CHANGE_SECONDS
 from etcray.supervisor.minimum_state import HEARD_SECONDS
 from etcray.supervisor.pacing import GATEWAY_CALLS_PER_SECOND
 from etcray.supervisor.placement import locating
@@ -53,6 +54,38 @@ def test_a_goal_is_not_reached_by_a_status_from_before_it(tenths):
     scenario.run(10)
     assert pending.ended.is_set()
     assert (pending.refusal, first.leader) == ("", first.id)
+
+
+@pytest.mark.parametrize("steps_before_death", range(3))
+@pytest.mark.parametrize("voters", [1, 2, 3])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_goal_does_not_wait_for_the_status_of_a_dead_process(seed, voters, steps_before_death):
+    """The member that led may lead again after its restart."""
+    scenario = Scenario(seed, 3, voters=voters)
+    scenario.up()
+    scenario.heal()
+    leader = next(one for one in scenario.world.running(Member) if one.leader == one.id)
+    pending = scenario.pursue(Resize(voters))
+    scenario.run(steps_before_death)
+    leader.is_alive = False
+    scenario.run(CHANGE_SECONDS - 1 - steps_before_death)
+    assert (pending.ended.is_set(), pending.refusal) == (True, "")
+
+
+def test_a_goal_says_that_it_waits_for_a_silent_leader():
+    scenario = Scenario(0, 1, voters=1, gateways=1)
+    scenario.up()
+    scenario.heal()
+    membership = scenario.loop.membership
+    [leader] = scenario.world.running(Member)
+    pending = scenario.pursue(Remove(leader.id))
+    scenario.loop.turn()
+    assert membership.described == "", "an ordinary wait is not worth a line in the log"
+    scenario.world.time += 2  # no call is delivered
+    scenario.loop.turn()
+    assert membership.described == "waiting for the status of the leader, member1"
+    scenario.run(3)
+    assert pending.refusal == "member1 is the only voter"
 
 
 # --- a founder that never opens ---------------------------------------------------------------

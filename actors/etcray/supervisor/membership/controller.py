@@ -51,6 +51,9 @@ SILENT_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 0.5
 """The pause after a transient refusal by the leader."""
 
+LATE_STATUS_SECONDS: Final = 1.0
+"""A goal that has waited this long for the leader's status says so."""
+
 UNFIT_DEATHS: Final = 3
 UNFIT_SECONDS: Final = 600.0
 """A node is avoided for this long after a new member fell sick there before its promotion. It is also
@@ -80,8 +83,8 @@ class PendingGoal:
     goal: Goal
     ended: threading.Event = field(default_factory=threading.Event)
     refusal: str = ""
-    asked_at: dict[MemberId, float] = field(default_factory=dict)
-    """When each leader was last asked for its status on behalf of this goal."""
+    asked_at: dict[tuple[MemberId, int], float] = field(default_factory=dict)
+    """When each leader was last asked for its status on behalf of this goal, by ID and actor generation."""
     refreshed: set[MemberId] = field(default_factory=set)
     """The leaders for which such a call has returned."""
 
@@ -213,10 +216,16 @@ class MembershipController:
 
     def _refresh_leader(self, pending: PendingGoal, leader: MemberId, now: float) -> None:
         """A status that is older than the goal must not end it: `etcdctl` may just have moved the leader or
-        changed the member list. The call is repeated, because its result is dropped if the actor dies."""
-        if now >= pending.asked_at.get(leader, -inf) + CHANGE_SECONDS:
-            pending.asked_at[leader] = now
-            self._lifecycle.refresh(self._record_of(leader), lambda: pending.refreshed.add(leader))
+        changed the member list. A restarted actor is asked at once, because its predecessor's result is
+        dropped."""
+        record = self._record_of(leader)
+        asked = leader, record.state.generation
+        waited = now - pending.asked_at.get(asked, -inf)
+        if waited >= CHANGE_SECONDS:
+            pending.asked_at[asked] = now
+            self._lifecycle.refresh(record, lambda: pending.refreshed.add(leader))
+        if LATE_STATUS_SECONDS <= waited < inf:
+            self.doing = f"waiting for the status of the leader, {record.name}"
 
     def _record_of(self, member: MemberId) -> MemberRecord:
         return next(one for one in members_of(self._lifecycle.records) if one.spec.id == member)
