@@ -60,7 +60,7 @@ class Membership(ABC):
         learners and are promoted once they have caught up.
 
         Like all membership changes, this waits until it is done and calls `tell` with each step. Repeating
-        the call resumes an unfinished change. Raises MembershipError if the change is impossible or takes
+        `resize` resumes an unfinished change. Raises MembershipError if the change is impossible or takes
         longer than `timeout` seconds.
         """
         goals.check_voters(voters)
