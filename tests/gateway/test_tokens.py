@@ -68,6 +68,20 @@ def signed(claims: Any, header: dict[str, Any] | None = None, secret: bytes = SE
     return f"{text}.{encoded(hmac.digest(secret, text.encode(), 'sha256'))}"
 
 
+def jwk(key: bytes, method: str) -> jwt.PyJWK:
+    """PyJWT 2.16 deprecates plain keys, and older versions lack its `jwt.Key`. All of them take a JWK."""
+    algorithm = jwt.get_algorithm_by_name(method)
+    return jwt.PyJWK(algorithm.to_jwk(algorithm.prepare_key(key), as_dict=True), method)
+
+
+def claims_of(token: str, key: bytes = SECRET, method: str = "HS256") -> dict[str, Any]:
+    return jwt.decode(token, jwk(key, method), [method])
+
+
+def signed_by_pyjwt(claims: dict[str, Any], key: Path, method: str) -> str:
+    return jwt.encode(claims, jwk(key.read_bytes(), method), method)
+
+
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     """A pair for each sort of key, and a secret."""
@@ -110,7 +124,7 @@ def test_a_jwt_is_made_and_read_with_every_sort_of_key(method: str, key: str, ke
     assert read[:2] == ("ann", 5)
     assert 500 < read[2] <= 600
     public = keys.get(f"{key}.pub", keys[key]).read_bytes()
-    assert jwt.decode(token, public, [method])["username"] == "ann"
+    assert claims_of(token, public, method)["username"] == "ann"
     head, _, signature = token.split(".")
     assert tokens.read(f"{head}.{encoded(GOOD | {'username': 'root'})}.{signature}") is None
     assert tokens.read(token[:-8]) is None
@@ -144,7 +158,7 @@ def test_a_pss_signature_may_have_any_salt(keys: dict[str, Path]) -> None:
 def test_ttl_is_a_go_duration(ttl: str, seconds: int, keys: dict[str, Path]) -> None:
     before = int(time.time())
     token = JsonWebTokens(f"jwt,sign-method=HS256,priv-key={keys['secret']},ttl={ttl}").make("ann", 5)
-    assert before <= jwt.decode(token, SECRET, ["HS256"])["exp"] - seconds <= time.time()
+    assert before <= claims_of(token)["exp"] - seconds <= time.time()
 
 
 def recorded(revision: int) -> dict[str, tuple[str, bool]]:
@@ -197,7 +211,7 @@ def test_a_gateway_accepts_the_jwts_that_etcd_does(
         post(address, "auth/user/grant", {"user": "root", "role": "root"})
         post(address, "auth/enable", {})
         own = post(address, "auth/authenticate", {"name": "root", "password": "secret"}).fields["token"]
-        tokens = recorded(jwt.decode(own, SECRET, ["HS256"])["revision"])
+        tokens = recorded(claims_of(own)["revision"])
         statuses = {
             name: post(address, "kv/put", {"key": "YQ=="}, Authorization=token).status
             for name, (token, _) in tokens.items()
@@ -216,9 +230,9 @@ def test_with_a_public_key_alone_tokens_are_checked_but_not_made(keys: dict[str,
 
 def test_jwts_without_their_claims_of_another_method_or_too_old_are_refused(keys: dict[str, Path]) -> None:
     tokens = JsonWebTokens(f"jwt,sign-method=ES256,priv-key={keys['ec']}")
-    private, soon = keys["ec"].read_bytes(), time.time() + 60
+    soon = time.time() + 60
     good = {"username": "ann", "revision": 5, "exp": soon}
-    assert tokens.read(jwt.encode(good, private, "ES256")) is not None
+    assert tokens.read(signed_by_pyjwt(good, keys["ec"], "ES256")) is not None
     for claims in (
         {**good, "exp": time.time() - 1},
         {**good, "revision": 0},
@@ -229,9 +243,9 @@ def test_jwts_without_their_claims_of_another_method_or_too_old_are_refused(keys
         {"username": "ann", "exp": soon},
         {"revision": 5, "exp": soon},
     ):
-        assert tokens.read(jwt.encode(claims, private, "ES256")) is None, claims
-    assert tokens.read(jwt.encode(good, keys["rsa"].read_bytes(), "RS256")) is None
-    assert tokens.read(jwt.encode(good, keys["other"].read_bytes(), "ES256")) is None
+        assert tokens.read(signed_by_pyjwt(claims, keys["ec"], "ES256")) is None, claims
+    assert tokens.read(signed_by_pyjwt(good, keys["rsa"], "RS256")) is None
+    assert tokens.read(signed_by_pyjwt(good, keys["other"], "ES256")) is None
     assert tokens.read(jwt.encode(good, None, "none")) is None
     assert tokens.read(signed(good, secret=keys["ec.pub"].read_bytes())) is None
     for nonsense in ("", "nonsense", "a.b.c", "ä.ö.ü", "...."):
