@@ -41,6 +41,10 @@ def serving(cluster: Cluster) -> set[str]:
     return {one.address.partition(":")[0] for one in cluster.status().gateways if one.phase == "serving"}
 
 
+def gateway_processes(cluster: Cluster, address: str) -> set[int]:
+    return {one.process_id for one in cluster.status().gateways if one.address.partition(":")[0] == address}
+
+
 def nodes() -> dict[str, str]:
     """Ids by address."""
     return {node["NodeManagerAddress"]: node["NodeID"] for node in ray_runtime.living_nodes()}
@@ -122,10 +126,11 @@ def autoscaled(data: str) -> None:
         until(lambda: address in serving(cluster), "gateway for the work", cluster)
         with Client(f"{address}:2379", timeout=60) as client:
             client.put("kept", "value")
-            processes = {one.process_id for one in cluster.status().gateways}
+            # Only this gateway: that of a node too many stops meanwhile, because its machine is idle.
+            (process,) = gateway_processes(cluster, address)
             ray.kill(work)
             time.sleep(3 * IDLE_SECONDS)
-            assert processes == {one.process_id for one in cluster.status().gateways}, "it has a client"
+            assert gateway_processes(cluster, address) == {process}, "it has a client"
         idle_and_back(cluster, address)
         until(lambda: address not in nodes(), "scale-down", cluster)
         assert homes(cluster) == first
