@@ -41,8 +41,8 @@ def serving(cluster: Cluster) -> set[str]:
     return {one.address.partition(":")[0] for one in cluster.status().gateways if one.phase == "serving"}
 
 
-def gateway_processes(cluster: Cluster, address: str) -> set[int]:
-    return {one.process_id for one in cluster.status().gateways if one.address.partition(":")[0] == address}
+def gateway_processes(cluster: Cluster, addresses: set[str]) -> set[int]:
+    return {one.process_id for one in cluster.status().gateways if one.address.partition(":")[0] in addresses}
 
 
 def nodes() -> dict[str, str]:
@@ -126,11 +126,13 @@ def autoscaled(data: str) -> None:
         until(lambda: address in serving(cluster), "gateway for the work", cluster)
         with Client(f"{address}:2379", timeout=60) as client:
             client.put("kept", "value")
-            # Only this gateway: that of a node too many stops meanwhile, because its machine is idle.
-            (process,) = gateway_processes(cluster, address)
+            # The autoscaler may have launched a surplus node, whose idle gateway stops meanwhile.
+            in_use = {"10.99.0.1", address} | {host for host, node in nodes().items() if node in first}
+            processes = gateway_processes(cluster, in_use)
+            assert len(processes) == len(in_use)
             ray.kill(work)
             time.sleep(3 * IDLE_SECONDS)
-            assert gateway_processes(cluster, address) == {process}, "it has a client"
+            assert gateway_processes(cluster, in_use) == processes, "it has a client"
         idle_and_back(cluster, address)
         until(lambda: address not in nodes(), "scale-down", cluster)
         assert homes(cluster) == first
