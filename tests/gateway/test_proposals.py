@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from types import SimpleNamespace
 
@@ -97,6 +98,26 @@ def test_batch_is_closed_by_its_size() -> None:
         sim.proposals.submit(sim.now, CommandKind.PUT, big, ticket)
     sim.advance()
     assert len(commands.decode_batch(sim.sends[0].data).requests) == 2
+
+
+@pytest.mark.parametrize("change", sorted(commands.RECONFIGURATIONS), ids=lambda kind: kind.name)
+def test_change_of_members_is_alone_in_its_batch_wherever_it_waits(change: CommandKind) -> None:
+    for kinds in itertools.product((CommandKind.PUT, change), repeat=4):
+        sim = opened()
+        for ticket, kind in enumerate(kinds):
+            sim.proposals.submit(sim.now, kind, b"", ticket)
+        batches: list[bytes] = []
+        for _ in kinds:
+            sim.pass_time(0.02)
+            sim.proposals.advance(sim.now)
+            for send in sim.router.sends(sim.now):
+                batch = commands.decode_batch(send.data)
+                batches.append(batch.kinds)
+                zeros = [0] * len(batch.kinds)
+                answer = commands.BatchAnswer(batch.session, batch.sequence, zeros, zeros, batch.requests)
+                sim.proposals.answered(sim.now, send.batch_id, answer, send.member, send.member, sim.term)
+        assert b"".join(batches) == bytes(kinds)
+        assert all(len(batch) == 1 for batch in batches if change in batch), batches
 
 
 def test_commands_over_the_limit_are_refused() -> None:

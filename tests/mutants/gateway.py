@@ -150,7 +150,7 @@ MUTANTS = (
                 "            alone = False\n",
             ),
         ),
-        ("tests/gateway/test_cluster.py::test_change_of_members_is_alone_in_its_batch_among_writes",),
+        (_PROPOSALS + "change_of_members_is_alone_in_its_batch_wherever_it_waits",),
     ),
     Mutant(
         "linearizable reads go to any member",
