@@ -66,6 +66,8 @@ class HeldWriter:
         self.waiting: deque[tuple[Record, Callable[[], None]]] = deque()
         self.resets: list[HardState] = []
         """None of them becomes durable."""
+        self.inline_writes = 0
+        """How often the calling thread would have written to a disk that takes no time."""
 
     def submit(self, record: Record, on_durable: Callable[[], None]) -> None:
         self.waiting.append((record, on_durable))
@@ -79,7 +81,7 @@ class HeldWriter:
         pass
 
     def write(self, seconds_max: float) -> None:
-        pass
+        self.inline_writes += bool(self.waiting) and seconds_max >= 0
 
     def sync(self) -> None:
         """The oldest record is durable now."""
@@ -216,6 +218,35 @@ def test_appends_do_not_travel_in_the_reply_to_a_call_of_a_peer() -> None:
     assert exchange.receive([envelope], reply_to=OTHER) == (b"", False)
     assert exchange.received_bytes == {OTHER: len(envelope)}
     assert any(isinstance(message, AppendRequest) and message.entries for message in bench.sent())
+
+
+def test_only_a_follower_writes_on_the_thread_that_delivers_messages() -> None:
+    roles, writing_roles = set(), set()
+    for seed in range(50):
+        bench, rng = Bench(ME, OTHER), random.Random(seed)
+        exchange = Exchange(bench.fence, bench.driver, bench.peers, lambda _: None, no_failure)
+        other = Fence(
+            ClusterId(1), OTHER, Incarnation(1), lambda _: False, lambda: SelfReport(Index(0), 0, 0)
+        )
+        for _ in range(40):
+            bench.now += rng.choice([0.0, 0.0, 3.0])
+            bench.driver.tick()
+            while bench.writer.waiting and rng.random() < 0.7:
+                bench.writer.sync()
+            status = bench.driver.status()
+            term, last, none = status.term, status.last_index, Index(0)
+            messages = [
+                PreVoteResponse(OTHER, ME, term, True, none, Term(0)),
+                VoteResponse(OTHER, ME, term, True),
+                AppendResponse(OTHER, ME, term, last, none, none, none, Term(0), 0),
+                VoteRequest(OTHER, ME, Term(term + 1), last, term, True),
+            ]
+            writes = bench.writer.inline_writes
+            exchange.receive([other.envelope(ME, rng.choices(messages, [3, 3, 3, 1], k=rng.randint(1, 2)))])
+            roles.add(role := bench.driver.soft_state.role)
+            if bench.writer.inline_writes > writes:
+                writing_roles.add(role)
+    assert (roles, writing_roles) == (set(Role), {Role.FOLLOWER})
 
 
 def test_a_vote_leaves_when_its_record_is_durable() -> None:

@@ -56,6 +56,12 @@ MUTANTS = (
         (_DRIVER + "a_promise_without_a_record_waits_for_the_record_under_way",),
     ),
     Mutant(
+        "a leader writes its log on the thread that delivers acks",
+        "R14",
+        (Edit("Exchange.receive", "WRITE_SECONDS_MAX if may_write else -inf", "WRITE_SECONDS_MAX"),),
+        (_DRIVER + "only_a_follower_writes_on_the_thread_that_delivers_messages",),
+    ),
+    Mutant(
         "a deadline that comes closer does not wake the timer",
         "R14",
         (

@@ -17,12 +17,13 @@ import pytest
 from etcray.member.opened import PROPOSAL_WRITE_SECONDS_MAX
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
-from etcray.protocol.spec import Transport
+from etcray.protocol.spec import Timing, Transport
+from etcray.testing.specs import make_spec
 from etcray.transport.direct.frames import header
 from etcray.transport.direct.handshake import Credentials, credentials_of
 from etcray.transport.direct.sockets import dial, listen_unix, socket_path
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.commands import Batch, CommandKind, encode_batch
+from etcray_storage.commands import Batch, CommandKind, Payload, encode_batch, encode_payload
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.proto.rpc_pb2 import LeaseGrantRequest
 from etcray_storage.types import ClusterId, MemberId
@@ -118,6 +119,33 @@ def test_a_gateways_thread_writes_its_batch_only_to_a_quick_disk(tmp_path, monke
                 assert reply.outcome is api.Outcome.ANSWERED
                 assert cluster.get(b"key") == value
         assert wrote[-1] == thread
+
+
+@pytest.mark.parametrize("make_cluster", [LocalCluster, StreamCluster])
+def test_a_leader_whose_log_hangs_still_hears_every_follower(tmp_path, monkeypatch, make_cluster):
+    """The proposing thread and the log's own are late here, so the first ack finds the record unwritten."""
+    spec = make_spec(tmp_path, 3, Timing(heartbeat_ms=30, election_ms=20_000))
+    with make_cluster(tmp_path, spec=spec) as cluster:
+        cluster.open_session(1)
+        opened, recovered = cluster.leader()._require_open(), threading.Event()
+        driver, append = opened.driver, opened.storage.log.append
+
+        def are_all_heard():
+            status = driver.status()
+            return [peer.match_index for peer in status.peers] == [status.last_index] * 2 or None
+
+        with monkeypatch.context() as late:
+            late.setattr(opened.storage.log, "append", lambda record: recovered.wait() and append(record))
+            late.setattr(opened.writer, "wake", lambda: None)
+            try:
+                for sequence in (1, 2):
+                    batch = encode_batch(put_batch(1, sequence, {b"key": b"%d" % sequence}))
+                    driver.propose(encode_payload(Payload(1, [batch])))
+                    wait_for(are_all_heard, f"the acks of batch {sequence}")
+                assert driver.status().commit > driver.status().stable_index
+            finally:
+                recovered.set()
+        assert cluster.wait_until_equal() == {b"key": b"2"}
 
 
 def test_the_calls_of_gateways_and_the_history_are_answered(tmp_path: Path) -> None:

@@ -13,7 +13,8 @@ outbox or the applier. Nothing blocks under the mutex.
     the timer                                tick(now)
 
 Writing the log and applying do block, so they run after the mutex is released. A thread that delivers
-messages or a batch does both inline (`write_and_apply`); otherwise the log writer and the applier are woken.
+messages or a batch may do both inline (`write_and_apply`); otherwise the log writer and the applier are
+woken.
 
 A vote or an ack (`Ready.messages_after_sync`) is sent from the log writer's callback for the record that
 covers it, never earlier. Callbacks come in order of submission, so all earlier records are durable too.

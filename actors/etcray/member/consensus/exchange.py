@@ -1,9 +1,15 @@
-"""Passes the peers' Raft messages to the driver, and writes and applies their entries on the same thread."""
+"""Passes the peers' Raft messages to the driver, and writes and applies their entries on the same thread.
+
+Only a follower writes on this thread. A leader needs it to hear the peer: if it took over a write that hangs,
+the leader could miss the acks that commit the entry, and would never step down (`raft.own_disk`). A candidate
+may become the leader on another thread at any moment.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
+from math import inf
 from typing import Final
 
 from etcray.member.consensus.driver import Driver
@@ -15,8 +21,8 @@ from etcray.raft.ready import Role
 from etcray_storage.types import NOBODY, MemberId
 
 WRITE_SECONDS_MAX: Final = 0.02
-"""The receiving thread writes the log while a write takes no longer than this: the peer's next messages wait
-meanwhile."""
+"""A follower's receiving thread writes the log while a write takes no longer than this: the peer's next
+messages wait meanwhile."""
 
 
 class Exchange:
@@ -55,7 +61,8 @@ class Exchange:
         try:
             for envelope, size in decoded:
                 rejection = self._step(envelope, size) or rejection
-            self._driver.write_and_apply(WRITE_SECONDS_MAX)
+            may_write = self._driver.soft_state.role is Role.FOLLOWER
+            self._driver.write_and_apply(WRITE_SECONDS_MAX if may_write else -inf)
         finally:
             if peer is not None:
                 reply = peer.release()
