@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import math
 import os
+import random
 import socket
 import stat
 import tempfile
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -32,6 +34,8 @@ from tests.member.member_process import MemberProcess
 from tests.waiting import wait_for
 
 from .stream_cluster import StreamCluster, address_of, calls_of, make_stream_spec
+
+PATIENT = Timing(heartbeat_ms=30, election_ms=20_000)
 
 
 def test_what_is_put_reaches_all_members_and_survives_a_restart_of_each(tmp_path: Path) -> None:
@@ -124,8 +128,7 @@ def test_a_gateways_thread_writes_its_batch_only_to_a_quick_disk(tmp_path, monke
 @pytest.mark.parametrize("make_cluster", [LocalCluster, StreamCluster])
 def test_a_leader_whose_log_hangs_still_hears_every_follower(tmp_path, monkeypatch, make_cluster):
     """The proposing thread and the log's own are late here, so the first ack finds the record unwritten."""
-    spec = make_spec(tmp_path, 3, Timing(heartbeat_ms=30, election_ms=20_000))
-    with make_cluster(tmp_path, spec=spec) as cluster:
+    with make_cluster(tmp_path, spec=make_spec(tmp_path, 3, PATIENT)) as cluster:
         cluster.open_session(1)
         opened, recovered = cluster.leader()._require_open(), threading.Event()
         driver, append = opened.driver, opened.storage.log.append
@@ -146,6 +149,29 @@ def test_a_leader_whose_log_hangs_still_hears_every_follower(tmp_path, monkeypat
             finally:
                 recovered.set()
         assert cluster.wait_until_equal() == {b"key": b"2"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_a_leader_steps_down_while_large_batches_wait_their_turn(tmp_path, seed):
+    rng = random.Random(seed)
+    batches = [put_batch(1, n, {b"key": bytes(rng.randint(600_000, 900_000))}) for n in range(1, 3 + seed)]
+    with StreamCluster(tmp_path, spec=make_spec(tmp_path, 3, PATIENT)) as cluster:
+        cluster.open_session(1)
+        deposed = cluster.leader()
+        opened = deposed._require_open()
+
+        def propose(batch):
+            with closing(calls_of(cluster.spec, deposed.spec.id, "gateway")) as calls:
+                return api.decode_propose_reply(calls.call(Kind.PROPOSE, encode_batch(batch), 30)).outcome
+
+        with ThreadPoolExecutor(len(batches)) as pool, opened.applier._turn:
+            outcomes = pool.map(propose, batches)
+            wait_for(lambda: len(opened.calls._admission._waiting) == len(batches) - 1 or None, "a queue")
+            wait_for(lambda: opened.driver.give_way("a test", cluster.board.members) or None, "a successor")
+            assert list(outcomes) == [api.Outcome.NOT_LEADER] * len(batches)
+        cluster.put(1, 9, b"key", b"last")
+        assert cluster.wait_until_equal() == {b"key": b"last"}
 
 
 def test_the_calls_of_gateways_and_the_history_are_answered(tmp_path: Path) -> None:

@@ -9,11 +9,14 @@ simulation.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from etcray.support import timers
 
 T = TypeVar("T")
+
+_HANDOVER_SECONDS: Final = 10.0
+"""How long a call waits for a free thread of the transport's pool."""
 
 
 class Waiter(Generic[T]):
@@ -90,3 +93,10 @@ class ReadWaiter(Waiter[bool]):
         super().__init__()
         self.index = 0
         """The read index, once the leader has confirmed it."""
+
+
+def other_thread() -> Wait:
+    """Yielding this continues a call on a thread that holds no lock, and may block."""
+    waiter = ReadWaiter()
+    waiter.resolve(True)
+    return Wait(waiter, _HANDOVER_SECONDS)

@@ -58,7 +58,7 @@ from etcray.protocol.member import (
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Role
 from etcray.support import timers
-from etcray.support.waiters import ReadWaiter, Steps, Wait
+from etcray.support.waiters import ReadWaiter, Steps, Wait, other_thread
 from etcray_storage import errors
 from etcray_storage.commands import (
     Answer,
@@ -297,6 +297,7 @@ class Calls:
         try:
             if not turn.is_resolved:
                 yield Wait(turn, TURN_SECONDS_MAX)
+                yield other_thread()  # the one that gave the turn may deliver acks, or hold the mutex
             # Meanwhile the leadership may have ended, or an earlier attempt may have been answered.
             if turn.is_resolved and not proposal.waiter.is_resolved:
                 self._append([proposal])
@@ -392,9 +393,7 @@ class Calls:
                 if not is_confirmed:
                     return self._no_reads(self._driver.soft_state.leader)
             if self._applier.state.locked() if is_brief else not request.linearizable:
-                elsewhere = ReadWaiter()  # move to a worker: this thread has other messages to handle
-                elsewhere.resolve(True)
-                yield Wait(elsewhere, ANSWER_TIMEOUT_SECONDS)
+                yield other_thread()  # this one has other messages to handle
             confirmed = time.monotonic()
             columns = yield from self._answers.of_reads(request)
             if request.linearizable and not self._fill_in_remaining(request, columns):

@@ -38,7 +38,7 @@ from etcray.member.work import Activity, Work
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError
 from etcray.raft.ready import Role
 from etcray.support import timers
-from etcray.support.waiters import Steps, Wait, Waiter
+from etcray.support.waiters import Steps, Wait, Waiter, other_thread
 from etcray_storage.commands import (
     INTERNAL_SESSION,
     Answer,
@@ -213,9 +213,7 @@ class LeaseManager:
 
     def _split(self, leases: list[int]) -> Steps[list[list[int]]]:
         """Split leases into groups that one entry may expire."""
-        elsewhere: Waiter[bool] = Waiter()  # move to a thread that may wait for `Applier.state`
-        elsewhere.resolve(True)
-        yield Wait(elsewhere, LEASE_ROUND_SECONDS)
+        yield other_thread()  # this one may not wait for `Applier.state`
         with self._applier.state:
             counts = [self._applier.machine.leases.key_count(lease) for lease in leases]
         groups: list[list[int]] = []

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
 from etcray.member.work import Activity, Work
-from etcray.support.waiters import ReadWaiter, Steps, Wait
+from etcray.support.waiters import Steps, other_thread
 from etcray_storage import errors
 from etcray_storage.commands import Batch
 from etcray_storage.errors import STORAGE_FAILURES, EtcdError, error_by_number
@@ -32,7 +32,6 @@ BRIEF_BYTES_MAX: Final = 256 * 1024
 """Responses up to this size are completed from memory on the calling thread."""
 READ_BYTES: Final = 8 * MIB
 """The most value bytes that one call reads from the tables."""
-_HANDOVER_SECONDS: Final = 10.0
 
 
 class Pin:
@@ -92,7 +91,7 @@ class Values:
             return bodies, lost
         is_brief = sum([len(bodies[place]) for place in places]) <= BRIEF_BYTES_MAX
         if not is_brief:
-            yield _other_thread()
+            yield other_thread()
         parts = [references.split(bodies[place]) for place in places]
         whole = yield from self._complete([pair for one in parts for pair in one.pairs], is_brief)
         result = bodies.copy()
@@ -124,7 +123,7 @@ class Values:
                     self._state.release()
                 if not _places(found):
                     return found
-            yield _other_thread()
+            yield other_thread()
         whole = self.fill_or_none(found)
         if whole is not None:
             self._keep([whole[place] for place in _places(found)])
@@ -143,7 +142,7 @@ class Values:
                     return
             finally:
                 self._state.release()
-        yield _other_thread()
+        yield other_thread()
         with self._state:
             missing = machine.uncached(ranges)
         self._keep(self.fill_or_none(missing) or [])
@@ -259,10 +258,3 @@ class FetchedRows:
 def _places(found: Sequence[bytes]) -> list[int]:
     """The positions of the references."""
     return [place for place in range(len(found)) if found[place] and pairs.is_reference(found[place])]
-
-
-def _other_thread() -> Wait:
-    """Yielding this continues a call on a thread that may block."""
-    waiter = ReadWaiter()
-    waiter.resolve(True)
-    return Wait(waiter, _HANDOVER_SECONDS)

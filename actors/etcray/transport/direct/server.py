@@ -7,9 +7,9 @@ Proposals, lease renewals and watches hold no thread while they wait. Each is a 
 kept in a table; the thread that resolves its waiter sends the reply. Other calls may block, and run on a
 thread pool.
 
-A thread that resolves a waiter may hold locks (`Waiter.then`). So only waits for a batch's results and for
-events resume on that thread: their remaining steps take no lock but the applier's condition or the ring's. A
-wait for a read index resumes on the pool. If its remaining steps are brief and a peer's reply resolved it, it
+A call resumes on the thread that resolves its waiter, which may hold locks (`Waiter.then`). A call whose next
+steps may block must therefore yield `waiters.other_thread` first, which moves it to the pool. A wait for a
+read index resumes on the pool too. If its remaining steps are brief and a peer's reply resolved it, it
 resumes on that connection's thread instead, after the reply is processed and all locks are released.
 """
 
