@@ -10,7 +10,8 @@ the batches of several gateways share one (`group_commit`), and large batches wa
    log, in `Driver.write_and_apply`.
 4. On a follower, `exchange.Exchange.receive` passes the envelope through `fence` to `Driver.step`, and calls
    `write_and_apply`. `Driver._synced` sends the ack once the record is durable.
-5. The ack reaches the leader's `Driver.step` the same way. With a quorum, the core commits the entry.
+5. The ack reaches the leader's `Driver.step` the same way. With a quorum, the core commits the entry. This
+   thread does not write the leader's log: `exchange` says why.
 6. `write_and_apply` has the `applier` apply it, which wakes the call of step 1. That call replies.
 
 `reconfiguration` checks membership changes, `cluster_version` knows which version all members support, and

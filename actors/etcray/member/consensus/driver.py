@@ -2,7 +2,8 @@
 
 One mutex guards the core. A thread with an event takes it, calls the core, and performs the resulting effects
 before releasing it, so effects cannot be reordered. Every effect only queues work: for the log writer, an
-outbox or the applier. Nothing blocks under the mutex.
+outbox or the applier. Only one thing blocks under the mutex: the core reads entries that have left its cache
+from disk, as for a follower that is far behind.
 
     thread                                   call into the core
     receives a peer's messages               step(message)
