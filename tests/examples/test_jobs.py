@@ -163,6 +163,7 @@ def test_through_ray_client(tmp_path):
         # gRPC's fork handlers sometimes kill the process that Ray Client's proxy starts for a client.
         machine.run("export GRPC_ENABLE_FORK_SUPPORT=0")
         start_bare_ray(machine, "--ray-client-server-port=10001")
+        machine.retry(f": </dev/tcp/{ADDRESS}/10001")  # `ray start` does not wait for the Ray Client server
         machine.run("mkdir laptop; cd laptop; export ETCRAY_RUN_DIR=/var/laptop-run")
         assert f"2 ('{ADDRESS}:2390',)" in machine.python(example("ray-cluster.md", "ray://"))
         assert (machine.home / "remote-data/remote/member1").is_dir()
