@@ -6,6 +6,7 @@ import gc
 import random
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -28,7 +29,7 @@ from etcray.protocol.member import (
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Timing
 from etcray.raft.errors import NotLeaderError
-from etcray.support.waiters import run
+from etcray.support.waiters import ReadWaiter, run
 from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.errors import CORRUPT
 from etcray_storage.proto.rpc_pb2 import (
@@ -200,6 +201,22 @@ def test_a_lease_is_reported_as_ended_only_once_its_keys_are_deleted(tmp_path, m
         assert reply.revision == cluster.leader().status().revision
         left = {key for key, lease in keys.items() if ttls[lease] == 600 or lease not in asked}
         assert cluster.dump(cluster.leader().spec.id).keys() == left != keys.keys()
+
+
+@pytest.mark.slow
+def test_the_renewal_of_an_overdue_lease_moves_to_the_pool_before_it_may_block(tmp_path, monkeypatch):
+    """On `direct`, only a ReadWaiter takes a call off the thread of the gateway's connection."""
+    monkeypatch.setattr(expiry.LeaseManager, "do_round", lambda self: None)
+    with SteppedCluster(tmp_path, timing=STEADY) as cluster:
+        Client(cluster).grant(1, ttl_seconds=2)
+        leader = opened(cluster.leader())
+        steps = leader.leases.renew([1], 30)
+        with ThreadPoolExecutor(1) as pool, leader.applier.state:
+            cluster.seconds += 10
+            wait = pool.submit(next, steps).result(timeout=30)
+        assert isinstance(wait.waiter, ReadWaiter)
+        assert not wait.is_brief_then
+        assert run(steps).ttls == [0]
 
 
 @pytest.mark.slow
