@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
 import subprocess
@@ -22,6 +23,7 @@ VALUE_BYTES = 4_000
 FORGET = """
 import sys
 from pathlib import Path
+import pyarrow
 from etcray_storage.history import merge, parts
 parts.HISTORY_ROW_GROUP_BYTES = 1 << 17
 merge.HISTORY_PIECE_BYTES = merge.HISTORY_MERGE_BYTES = 1 << 19
@@ -34,13 +36,17 @@ def peak_mib():
     status = Path("/proc/self/status").read_text()
     return int(status.partition("VmHWM:")[2].split()[0]) // 1024
 
+def arrow_peak_mib():
+    return pyarrow.default_memory_pool().max_memory() >> 20
+
 store = open_store(Path(sys.argv[1]), Retention(revisions=1))
 assert store.forget()
-steps, first = 1, peak_mib()
+steps, first, arrow_first = 1, peak_mib(), arrow_peak_mib()
 while store.forget():
     steps += 1
 status = store.status()
-print(steps, status.parts, status.rows, status.part_bytes >> 20, peak_mib() - first)
+print(steps, status.parts, status.rows, status.part_bytes >> 20)
+print(peak_mib() - first, arrow_peak_mib() - arrow_first)
 """
 
 
@@ -90,22 +96,13 @@ def test_forgetting_goes_step_by_step_and_none_takes_more_memory_than_the_first(
 ) -> None:
     directory = tmp_path / "copy"
     shutil.copytree(large, directory)
-    steps, count, rows, part_mib, grown_mib = _forget(directory)
+    # By default glibc keeps freed blocks of up to 32 MiB, and how many differs from run to run.
+    environment = {**os.environ, "MALLOC_MMAP_THRESHOLD_": "16384"}
+    command = [sys.executable, "-c", FORGET, str(directory)]
+    printed = subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stdout
+    steps, count, rows, part_mib, grown_mib, arrow_grown_mib = map(int, printed.split())
     assert steps > 2
     assert (count, rows) == (2, 8_464)
     assert part_mib > 30
-    # What allocators keep back differs from run to run; what the steps hold does not.
-    for attempt in "ab":
-        if grown_mib >= part_mib // 2:
-            again = tmp_path / attempt
-            shutil.copytree(large, again)
-            grown_mib = min(grown_mib, _forget(again)[-1])
-    assert grown_mib < part_mib // 2, "it holds what it keeps"
-
-
-def _forget(directory: Path) -> list[int]:
-    """Steps, parts, rows, and mebibytes: of the parts, and by how much steps after the first raised the
-    peak of the memory."""
-    command = [sys.executable, "-c", FORGET, str(directory)]
-    child = subprocess.run(command, capture_output=True, text=True, check=True)
-    return [int(word) for word in child.stdout.split()]
+    assert arrow_grown_mib <= 1, "it holds what it keeps"
+    assert grown_mib < part_mib // 2, "it holds what it keeps, outside Arrow"
