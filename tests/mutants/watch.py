@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.mutants.mutant import Edit, Mutant
 
 _TEST_RING = "tests/gateway/watch/test_event_ring.py::test_"
+_TEST_COMPACTED = "tests/gateway/watch/test_compacted.py::test_"
 _TEST_HISTORY = "tests/gateway/watch/test_history.py::test_"
 _TEST_HUB = "tests/gateway/watch/test_hub_random.py"
 _TEST_WATCH = "tests/gateway/test_watch.py::test_"
@@ -245,6 +246,12 @@ MUTANTS = (
             ),
         ),
         ("tests/gateway/test_watch.py", _TEST_HUB),
+    ),
+    Mutant(
+        "a new watcher asks a follower whether its past is compacted",
+        "W8",
+        (Edit("WatchFeed._read", "catch_up.unchecked or ", ""),),
+        (_TEST_COMPACTED + "followers_that_have_not_applied_a_compaction_serve_no_new_watcher",),
     ),
     Mutant(
         "a watcher whose past is compacted waits for ever",

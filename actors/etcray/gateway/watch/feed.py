@@ -274,14 +274,16 @@ class WatchFeed:
     # --- the past -----------------------------------------------------------------------------
 
     async def _read(self, catch_up: CatchUp) -> None:
-        """Read past events, trying each member once. The member that supplies live events has certainly
-        applied the requested revisions. It is tried first for new watchers; otherwise it is tried after the
-        other members, but before any that have recently failed. With relays, the leader takes its place.
+        """Read past events, trying each member once. New watchers try the leader first, even if a follower
+        supplies the live events. For the others, the member that has certainly applied the requested
+        revisions comes after the rest, but before any that have recently failed. That is the member that
+        supplies live events, or with relays the leader.
         """
         encoded = api.encode(catch_up.request)
         members = self._dispatcher.members
         router = self._dispatcher.router
-        newest = (router.relays.is_used and router.leader) or self._poll_member
+        needs_leader = catch_up.unchecked or router.relays.is_used
+        newest = (needs_leader and router.leader) or self._poll_member
         members.sort(key=lambda member: (member == newest) != catch_up.unchecked)
         members.sort(key=lambda member: member != newest and self._is_avoided(member))
         for member in members:
