@@ -178,6 +178,27 @@ def test_a_restarted_pod_keeps_its_member_unless_the_search_keeps_failing(second
     assert (hosts_of_members(scenario).keys() == before.keys()) == is_kept
 
 
+@pytest.mark.parametrize("crashing_seconds", range(0, 25, 3))
+def test_a_restarted_pod_keeps_its_member_however_often_that_has_died_before(crashing_seconds) -> None:
+    """Ray still lists the old node, where each attempt to start the member has lengthened its backoff."""
+    for away_seconds in range(1, 30, 4):
+        scenario = started()
+        world, before, member = scenario.world, hosts_of_members(scenario), a_worker(scenario)
+        world.draining.add(member.node)
+        scenario.run(3)
+        member.is_alive = False
+        scenario.run(crashing_seconds)
+        world.halt(member.host, noticed_after=60)
+        scenario.run(away_seconds)
+        member.host.name = "renamed"
+        world.boot(member.host)
+        for _ in range(40):
+            scenario.run(1)
+            assert not scenario.loop.spec_store.settings.intents, away_seconds
+        scenario.heal()
+        assert hosts_of_members(scenario).keys() == before.keys(), away_seconds
+
+
 def delay_searches(world: World, host: Host, seconds: float) -> None:
     inspect = world.inspect_directory
 
