@@ -282,9 +282,10 @@ class Lifecycle:
         if head_silent_seconds < SILENT_SECONDS:
             for record, problem in self._stranding.dead(self.records.values(), self._cluster()):
                 self._on_death(record, problem)
-                # No backoff: until the actor is located, the node that has its disk looks free for a
-                # replacement.
-                record.state.postponed(problem, self.clock())
+                if record.pin is not None:
+                    # No backoff: until the actor is located, the node that has its disk looks free for a
+                    # replacement.
+                    record.state.postponed(problem, self.clock())
 
     def turn(self, *, are_settings_known: bool = True, head_silent_seconds: float = 0.0) -> None:
         """Create, open and poll the actors that are due. Only members open before the settings are known."""

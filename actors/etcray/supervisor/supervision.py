@@ -6,8 +6,9 @@
                             +--died--------------------------------+
                             +--refused--> refused --(much later)--+
 
-An actor is restarted at once after its first death, and with exponential backoff after further ones. A
-refusal (a damaged directory, a full disk) is reported and retried rarely, in case it was repaired.
+An actor is restarted at once after its first death, and with exponential backoff after further ones, unless
+`stranding` has given it up and it can move to another node. A refusal (a damaged directory, a full disk) is
+reported and retried rarely, in case it was repaired.
 
 An ended process, or Ray's report that the actor is dead, counts as a death. An unresponsive actor is only
 reported, unless it is a member: see `sickness`.
