@@ -277,9 +277,14 @@ class Pool:
             for reference, (_, worker) in self._running.items():
                 if worker is not None:
                     ray.kill(worker)
-                elif not self._has_actors:
+                elif not self._has_actors and not _has_ended(ray, reference):
+                    # Ray aborts this process if a task is cancelled just after its result has arrived.
                     ray.cancel(reference)
             for worker in (*self._idle, *self._starting.values()):
                 ray.kill(worker)
             if self._access.forwards_output:
                 printing.show(self._program.run_id, self._label)
+
+
+def _has_ended(ray: Any, task: Any) -> bool:
+    return bool(ray.wait([task], timeout=0, fetch_local=False)[0])
