@@ -84,6 +84,9 @@ class Pool:
         self._has_actors = is_worker_class(function) or needs_gpu
         self._running: dict[Any, tuple[Any, Any]] = {}
         """For each task: its tag, and its actor unless that is known to have finished it."""
+        self._uncollected: set[Any] = set()
+        """The tasks that had ended when `collect` raised. They are not cancelled: Ray can abort a process
+        that cancels a task just after its result has arrived."""
         self._starting: dict[Any, Any] = {}
         self._idle: list[Any] = []
         self._start_failures = 0
@@ -187,8 +190,11 @@ class Pool:
                 time.sleep(seconds)
                 return []
             ray.wait(references, timeout=seconds)
-            for reference in ray.wait(references, num_returns=len(references), timeout=0)[0]:
+            ready = ray.wait(references, num_returns=len(references), timeout=0)[0]
+            self._uncollected.update(ready)
+            for reference in ready:
                 result = self._result(ray, reference)
+                self._uncollected.discard(reference)
                 if reference in self._starting:
                     worker = self._starting.pop(reference)
                     self._start_failures = self._start_failures + 1 if isinstance(result, Lost) else 0
@@ -277,14 +283,9 @@ class Pool:
             for reference, (_, worker) in self._running.items():
                 if worker is not None:
                     ray.kill(worker)
-                elif not self._has_actors and not _has_ended(ray, reference):
-                    # Ray aborts this process if a task is cancelled just after its result has arrived.
+                elif not self._has_actors and reference not in self._uncollected:
                     ray.cancel(reference)
             for worker in (*self._idle, *self._starting.values()):
                 ray.kill(worker)
             if self._access.forwards_output:
                 printing.show(self._program.run_id, self._label)
-
-
-def _has_ended(ray: Any, task: Any) -> bool:
-    return bool(ray.wait([task], timeout=0, fetch_local=False)[0])
