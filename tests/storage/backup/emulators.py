@@ -72,8 +72,11 @@ class Emulator:
                 socket.create_connection(("127.0.0.1", self.port)).close()
                 files = self.files()
                 files.create_dir(BUCKET, recursive=False)
-                with files.open_output_stream(f"{BUCKET}/ready") as stream:
-                    stream.write(os.urandom(100_000))  # waits for SeaweedFS to create its volumes
+                # SeaweedFS answers the first write once it has one volume, and holds the second for 14 s,
+                # until it has all. A test's write would time out and be repeated meanwhile.
+                for _ in range(2):
+                    with files.open_output_stream(f"{BUCKET}/ready") as stream:
+                        stream.write(os.urandom(100_000))
                 return
             except OSError as error:
                 if server.poll() is not None or time.monotonic() > deadline:
