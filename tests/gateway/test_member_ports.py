@@ -48,6 +48,10 @@ class Follower:
         self._leader = leader
         self.id = member
         self.defragmented = 0
+        self.stale_statuses = 0
+        """For this many more statuses, it has not applied any compaction."""
+        self.was_stale = False
+        """At its last defragmentation."""
 
     call = LocalMember.call
 
@@ -56,10 +60,14 @@ class Follower:
 
     async def status(self) -> bytes:
         status = api.decode_status(await self._leader.status())
+        if self.stale_statuses:
+            self.stale_statuses -= 1
+            status = msgspec.structs.replace(status, compact_revision=-1)
         return api.encode(msgspec.structs.replace(status, member=self.id, role="follower"))
 
     async def defragment(self) -> bytes:
         self.defragmented += 1
+        self.was_stale = self.stale_statuses > 0
         return await self._leader.defragment()
 
 
@@ -136,6 +144,30 @@ def test_whoever_goes_from_url_to_url_has_each_member_rewritten_once(
     ask(gateway.address, "KV/Compact", rpc.CompactionRequest(revision=2))
     ask(addresses[1], "Maintenance/Defragment", rpc.DefragmentRequest())
     assert follower.defragmented == 2
+
+
+@pytest.mark.parametrize("own_port_first", [True, False])
+def test_a_follower_applies_the_compaction_before_it_is_defragmented(pair, own_port_first):
+    gateway, other, follower = pair
+    addresses = [gateway.address, listed(gateway.address)[other]]
+    if own_port_first:
+        addresses.reverse()
+    put(gateway, "there", b"1")
+    ask(gateway.address, "KV/Compact", rpc.CompactionRequest(revision=2))
+    follower.stale_statuses = 3
+    for address in addresses:
+        ask(address, "Maintenance/Defragment", rpc.DefragmentRequest())
+        assert (follower.defragmented, follower.was_stale) == (1, False)
+
+
+def test_a_follower_that_stays_behind_is_defragmented_as_it_is(pair, monkeypatch):
+    gateway, _, follower = pair
+    monkeypatch.setattr("etcray.gateway.services.maintenance.CATCH_UP_SECONDS", 0.1)
+    put(gateway, "there", b"1")
+    ask(gateway.address, "KV/Compact", rpc.CompactionRequest(revision=2))
+    follower.stale_statuses = 1_000_000
+    ask(gateway.address, "Maintenance/Defragment", rpc.DefragmentRequest())
+    assert (follower.defragmented, follower.was_stale) == (1, True)
 
 
 def test_everything_is_served_at_the_port_of_a_member(pair: Pair) -> None:

@@ -8,7 +8,8 @@ writes on request.
 
 The member behind an endpoint can change, or lag. The revision in the header of Status is therefore at least
 the highest that the gateway has returned; the Raft indexes are the member's own. A hash belongs to the
-member's revision, so Hash and HashKV first wait for it to catch up.
+member's revision, so Hash and HashKV first wait for it to catch up. Defragment waits likewise for a follower
+to apply the leader's compaction.
 """
 
 from __future__ import annotations
@@ -166,7 +167,7 @@ class MaintenanceService:
         lacks_of_room = []
         reason = UNHEALTHY
         defragmented = self._context.defragmented
-        for status in await self.asked(with_sharers=True):
+        async for status in self._compacted_sharers():
             port, compacted = defragmented.get(status.member, (self._member, -1))
             if port != self._member and compacted == status.compact_revision:
                 done += 1
@@ -283,6 +284,23 @@ class MaintenanceService:
         while (status := (await self.asked())[0]).revision < floor and dispatcher.clock() < deadline:
             await asyncio.sleep(RETRY_SECONDS)
         return status
+
+    async def _compacted_sharers(self) -> AsyncIterator[api.MemberStatus]:
+        """Yield the status of each member that shares the port, once it has applied the leader's compaction,
+        which can take a heartbeat. Nobody is waited for after the first `CATCH_UP_SECONDS`."""
+        dispatcher = self._context.dispatcher
+        deadline = dispatcher.clock() + CATCH_UP_SECONDS
+        statuses = await self.asked(with_sharers=True)
+        first = statuses[0]
+        leader = first if first.role == "leader" else await dispatcher.status_of(first.leader)
+        floor = (leader or first).compact_revision
+        for status in statuses:
+            while status.compact_revision < floor and status.role != "closed":
+                status = await dispatcher.status_of(status.member) or status
+                if status.compact_revision >= floor or dispatcher.clock() >= deadline:
+                    break
+                await asyncio.sleep(RETRY_SECONDS)
+            yield status
 
     async def _reachable(self) -> AsyncIterator[AsyncLink]:
         """Yield the links to this port's members."""
