@@ -39,10 +39,10 @@ def test_redaction_erasure_and_following(machine):
 
     machine.run(example("secrets.md", "etcdctl compact 4\n"))
 
-    def is_gone():
-        return all(name.startswith("scripts/") for name in files_with(LEAKED, machine.var)) or None
+    def remaining():
+        return [name for name in files_with(LEAKED, machine.var) if not name.startswith("scripts/")]
 
-    wait_for(is_gone, "no file with the secret, but for the scripts of this test")
+    wait_for(lambda: not remaining() or None, lambda: f"the secret to leave {remaining()}")
     assert files_with(b"hunter2", machine.home / "backups")
 
     machine.run("etcray put /jobs/17/state queued && etcray put /jobs/17/state running && etcdctl compact 6")

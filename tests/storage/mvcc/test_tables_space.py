@@ -92,10 +92,7 @@ def test_what_a_copy_has_not_read_stays_until_it_has(tmp_path: Path, reopened: b
 
 
 @pytest.mark.slow
-def test_what_was_to_be_given_back_goes_as_soon_as_the_copy_has_read_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(space, "TABLES_GARBAGE_BYTES_MIN", 1)
+def test_what_was_to_be_given_back_goes_as_soon_as_the_copy_has_read_it(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path)
     tables.stage(puts(1, 2, 1_000)._replace(compact_revision=300))
     tables.write()
@@ -106,6 +103,45 @@ def test_what_was_to_be_given_back_goes_as_soon_as_the_copy_has_read_it(
     assert tables.complete_from == 100, "the copy has not read all of it"
     tables.maintain(read_through=300)
     assert tables.complete_from == 300
+    tables.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(6))
+def test_a_defragmentation_drops_every_compacted_row_once_the_history_has_read_it(
+    tmp_path, monkeypatch, seed
+):
+    """However few the rows are, and whatever is rewritten meanwhile: one of them may be an erased value."""
+    choose = random.Random(seed)
+    tables = Tables.open(tmp_path)
+    compacted = choose.randint(20, 60)
+    tables.stage(puts(1, 2, 100, keys=3)._replace(compact_revision=compacted))
+    tables.write()
+    first, second = sorted(choose.sample(range(compacted - 3), 2))
+    tables.maintain(force=True, **{choose.choice(["read_through", "pinned"]): first})
+    if seed % 2:
+        with monkeypatch.context() as patch:
+            patch.setattr(space, "_is_worth_it", lambda *_: True)
+            tables.maintain(read_through=second)
+    tables.maintain(read_through=choose.randint(compacted, 101))
+    assert [main for _, main, _ in read_history(tables)] == list(range(compacted - 2, 102))
+
+    rewritten = names(tmp_path)
+    tables.stage(flush(2, revision=101, compact_revision=90))
+    tables.write()
+    tables.maintain(read_through=101)
+    assert names(tmp_path) == rewritten, "the defragmentation is finished"
+    tables.close()
+
+
+@pytest.mark.slow
+def test_a_defragmentation_that_kept_no_compacted_row_is_not_repeated(tmp_path):
+    tables = Tables.open(tmp_path)
+    tables.stage(flush(1, [put(2, b"a"), put(3, b"a"), put(4, b"b")], compact_revision=4))
+    tables.write()
+    tables.maintain(force=True, read_through=3)
+    tables.maintain(read_through=4)
+    assert names(tmp_path) == ["mvcc-00000002.duckdb"]
     tables.close()
 
 

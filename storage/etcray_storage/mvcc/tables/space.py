@@ -10,8 +10,9 @@ on disk depends on compression, and is estimated as its share of the uncompresse
 decides when to rewrite.
 
 The history may not have read all that was compacted. A rewrite then drops only what the history has read, as
-if the compaction had been at that revision, and the rest soon after it is read. `HISTORY_UNREAD_BYTES_MAX`
-limits how much is kept for it.
+if the compaction had been at that revision. `HISTORY_UNREAD_BYTES_MAX` limits how much is kept for it. After
+a defragmentation, a second rewrite drops the rest once it is read, however little it is, because it may hold
+an erased value.
 """
 
 from __future__ import annotations
@@ -147,7 +148,7 @@ class Space:
             return _is_worth_it(garbage(revision), size_bytes, self.live_bytes, quota_bytes)
 
         if 0 < self._owed_revision <= read_through:
-            force = force or garbage(self._owed_revision) >= TABLES_GARBAGE_BYTES_MIN
+            force = force or self._dropped_at(engine, self._owed_revision) > 0
             self._owed_revision = 0
         if not force and not is_worth_it(compact_revision):
             return None
@@ -159,16 +160,20 @@ class Space:
                 return compact_revision
         return read_through if force or is_worth_it(read_through) else None
 
-    def rewritten(self, engine: Engine, applied_index: Index, revision: int, force: bool) -> None:
+    def rewritten(self, engine: Engine, applied_index: Index, revision: int) -> None:
         """Account for a rewrite at `revision`, after `garbage_share` was called for it; `engine` has the new
-        file. Rows that a defragmentation could not drop yet are remembered for a later rewrite."""
+        file."""
         dropped = self._dropped.get(revision, 0)
         with self._lock:
             self._count_items(engine, applied_index)
             self._revisions_bytes -= dropped
             self._compacted_bytes -= dropped
         self._dropped = {at: size - dropped for at, size in self._dropped.items() if at >= revision}
-        self._owed_revision = self._compact_revision if force and revision < self._compact_revision else 0
+
+    def defragmented(self, revision: int) -> None:
+        """Remember for a later rewrite the compacted rows that a defragmentation at `revision` has kept."""
+        compact_revision = self._counted_revision or 0
+        self._owed_revision = compact_revision if revision < compact_revision else 0
 
 
 def quota_needs_compression(live_bytes: int, size_bytes: int, quota_bytes: int) -> bool:

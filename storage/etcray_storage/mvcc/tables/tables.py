@@ -421,14 +421,16 @@ class Tables:
             compress_all = self._file.compresses_all and quota_needs_compression(
                 self.live_bytes, self.size_bytes - self._file.wal_bytes(), quota_bytes
             )
-            force = force or (self._file.has_slow_values and not compress_all)
+            is_required = force or (self._file.has_slow_values and not compress_all)
             read_through = max(min(read_through, pinned), self._complete_from)
             with self._file.cursor() as engine:
                 compact_revision = self._space.rewrite_at(
-                    engine, self.size_bytes, read_through, quota_bytes, force
+                    engine, self.size_bytes, read_through, quota_bytes, is_required
                 )
             if compact_revision is not None and compact_revision <= max(pinned, self._complete_from):
-                self._rewrite(compact_revision, force, compress_all)
+                self._rewrite(compact_revision, compress_all)
+                if force:
+                    self._space.defragmented(compact_revision)
             elif self._file.is_stale:
                 with self._write_lock:
                     self._current.refresh()
@@ -436,7 +438,7 @@ class Tables:
                 with self._write_lock:
                     self._current.checkpoint()
 
-    def _rewrite(self, compact_revision: int, force: bool, compress_all: bool) -> None:
+    def _rewrite(self, compact_revision: int, compress_all: bool) -> None:
         old = self._file
         with old.cursor() as source:
             size_bytes = old.size_bytes() - old.wal_bytes()
@@ -451,19 +453,19 @@ class Tables:
                     reached = rewrite.catch_up()
                     assert reached == self._meta, f"copied up to {reached}, written is {self._meta}"
                     source.close()
-                    self._swap(rewrite.builder.finish(), compact_revision, force)
+                    self._swap(rewrite.builder.finish(), compact_revision)
             except BaseException:
                 rewrite.builder.abandon()
                 raise
         remove_generation(self._directory, old.number)
 
-    def _swap(self, building: Path, compact_revision: int, force: bool) -> None:
+    def _swap(self, building: Path, compact_revision: int) -> None:
         """Switch to the rewritten file. After the rename nothing may be written to the old one, so any
         failure here is fatal."""
         try:
             number = publish(building, self._directory)
             file = TableFile(self._directory, number, self._file.memory_limit_mib)
-            self._space.rewritten(file.writer, self.applied_index, compact_revision, force)
+            self._space.rewritten(file.writer, self.applied_index, compact_revision)
         except Exception as e:
             raise StorageFatalError(f"rewritten tables cannot be taken into use: {e}") from e
         self._complete_from = max(compact_revision, 1)
