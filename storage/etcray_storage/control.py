@@ -141,6 +141,12 @@ def with_redactions(
     )
 
 
+def erased_through(records: Sequence[ErasureRecord]) -> int:
+    """The revision by which every removed value was overwritten or deleted. It is 0 if none was removed, and
+    `NO_LIMIT` if one may still be current."""
+    return max((NO_LIMIT if one.removes_current_values else one.revision for one in records), default=0)
+
+
 def within_limit(records: Sequence[Record]) -> tuple[Record, ...]:
     """The records without the erasures beyond `ERASURES_MAX`."""
     forgotten = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from pathlib import Path
 
 import msgspec
@@ -11,11 +12,14 @@ from etcray.member.feeds.row_feed import COPY_LIVE_SECONDS, CopyProgress
 from etcray.member.member import Member
 from etcray.protocol import member as api
 from etcray.protocol.spec import HistorySpec, Timing
+from etcray_storage import control
+from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind
 from etcray_storage.limits import HISTORY_UNREAD_SECONDS_MAX
 from etcray_storage.mvcc.tables.space import NOTHING_UNREAD
 from etcray_storage.types import MemberId
 from tests.history.local_history import Workload, fetch_all, rows_of
 from tests.member.local_cluster import LocalCluster, make_spec
+from tests.waiting import wait_for
 
 
 @pytest.mark.slow
@@ -118,6 +122,45 @@ def test_a_member_keeps_what_the_copy_has_not_read_for_a_while_and_if_there_is_r
         assert opened.storage.tables.complete_from == 70
         opened.storage.free_bytes = 0
         assert opened.storage.read_by_history == NOTHING_UNREAD
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "revision", "is_cut", "complete_from"),
+    [
+        (None, 0, False, 50),
+        ("erase", 50, False, 50),
+        ("erase", 51, False, 80),
+        ("erase", 40, True, 80),
+        ("redact", 40, False, 80),
+    ],
+)
+def test_a_member_repeats_a_defragmentation_only_if_it_may_have_kept_an_erased_value(
+    tmp_path, kind, revision, is_cut, complete_from
+):
+    spec = make_spec(tmp_path, 1, Timing(heartbeat_ms=30, election_ms=200))
+    spec = msgspec.structs.replace(spec, history=HistorySpec(directory=str(tmp_path / "history")))
+    with LocalCluster(tmp_path, spec=spec) as cluster:
+        workload = Workload(cluster, 8)
+        workload.run(150)
+        workload.compact(80)
+        if kind:
+            record = control.ErasureRecord(
+                id=1, kind=kind, key=b"/", is_prefix=True, before=revision, revision=revision, is_cut=is_cut
+            )
+            change = control.encode(control.AddRemovals((record,)))
+            cluster.propose(Batch(INTERNAL_SESSION, 0, 0, bytes([CommandKind.CONTROL]), [change]))
+        member = cluster.leader()
+        opened = member._require_open()
+        ask(member.spec.id, cluster, after=50)
+        member.defragment()
+        assert opened.storage.tables.complete_from == 50
+        ask(member.spec.id, cluster, after=90)
+        done = threading.Event()
+        assert opened.maintainer.submit(opened.storage.maintain)
+        assert opened.maintainer.submit(done.set)
+        wait_for(lambda: done.is_set() or None, "a round of maintenance")
+        assert opened.storage.tables.complete_from == complete_from
 
 
 def test_a_copy_that_is_not_heard_of_for_long_is_not_waited_for() -> None:

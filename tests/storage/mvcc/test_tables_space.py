@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from etcray_storage.control import NO_LIMIT
 from etcray_storage.errors import StorageFullError
 from etcray_storage.mvcc.rows import Point, StateItem
 from etcray_storage.mvcc.tables import space
@@ -92,7 +93,10 @@ def test_what_a_copy_has_not_read_stays_until_it_has(tmp_path: Path, reopened: b
 
 
 @pytest.mark.slow
-def test_what_was_to_be_given_back_goes_as_soon_as_the_copy_has_read_it(tmp_path: Path) -> None:
+def test_what_was_to_be_given_back_goes_as_soon_as_the_copy_has_read_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(space, "TABLES_GARBAGE_BYTES_MIN", 1)
     tables = Tables.open(tmp_path)
     tables.stage(puts(1, 2, 1_000)._replace(compact_revision=300))
     tables.write()
@@ -108,10 +112,8 @@ def test_what_was_to_be_given_back_goes_as_soon_as_the_copy_has_read_it(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-def test_a_defragmentation_drops_every_compacted_row_once_the_history_has_read_it(
-    tmp_path, monkeypatch, seed
-):
-    """However few the rows are, and whatever is rewritten meanwhile: one of them may be an erased value."""
+def test_a_defragmentation_drops_every_erased_value_once_the_history_has_read_it(tmp_path, monkeypatch, seed):
+    """However few the rows are, whatever is rewritten meanwhile, and however late the erasure is known."""
     choose = random.Random(seed)
     tables = Tables.open(tmp_path)
     compacted = choose.randint(20, 60)
@@ -123,14 +125,33 @@ def test_a_defragmentation_drops_every_compacted_row_once_the_history_has_read_i
         with monkeypatch.context() as patch:
             patch.setattr(space, "_is_worth_it", lambda *_: True)
             tables.maintain(read_through=second)
-    tables.maintain(read_through=choose.randint(compacted, 101))
+    if seed % 3:
+        tables.maintain(read_through=101)
+    erased_through = choose.choice([second + 2, compacted, NO_LIMIT])
+    tables.maintain(read_through=choose.randint(compacted, 101), erased_through=erased_through)
     assert [main for _, main, _ in read_history(tables)] == list(range(compacted - 2, 102))
 
     rewritten = names(tmp_path)
     tables.stage(flush(2, revision=101, compact_revision=90))
     tables.write()
-    tables.maintain(read_through=101)
+    tables.maintain(read_through=101, erased_through=NO_LIMIT)
     assert names(tmp_path) == rewritten, "the defragmentation is finished"
+    tables.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(6))
+def test_a_defragmentation_is_not_repeated_for_a_few_rows_that_nobody_erased(tmp_path, seed):
+    choose = random.Random(seed)
+    tables = Tables.open(tmp_path)
+    compacted = choose.randint(20, 60)
+    tables.stage(puts(1, 2, 100, keys=3)._replace(compact_revision=compacted))
+    tables.write()
+    read_through = choose.randrange(2, compacted - 3)
+    erased_through = [0, read_through - 1, read_through][seed % 3]
+    tables.maintain(force=True, read_through=read_through)
+    tables.maintain(read_through=101, erased_through=erased_through)
+    assert names(tmp_path) == ["mvcc-00000002.duckdb"]
     tables.close()
 
 
@@ -140,7 +161,7 @@ def test_a_defragmentation_that_kept_no_compacted_row_is_not_repeated(tmp_path):
     tables.stage(flush(1, [put(2, b"a"), put(3, b"a"), put(4, b"b")], compact_revision=4))
     tables.write()
     tables.maintain(force=True, read_through=3)
-    tables.maintain(read_through=4)
+    tables.maintain(read_through=4, erased_through=NO_LIMIT)
     assert names(tmp_path) == ["mvcc-00000002.duckdb"]
     tables.close()
 

@@ -11,8 +11,8 @@ decides when to rewrite.
 
 The history may not have read all that was compacted. A rewrite then drops only what the history has read, as
 if the compaction had been at that revision. `HISTORY_UNREAD_BYTES_MAX` limits how much is kept for it. After
-a defragmentation, a second rewrite drops the rest once it is read, however little it is, because it may hold
-an erased value.
+a defragmentation, a second rewrite drops the rest once it is read, if it is large or may hold an erased
+value.
 """
 
 from __future__ import annotations
@@ -129,7 +129,13 @@ class Space:
             return garbage / (self._revisions_bytes + self._items_bytes + meta_bytes)
 
     def rewrite_at(
-        self, engine: Engine, size_bytes: int, read_through: int, quota_bytes: int, force: bool
+        self,
+        engine: Engine,
+        size_bytes: int,
+        read_through: int,
+        quota_bytes: int,
+        force: bool,
+        may_hold_erased: bool,
     ) -> int | None:
         """Return the revision at which to rewrite the tables, or None if no rewrite is due.
 
@@ -148,8 +154,11 @@ class Space:
             return _is_worth_it(garbage(revision), size_bytes, self.live_bytes, quota_bytes)
 
         if 0 < self._owed_revision <= read_through:
-            force = force or self._dropped_at(engine, self._owed_revision) > 0
-            self._owed_revision = 0
+            # A small rest stays owed: an erasure in a stopped cluster can reach the log after this.
+            kept = self._dropped_at(engine, self._owed_revision)
+            is_large = min(kept, garbage(self._owed_revision)) >= TABLES_GARBAGE_BYTES_MIN
+            if is_large or (may_hold_erased and kept > 0):
+                force, self._owed_revision = True, 0
         if not force and not is_worth_it(compact_revision):
             return None
         if read_through >= compact_revision:
@@ -169,6 +178,8 @@ class Space:
             self._revisions_bytes -= dropped
             self._compacted_bytes -= dropped
         self._dropped = {at: size - dropped for at, size in self._dropped.items() if at >= revision}
+        if revision >= self._owed_revision:
+            self._owed_revision = 0
 
     def defragmented(self, revision: int) -> None:
         """Remember for a later rewrite the compacted rows that a defragmentation at `revision` has kept."""
