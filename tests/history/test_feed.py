@@ -125,18 +125,9 @@ def test_a_member_keeps_what_the_copy_has_not_read_for_a_while_and_if_there_is_r
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("kind", "revision", "is_cut", "complete_from"),
-    [
-        (None, 0, False, 50),
-        ("erase", 50, False, 50),
-        ("erase", 51, False, 80),
-        ("erase", 40, True, 80),
-        ("redact", 40, False, 80),
-    ],
-)
-def test_a_member_repeats_a_defragmentation_only_if_it_may_have_kept_an_erased_value(
-    tmp_path, kind, revision, is_cut, complete_from
+@pytest.mark.parametrize(("prefix", "complete_from"), [(None, 50), (b"/never/written/", 50), (b"", 80)])
+def test_a_member_repeats_a_defragmentation_only_if_it_has_kept_an_erased_value(
+    tmp_path, prefix, complete_from
 ):
     spec = make_spec(tmp_path, 1, Timing(heartbeat_ms=30, election_ms=200))
     spec = msgspec.structs.replace(spec, history=HistorySpec(directory=str(tmp_path / "history")))
@@ -144,9 +135,9 @@ def test_a_member_repeats_a_defragmentation_only_if_it_may_have_kept_an_erased_v
         workload = Workload(cluster, 8)
         workload.run(150)
         workload.compact(80)
-        if kind:
+        if prefix is not None:
             record = control.ErasureRecord(
-                id=1, kind=kind, key=b"/", is_prefix=True, before=revision, revision=revision, is_cut=is_cut
+                id=1, kind="erase", key=prefix, is_prefix=True, before=81, revision=80
             )
             change = control.encode(control.AddRemovals((record,)))
             cluster.propose(Batch(INTERNAL_SESSION, 0, 0, bytes([CommandKind.CONTROL]), [change]))

@@ -18,7 +18,6 @@ from etcray.member.consensus.driver import Driver
 from etcray.member.maintenance import disk_use
 from etcray.member.recovery import RecoveredMember, machine_of
 from etcray.protocol.spec import ClusterSpec
-from etcray_storage.control import erased_through
 from etcray_storage.errors import StorageFullError
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.files.disk_space import Ballast
@@ -277,7 +276,7 @@ class MemberStorage:
                     read_through=self.read_by_history,
                     quota_bytes=self.quota_bytes,
                     pinned=self._applier.values.pinned,
-                    erased_through=erased_through(self._applier.machine.control.erasures),
+                    erasures=self._applier.machine.control.erasures,
                 )
             except StorageFullError:  # a rewrite does not fit, which does not mean that the disk is full
                 self._maintain_at = now + MAINTENANCE_RETRY_SECONDS

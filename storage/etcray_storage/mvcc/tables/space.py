@@ -11,8 +11,7 @@ decides when to rewrite.
 
 The history may not have read all that was compacted. A rewrite then drops only what the history has read, as
 if the compaction had been at that revision. `HISTORY_UNREAD_BYTES_MAX` limits how much is kept for it. After
-a defragmentation, a second rewrite drops the rest once it is read, if it is large or may hold an erased
-value.
+a defragmentation, a second rewrite drops the rest once it is read, if it is large or holds an erased value.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from collections.abc import Sequence
 from threading import Lock
 from typing import Final
 
+from etcray_storage.control import ErasureRecord, covers_any
 from etcray_storage.engine import Engine
 from etcray_storage.limits import HISTORY_UNREAD_BYTES_MAX, MIB
 from etcray_storage.mvcc.columns import ROW_BYTES
@@ -62,6 +62,8 @@ class Space:
         """The bytes of the rows in the file that the compaction at `_counted_revision` made unreadable."""
         self._owed_revision = 0
         """A defragmentation left rows up to this revision for the history; 0 if it left none."""
+        self._searched_erasures: tuple[ErasureRecord, ...] = ()
+        """These erasures cover none of those rows."""
         self.live_bytes = sys.maxsize
         """The count is exact as of the newest flush whose compaction has been counted. Until the first
         `count`, it is `sys.maxsize`."""
@@ -135,7 +137,7 @@ class Space:
         read_through: int,
         quota_bytes: int,
         force: bool,
-        may_hold_erased: bool,
+        erasures: tuple[ErasureRecord, ...],
     ) -> int | None:
         """Return the revision at which to rewrite the tables, or None if no rewrite is due.
 
@@ -157,7 +159,7 @@ class Space:
             # A small rest stays owed: an erasure in a stopped cluster can reach the log after this.
             kept = self._dropped_at(engine, self._owed_revision)
             is_large = min(kept, garbage(self._owed_revision)) >= TABLES_GARBAGE_BYTES_MIN
-            if is_large or (may_hold_erased and kept > 0):
+            if is_large or self._owes_erased_value(engine, erasures):
                 force, self._owed_revision = True, 0
         if not force and not is_worth_it(compact_revision):
             return None
@@ -168,6 +170,20 @@ class Space:
             if unread > HISTORY_UNREAD_BYTES_MAX:
                 return compact_revision
         return read_through if force or is_worth_it(read_through) else None
+
+    def _owes_erased_value(self, engine: Engine, erasures: tuple[ErasureRecord, ...]) -> bool:
+        """Whether an erasure covers a row that a defragmentation has kept. Many rows are not searched, since
+        their keys might not fit into memory."""
+        if erasures == self._searched_erasures:
+            return False
+        owed = self._owed_revision
+        if self._dropped_at(engine, owed) >= TABLES_GARBAGE_BYTES_MIN:
+            return True
+        kept = f"main <= {owed} AND NOT tombstone AND NOT {is_needed(engine, owed, owed)}"
+        if covers_any(erasures, engine.query(f"SELECT key, main FROM {SIZED} WHERE {kept}")):
+            return True
+        self._searched_erasures = erasures
+        return False
 
     def rewritten(self, engine: Engine, applied_index: Index, revision: int) -> None:
         """Account for a rewrite at `revision`, after `garbage_share` was called for it; `engine` has the new
@@ -185,6 +201,7 @@ class Space:
         """Remember for a later rewrite the compacted rows that a defragmentation at `revision` has kept."""
         compact_revision = self._counted_revision or 0
         self._owed_revision = compact_revision if revision < compact_revision else 0
+        self._searched_erasures = ()
 
 
 def quota_needs_compression(live_bytes: int, size_bytes: int, quota_bytes: int) -> bool:

@@ -29,6 +29,7 @@ from threading import Lock
 from typing import Final, TypeVar
 
 from etcray_storage import errors
+from etcray_storage.control import ErasureRecord
 from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFatalError, StorageFullError
 from etcray_storage.files import atomic
@@ -407,11 +408,11 @@ class Tables:
         read_through: int = NOTHING_UNREAD,
         quota_bytes: int = 0,
         pinned: int = NOTHING_UNREAD,
-        erased_through: int = 0,
+        erasures: tuple[ErasureRecord, ...] = (),
     ) -> None:
         """Checkpoint or rewrite the tables if that is worthwhile; `force` rewrites them now. Compacted rows
         after `read_through` are kept for the history (see `space`), and the rows of revision `pinned` are
-        always kept. A rewrite at `erased_through` or later leaves no erased value.
+        always kept. A forced rewrite is repeated later if it had to keep a row that `erasures` cover.
 
         Writes wait for a checkpoint (about 4 ms for each MiB of WAL) and for the end of a rewrite; reads wait
         only while the file is switched. On StorageFullError the old file stays in use.
@@ -424,10 +425,9 @@ class Tables:
             )
             is_required = force or (self._file.has_slow_values and not compress_all)
             read_through = max(min(read_through, pinned), self._complete_from)
-            may_hold_erased = self._complete_from < erased_through
             with self._file.cursor() as engine:
                 compact_revision = self._space.rewrite_at(
-                    engine, self.size_bytes, read_through, quota_bytes, is_required, may_hold_erased
+                    engine, self.size_bytes, read_through, quota_bytes, is_required, erasures
                 )
             if compact_revision is not None and compact_revision <= max(pinned, self._complete_from):
                 self._rewrite(compact_revision, compress_all)
