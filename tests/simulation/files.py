@@ -391,7 +391,12 @@ class Tables:
     def count_space(self) -> None: ...
 
     def maintain(
-        self, force: bool = False, read_through: int = 0, quota_bytes: int = 0, pinned: int = 1 << 62
+        self,
+        force: bool = False,
+        read_through: int = 0,
+        quota_bytes: int = 0,
+        pinned: int = 1 << 62,
+        erasures: tuple = (),
     ) -> None:
         """Rewrite without what the compaction left no need for; there is no history here that reads."""
         with self._write_lock:
