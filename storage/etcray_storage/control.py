@@ -11,7 +11,7 @@ The records use no revisions, and no call of etcd's API returns or hashes them.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, Literal, TypeVar
 
 import msgspec
@@ -139,18 +139,6 @@ def with_redactions(
             for number, key in enumerate(new, first)
         ),
     )
-
-
-def covers_any(records: Sequence[ErasureRecord], rows: Iterable[tuple[bytes, int]]) -> bool:
-    """Whether a record covers one of the rows. A row is given as its key and its revision."""
-    by_age = sorted(records, key=lambda one: one.before)
-    keys = {one.key: one.before for one in by_age if not one.is_prefix}
-    prefixes = {one.key: one.before for one in by_age if one.is_prefix}
-    lengths = {len(prefix) for prefix in prefixes}
-    for key, revision in rows:
-        if revision < keys.get(key, 0) or any(revision < prefixes.get(key[:n], 0) for n in lengths):
-            return True
-    return False
 
 
 def within_limit(records: Sequence[Record]) -> tuple[Record, ...]:

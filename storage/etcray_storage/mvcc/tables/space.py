@@ -17,11 +17,11 @@ a defragmentation, a second rewrite drops the rest once it is read, if it is lar
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from threading import Lock
 from typing import Final
 
-from etcray_storage.control import ErasureRecord, covers_any
+from etcray_storage.control import ErasureRecord
 from etcray_storage.engine import Engine
 from etcray_storage.limits import HISTORY_UNREAD_BYTES_MAX, MIB
 from etcray_storage.mvcc.columns import ROW_BYTES
@@ -180,7 +180,7 @@ class Space:
         if self._dropped_at(engine, owed) >= TABLES_GARBAGE_BYTES_MIN:
             return True
         kept = f"main <= {owed} AND NOT tombstone AND NOT {is_needed(engine, owed, owed)}"
-        if covers_any(erasures, engine.query(f"SELECT key, main FROM {SIZED} WHERE {kept}")):
+        if _covers_any(erasures, engine.query(f"SELECT key, main FROM {SIZED} WHERE {kept}")):
             return True
         self._searched_erasures = erasures
         return False
@@ -218,6 +218,18 @@ def _is_worth_it(garbage: int, size_bytes: int, live_bytes: int, quota_bytes: in
     if 0 < quota_bytes * QUOTA_TIGHT_SHARE < used and gain >= quota_bytes * QUOTA_GAIN_SHARE_MIN:
         return True
     return garbage >= TABLES_GARBAGE_BYTES_MIN and garbage >= size_bytes // 2
+
+
+def _covers_any(records: Sequence[ErasureRecord], rows: Iterable[tuple[bytes, int]]) -> bool:
+    """Whether a record covers one of the rows. A row is given as its key and its revision."""
+    by_age = sorted(records, key=lambda one: one.before)
+    keys = {one.key: one.before for one in by_age if not one.is_prefix}
+    prefixes = {one.key: one.before for one in by_age if one.is_prefix}
+    lengths = {len(prefix) for prefix in prefixes}
+    for key, revision in rows:
+        if revision < keys.get(key, 0) or any(revision < prefixes.get(key[:n], 0) for n in lengths):
+            return True
+    return False
 
 
 def _revisions_bytes(engine: Engine, condition: str) -> int:
