@@ -38,7 +38,8 @@ interleave with the first.
 
 Shared state, and what guards it:
 
-    the Raft core                the driver's mutex, which is never held during I/O
+    the Raft core                the driver's mutex; the only I/O under it is a read of log entries that
+                                 have left the core's cache
     the state machine            `Applier.state`; a few properties say that they need no lock. A read
                                  resets its own temporary state before it releases the lock
     which machine, which tables  replaced together by `MemberStorage.install` on the maintainer, under the
