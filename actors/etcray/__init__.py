@@ -19,8 +19,8 @@ Guarantees
 Packages
 --------
     config        the table of options, their sources, and how they are merged with the stored settings
-    launching     starts or joins Ray, stores the cluster's spec, creates the supervisor
-    operations    backs up, restores, recovers, restarts and reconfigures a cluster
+    launching     starts or joins Ray, restores a backup, stores the cluster's spec, creates the supervisor
+    operations    backs up, recovers, restarts, reconfigures and deletes a cluster
     supervisor    a detached actor that Ray restarts; creates and restarts all others, changes the membership
     member        one Ray actor each: `raft` for consensus, the package `etcray_storage` for the disk
     gateway       stateless Ray actors that serve clients
