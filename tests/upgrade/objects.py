@@ -7,12 +7,13 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
 from etcray import Client, Cluster
-from etcray.client import BarrierBrokenError, LockTimeoutError
+from etcray.client import BarrierBrokenError, LockTimeoutError, Put
 from etcray.maps import MapChangedError, MapError
 
 YEAR_SECONDS: Final = 365 * 86_400
@@ -42,6 +43,12 @@ def interrupted(item):
         sys.tracebacklimit = 0  # the stored failure names no file
         raise RuntimeError("interrupted")
     return finished(item)
+
+def with_handles(item):
+    return interrupted(item[0])
+
+def in_files(item):
+    return dict(zip(("scaled", "is_recorded"), interrupted(item)))
 """
 """A user's script. Each fixture has its own copy, because a job resumes only with the same functions."""
 
@@ -52,11 +59,23 @@ def _functions(script: str) -> dict[str, Callable[[int], Any]]:
     return names
 
 
+def _client_with_password() -> Client:
+    """It is never used, so it needs no server."""
+    return Client("127.0.0.1:1", user="reader", password="a password")
+
+
+def _items_with_handles() -> list[tuple[Any, ...]]:
+    """The hashes of these items include the names of etcray's modules."""
+    kv = _client_with_password()
+    return [(item, Put("key", "value"), kv, kv.queue("items"), kv.counter("count")) for item in ITEMS]
+
+
 def _map(cluster: Cluster, kv: Client, script: str, name: str, **options: Any) -> list[Any]:
     codec = "pickle" if name == "pickled" else "json"
     function = _functions(script)[name]
+    items = _items_with_handles() if name == "with_handles" else ITEMS
     return cluster.map(
-        function, ITEMS, name=name, codec=codec, client=kv, progress=False, max_tasks=1, **options
+        function, items, name=name, codec=codec, client=kv, progress=False, max_tasks=1, **options
     )
 
 
@@ -68,6 +87,15 @@ def _write_maps(cluster: Cluster, kv: Client) -> int:
     with pytest.raises(MapError, match="interrupted"):
         _map(cluster, kv, JOBS, "interrupted")
     return len(kv.get_prefix("/etcray/maps/interrupted/results/").kvs)
+
+
+def _write_further(cluster: Cluster, kv: Client, directory: Path) -> None:
+    """What only the fixtures from 7ee6ab99 on have."""
+    for name, options in (("with_handles", {}), ("in_files", {"storage": directory / "results"})):
+        with pytest.raises(MapError, match="interrupted"):
+            _map(cluster, kv, JOBS, name, **options)
+    assert kv.queue("crawled").put_new(["a", "b"]) == 2
+    kv.dict("/pickled/", codec="pickle")["client"] = _client_with_password()
 
 
 def _write_values(kv: Client) -> None:
@@ -103,10 +131,11 @@ def _write_queues(kv: Client, held: ExitStack) -> None:
 
 
 @contextmanager
-def in_use(cluster: Cluster, kv: Client) -> Iterator[dict[str, Any]]:
+def in_use(cluster: Cluster, kv: Client, directory: Path) -> Iterator[dict[str, Any]]:
     """Within the block a consumer has messages, and a lock and a permit are held. Yields what `check`
     needs."""
     results = _write_maps(cluster, kv)
+    _write_further(cluster, kv, directory)
     _write_values(kv)
     kv.barrier("passed", parties=1).wait(timeout=30)
     with pytest.raises(BarrierBrokenError):
@@ -120,12 +149,13 @@ def in_use(cluster: Cluster, kv: Client) -> Iterator[dict[str, Any]]:
             "script": JOBS,
             "python": sys.version_info[:2],
             "results": results,
+            "has_further": True,
             "holders": sorted(set(kv.leases()) - before),
             "fencing_token": permit.fencing_token,
         }
 
 
-def check(cluster: Cluster, kv: Client, recorded: dict[str, Any]) -> None:
+def check(cluster: Cluster, kv: Client, directory: Path, recorded: dict[str, Any]) -> None:
     _check_values(kv)
     _check_barriers(kv)
     stats = kv.queue("thumbnails").stats()
@@ -140,6 +170,8 @@ def check(cluster: Cluster, kv: Client, recorded: dict[str, Any]) -> None:
         assert permit.fencing_token > recorded["fencing_token"]
     _check_queues(kv)
     _check_maps(cluster, kv, recorded)
+    if recorded.get("has_further"):
+        _check_further(cluster, kv, directory, recorded)
 
 
 def _check_values(kv: Client) -> None:
@@ -189,3 +221,14 @@ def _check_maps(cluster: Cluster, kv: Client, recorded: dict[str, Any]) -> None:
     assert _map(cluster, kv, script, "pickled", **options) == [({3 * item}, True) for item in ITEMS]
     assert 0 < done < len(ITEMS)
     assert _map(cluster, kv, script, "interrupted", **options) == [[3 * item, item < done] for item in ITEMS]
+
+
+def _check_further(cluster: Cluster, kv: Client, directory: Path, recorded: dict[str, Any]) -> None:
+    assert kv.queue("crawled").put_new(["a", "b", "c"]) == 1
+    assert repr(kv.dict("/pickled/", codec="pickle")["client"]) == repr(_client_with_password())
+    script, done = recorded["script"], recorded["results"]
+    options = {} if tuple(recorded["python"]) == sys.version_info[:2] else {"on_change": "keep"}
+    resumed = [[3 * item, item < done] for item in ITEMS]
+    assert _map(cluster, kv, script, "with_handles", **options) == resumed
+    rows = _map(cluster, kv, script, "in_files", storage=directory / "results", **options)
+    assert [list(row.values()) for row in rows] == resumed

@@ -171,7 +171,7 @@ def _serve(live: Path, copy: Path) -> dict[str, Any]:
         cluster.wait_ready()
         with cluster.client(timeout=60) as kv:
             _add_users(kv)
-        with cluster.client(60, "root", PASSWORDS["root"]) as kv, objects.in_use(cluster, kv) as in_use:
+        with cluster.client(60, "root", PASSWORDS["root"]) as kv, objects.in_use(cluster, kv, live) as in_use:
             _write(kv, rng, 50, lease)
             backup = _state(kv)
             cluster.backup(live / "backups")

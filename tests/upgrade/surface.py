@@ -1,4 +1,4 @@
-"""What programs, scripts and queries may rely on, a line for each."""
+"""What the manual and its reference offer to programs, scripts and queries, a line for each."""
 
 from __future__ import annotations
 
@@ -7,15 +7,16 @@ import inspect
 import random
 import tempfile
 from collections.abc import Iterator
+from enum import EnumType
+from importlib import import_module
 from pathlib import Path
+from types import GenericAlias, NoneType
 from typing import Any, Final
 from unittest import mock
 
 import msgspec
 import typer.main
 
-import etcray
-import etcray.client
 from etcray.cli.main import app
 from etcray.client import Client
 from etcray.gateway.json.routes import ROUTES
@@ -24,12 +25,13 @@ from etcray.gateway.metrics.text import Page
 from etcray.gateway.routes import HttpRoutes
 from etcray.protocol.history import BackupStatus, HistoryStatus
 from etcray_bench.bench_command import app as bench_app
-from etcray_bench.catalog.registry import ANSWERED, experiments
+from etcray_bench.catalog.registry import experiments
 from etcray_bench.commands.experiment import experiment_app
 from etcray_storage.query.views.schema import TABLE_FUNCTIONS, TABLES
 from tests.gateway.metrics.reading import read_page
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.history.model import Model, ask, open_store, rows_of
+from tests.manual.python_api import INTERNAL
 
 OPEN: Final = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 REQUIRED: Final = "required: "
@@ -41,21 +43,49 @@ PAGES: Final = (
 """GET routes that are not registered one by one, or that have metrics."""
 
 
+EXPORTING: Final = ("etcray", "etcray.client", "etcray.maps", "etcray.testing", "etcray_bench.lab")
+"""The manual imports from these, so what their `__all__` has is public."""
+NAMED: Final = {
+    "etcray.config.client_auth": ("ClientAuthOptions",),
+    "etcray.config.client_tls": ("ClientTlsOptions",),
+    "etcray.config.history_options": ("BackupOptions",),
+    "etcray.config.options": ("LaunchOptions",),
+    "etcray.config.restore_options": ("BackupMoment",),
+    "etcray.protocol.conditions": ("Condition",),
+    "etcray.protocol.status": ("ClusterStatus", "MemberReport", "GatewayReport", "HistoryReport"),
+    "etcray_storage.support.compiled": ("is_compiled",),
+}
+"""What the manual names elsewhere, and what `Cluster` takes and returns."""
+BUILT_IN: Final = (BaseException, str, int, dict, tuple)
+"""What a class inherits from these differs between versions of Python."""
+SIMPLE: Final = (bool, int, float, str, NoneType)
+
+
+def public_names() -> Iterator[tuple[str, Any]]:
+    names = {path: import_module(path).__all__ for path in EXPORTING} | NAMED
+    errors = vars(import_module("etcray.errors")).items()
+    names["etcray.errors"] = [
+        name for name, one in errors if isinstance(one, type) and name.endswith("Error")
+    ]
+    for path, exported in names.items():
+        yield from ((f"{path}.{name}", getattr(import_module(path), name)) for name in exported)
+
+
 def _public() -> Iterator[tuple[str, Any]]:
-    """What is exported, and the public members of classes."""
-    for module in (etcray, etcray.client):
-        for name in module.__all__:
-            thing = getattr(module, name)
-            about = f"{module.__name__}.{name}"
-            yield about, thing
-            if isinstance(thing, type):
-                fields = dataclasses.fields(thing) if dataclasses.is_dataclass(thing) else ()
-                for member in sorted({*dir(thing), *(field.name for field in fields)}):
-                    if not member.startswith("_") and not hasattr(BaseException, member):
-                        yield f"{about}.{member}", getattr(thing, member, None)
+    """The public names, and the members of their classes that the reference shows."""
+    for about, thing in public_names():
+        yield about, thing
+        if isinstance(thing, type):
+            fields = dataclasses.fields(thing) if dataclasses.is_dataclass(thing) else ()
+            inherited = {name for base in BUILT_IN if issubclass(thing, base) for name in dir(base)}
+            for member in sorted({*dir(thing), *(field.name for field in fields)} - inherited - INTERNAL):
+                if not member.startswith("_"):
+                    yield f"{about}.{member}", getattr(thing, member, None)
 
 
 def _parameters(thing: Any) -> list[inspect.Parameter]:
+    if isinstance(thing, EnumType | GenericAlias):  # their parameters are Python's
+        return []
     try:
         signature = inspect.signature(thing) if callable(thing) else None
     except ValueError:  # written in C
@@ -64,8 +94,8 @@ def _parameters(thing: Any) -> list[inspect.Parameter]:
 
 
 def of_python() -> Iterator[str]:
-    """Names, and their parameters; the positional ones with places. One that every caller has to give is
-    marked: a later version must not ask for more."""
+    """Names, and their parameters with simple defaults; the positional ones with places. One that every
+    caller has to give is marked: a later version must not ask for more."""
     for about, thing in _public():
         yield about
         for place, parameter in enumerate(_parameters(thing)):
@@ -75,6 +105,8 @@ def of_python() -> Iterator[str]:
                 yield f"{about}({parameter.name}=)"
             if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
                 yield f"{about}({place}: {parameter.name})"
+            if type(parameter.default) in SIMPLE:
+                yield f"{about}({parameter.name}={parameter.default!r})"
             if parameter.default is parameter.empty and parameter.kind not in OPEN:
                 yield f"{REQUIRED}{about}({parameter.name}=)"
 
@@ -83,16 +115,17 @@ def of_commands() -> Iterator[str]:
     groups = {"etcray": app, "etcray bench": bench_app, "etcray experiment": experiment_app}
     for name, group in groups.items():
         yield from _options(name, typer.main.get_command(group))
-    yield from (f"etcray experiment run {name}" for name in (*experiments(), *ANSWERED))
+    yield from (f"etcray experiment run {name}" for name in experiments())
 
 
 def _options(name: str, command: Any) -> Iterator[str]:
     yield name
     for parameter in command.params:
-        options = [*parameter.opts, *parameter.secondary_opts]
+        options = [] if getattr(parameter, "hidden", False) else [*parameter.opts, *parameter.secondary_opts]
         yield from (f"{name} {option}" for option in options if option.startswith("-"))
     for child, of_child in getattr(command, "commands", {}).items():
-        yield from _options(f"{name} {child}", of_child)
+        if not of_child.hidden:
+            yield from _options(f"{name} {child}", of_child)
 
 
 class _History:

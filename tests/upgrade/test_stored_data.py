@@ -89,7 +89,7 @@ def test_everything_that_a_released_version_stored_is_there(archive: Path, tmp_p
         if archive in WITH_EXPORTS:
             with cluster.client(30, *login) as kv:
                 assert_the_export_is_extended(kv, tmp_path / "export", expected["exported"])
-                objects.check(cluster, kv, expected["objects"])
+                objects.check(cluster, kv, tmp_path, expected["objects"])
 
 
 @pytest.mark.parametrize("archive", newest_and_older(WITH_BACKUPS), ids=name_of)
