@@ -48,7 +48,7 @@ from mypyc.build import mypycify
 from setuptools import setup
 
 prefixes = {
-    "etcray_loops": ("etcray_storage/wire", "etcray_storage/mvcc/"),
+    "etcray_loops": ("etcray_storage/protocol/wire", "etcray_storage/mvcc/"),
     "etcray_gateway": ("etcray/gateway/", "etcray/protocol/"),
     "etcray_bench": "etcray_bench/",
     "etcray_member": "",
@@ -149,26 +149,18 @@ def compile_modules(root: Path, modules: list[str], into: Path) -> list[Path]:
     return [library.relative_to(into) for library in into.rglob(f"*{suffix}")]
 
 
-def archive_sources(packages: list[Path], path: Path) -> None:
-    """Write the archive that `etcray.own_release` reads. The same sources give the same bytes."""
-    with zipfile.ZipFile(path, "w") as archive:
-        for package in packages:
-            for source in sorted(package.rglob("*.py")):
-                member = zipfile.ZipInfo(source.relative_to(package.parent).as_posix())
-                archive.writestr(member, source.read_bytes(), zipfile.ZIP_DEFLATED)
-
-
-def files_of_running_gateways(root: Path, into: Path) -> dict[str, str]:
-    """Between an installation and its restart, a gateway of 3668e8d9 or earlier still reads the console's
-    files, and imports one module, from their former places. Returns each copy with its path in the wheel."""
-    addons = root / "actors/etcray/addons"
-    static = shutil.copytree(addons / "console/static", into / "static")
-    source = (addons / "postgres/results.py").read_text()
-    (into / "results.py").write_text(source.replace("etcray.addons.", "etcray.gateway."))
-    return {
-        str(static): "etcray/gateway/console/static",
-        str(into / "results.py"): "etcray/gateway/postgres/results.py",
+def archive_release(packages: list[Path], libraries: dict[str, Path], path: Path) -> None:
+    """Write the archive that `etcray.own_release` reads. `libraries` has each by its path in the wheel. The
+    same files give the same bytes."""
+    files = {
+        source.relative_to(package.parent).as_posix(): source
+        for package in packages
+        for source in package.rglob("*.py")
     }
+    files |= {name: file for name, file in libraries.items() if not name.startswith("etcray_bench")}
+    with zipfile.ZipFile(path, "w") as archive:
+        for name, file in sorted(files.items()):
+            archive.writestr(zipfile.ZipInfo(name), file.read_bytes(), zipfile.ZIP_DEFLATED)
 
 
 class CompiledModules(BuildHookInterface[Any]):
@@ -178,15 +170,21 @@ class CompiledModules(BuildHookInterface[Any]):
         if version == "editable":
             return
         self._directory = tempfile.TemporaryDirectory(prefix="etcray-build-")
-        archive = Path(self._directory.name, "sources.zip")
-        archive_sources(
-            [Path(self.root, one) for one in ("actors/etcray", "storage/etcray_storage")], archive
-        )
-        build_data["force_include"][str(archive)] = f"etcray/{archive.name}"
-        build_data["force_include"].update(files_of_running_gateways(Path(self.root), archive.parent))
+        libraries = self._compile()
+        if libraries:
+            build_data["pure_python"] = False
+            build_data["infer_tag"] = True
+        archive = Path(self._directory.name, "release.zip")
+        packages = [Path(self.root, one) for one in ("actors/etcray", "storage/etcray_storage")]
+        archive_release(packages, libraries, archive)
+        added = {f"etcray/{archive.name}": archive, **libraries}
+        build_data["force_include"].update({str(file): name for name, file in added.items()})
+
+    def _compile(self) -> dict[str, Path]:
+        """Returns the libraries, each by its path in the wheel."""
         if reason := why_not_compile():
             self.app.display_warning(f"not compiling: {reason}. etcray works without that, but slower")
-            return
+            return {}
         into = Path(self._directory.name, "compiled")
         into.mkdir()
         try:
@@ -197,9 +195,7 @@ class CompiledModules(BuildHookInterface[Any]):
                 f"{error}\n\nCompiling etcray failed. To install it uncompiled, at about half the speed, set "
                 "ETCRAY_COMPILE=0"
             ) from None
-        build_data["pure_python"] = False
-        build_data["infer_tag"] = True
-        build_data["force_include"].update({str(into / library): str(library) for library in libraries})
+        return {library.as_posix(): into / library for library in libraries}
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         if version != "editable":

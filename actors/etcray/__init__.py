@@ -33,9 +33,8 @@ Packages
     transport     carries the messages between the actors, which `protocol` defines
     runtime       Ray and the machine, for actors and the launcher; `support` has general-purpose modules
 
-`cluster` is the class that programs use, and `errors` what it raises. `spec`, `status` and `tuning` are
-public import paths of modules in `protocol`, and `moved` keeps those of released versions. `own_release`
-keeps a running process from importing the files of a version that was installed later.
+`cluster` is the class that programs use, and `errors` what it raises. `own_release` keeps a running process
+from importing the files of a version that was installed later.
 
 Without an address, in a program that is not connected to Ray, a launch starts a private Ray instance: on
 loopback, with an authentication token. It ends with its last cluster, or with the program. Otherwise the
@@ -55,11 +54,9 @@ PYTEST_DONT_REWRITE: without this word, pytest warns if a program imports the pa
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Any
 
 from etcray import own_release
-from etcray.moved import Importer
 
 if TYPE_CHECKING:
     from etcray.client import AsyncClient, Client
@@ -68,7 +65,6 @@ if TYPE_CHECKING:
 __all__ = ["AsyncClient", "Client", "Cluster"]
 
 own_release.keep()
-sys.meta_path.insert(0, Importer())
 
 
 def __getattr__(name: str) -> Any:

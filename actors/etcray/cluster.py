@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Self, Unpack
 
 import msgspec
 
@@ -43,7 +43,6 @@ from etcray.launching.facts import Action
 from etcray.launching.finding import GatewayFinder, advice, client_urls, finder_of, places
 from etcray.launching.nodes import environments
 from etcray.launching.serving.readiness import Waiting, notes_of_copy
-from etcray.maps import calls
 from etcray.maps.calls import Programs
 from etcray.operations import redactions
 from etcray.operations.backing_up import (
@@ -62,7 +61,7 @@ from etcray.runtime.ray_runtime import STATUS_SECONDS
 from etcray.support.job_paths import persistent_location
 from etcray.support.quantities import OFF
 from etcray.support.tick_clock import TickClock
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 if TYPE_CHECKING:
     from etcray.client import AsyncClient, Client
@@ -71,11 +70,6 @@ if TYPE_CHECKING:
     from etcray.protocol.history import BackupReply
 
 __all__ = ["Cluster", "Teller", "free_name"]
-
-# Earlier releases defined these three here.
-Item = TypeVar("Item")
-Result = TypeVar("Result")
-MAP_TIMEOUT_SECONDS: Final = calls.MAP_TIMEOUT_SECONDS
 
 CONFIGURE_SECONDS: Final = 30.0
 

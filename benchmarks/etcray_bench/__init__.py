@@ -44,7 +44,7 @@ Each of these imports only from those below it:
     etcd           runs a real etcd; failures: detects unplanned actor deaths; tables: prints tables
 
 `python -m etcray_bench.programs` checks queues, semaphores, `Cluster.map`, cached reads and sessions under
-load and kills. `released_commands` lists the other modules that `python -m` runs; each starts an experiment.
+load and kills.
 
 PYTEST_DONT_REWRITE: see `etcray`.
 """

@@ -2,23 +2,21 @@
 
 Layers, from the disk up:
 
-- `files`: atomic replacement, locks, syncing, free space, and a member's data directory.
-- `engine`: the wrapper around DuckDB, with the settings and workarounds that everything else relies on.
+- `protocol`: the commands, types and limits that all layers share. `proto` has etcd's messages.
+- `files`: atomic replacement, locks, syncing, a member's directory, the wrapper around DuckDB, and object
+  stores.
 - `log`: the durable Raft log: a journal, segments in DuckDB, a checksum chain and a high-water mark.
 - `mvcc`: the revisions of all keys: the in-memory index, and the tables that hold old values.
-- `machine`: the replicated state machine, without I/O. `loading` restores it from the tables.
+- `machine`: the replicated state machine, without I/O.
+- `recovery`: restores that machine from the tables, and a cluster from one member after the loss of a quorum.
 - `history`: the revisions that outlive compaction. `revisions` describes them without their rows.
 - `query`: users' SQL over the history, in sandboxed processes whose entry point is `query_worker`.
-- `backup`: copies of the history's files, and restoring a cluster from them. `object_store` gives access to
-  S3, GCS and Azure.
+- `backup`: copies of the history's files, and restoring a cluster from them.
 - `bbolt`: etcd's snapshot format. `kubernetes`: the objects that Kubernetes stores, decoded to JSON.
 - `addons`: PostgreSQL's SQL dialect, which is optional.
 
-`commands`, `control`, `errors`, `limits`, `lineage`, `recency`, `types`, `versions`, `wire` and `proto` are
-definitions that several layers share, and `support` and `gil` are small helpers. `recover` turns one member's
-directory into a one-member cluster after the loss of a quorum. Do not move these modules: after an upgrade,
-running processes of 3668e8d9 and earlier still import or unpickle them by these names. `moved` keeps the
-former names of the others importable in new processes.
+`support` has small helpers. Four modules cannot move into a package: a running history starts `query_worker`
+by this name, and Ray's pickles between two releases name `errors`, `lineage` and `recency`.
 
 The log is the truth: an entry that is in the log of a majority has happened. The tables hold the result of
 applying the log. They are written in the background, each time together with the index of the last entry that
@@ -33,9 +31,3 @@ This package never imports `etcray`; a test enforces that.
 
 PYTEST_DONT_REWRITE: see `etcray`.
 """
-
-import sys
-
-from etcray_storage.moved import MOVED, Importer
-
-sys.meta_path.insert(0, Importer(MOVED))

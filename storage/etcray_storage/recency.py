@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from etcray_storage.control import Control
+from etcray_storage.protocol.control import Control
 
 
 class Recency(NamedTuple):

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from etcray.cli.main import app
 from etcray.protocol.history import BackupReply
 from etcray.protocol.status import ClusterStatus, HistoryReport, MemberReport, SupervisorReport
-from etcray_storage.types import ClusterId, Index, MemberId, Term
+from etcray_storage.protocol.types import ClusterId, Index, MemberId, Term
 
 COMMON: dict[str, Any] = {
     "phase": "serving",

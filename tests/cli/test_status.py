@@ -22,7 +22,7 @@ from etcray.protocol.history import BackupStatus, HistoryStatus, encode
 from etcray.protocol.spec import BackupPlan, ClientTls, GatewaySpec
 from etcray.protocol.status import AlarmReport, as_json, from_json
 from etcray.runtime import gateway_records, ray_connection, run_file
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 from tests.cli.test_running_clusters import STATUS
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor

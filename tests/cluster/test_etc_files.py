@@ -11,7 +11,7 @@ import pytest
 from etcray import AsyncClient, Client, Cluster
 from etcray.protocol.status import ClusterStatus
 from etcray.support.processes import wait_until_gone
-from etcray_storage.limits import REQUEST_BYTES_MAX
+from etcray_storage.protocol.limits import REQUEST_BYTES_MAX
 from tests.cluster.leaders import (
     kill_leader,
     leader_of,

@@ -15,7 +15,7 @@ import pytest
 from etcray import Cluster
 from etcray.client import EtcrayError
 from etcray.protocol.status import ClusterStatus
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 from tests.storage.small_disk import fill, small_disk
 from tests.waiting import wait_for
 

@@ -12,8 +12,8 @@ from etcray.protocol.spec import NodePin, client_urls
 from etcray.protocol.status import ClusterStatus, GatewayReport, SupervisorReport, nearest_first
 from etcray.supervisor.placement.matching import choose_node
 from etcray.support.own_address import outer_address
-from etcray_storage.limits import GATEWAYS_MAX
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.limits import GATEWAYS_MAX
+from etcray_storage.protocol.types import ClusterId, MemberId
 
 A, B, C = (NodePin(hostname=name, address=f"10.0.0.{n}") for n, name in enumerate("abc", 1))
 

@@ -102,7 +102,7 @@ def test_it_serves_outside_of_the_checkout(installed: Path, tmp_path: Path) -> N
     where = [
         sys.executable,
         "-c",
-        "import etcray, etcray_storage.wire as w; print(etcray.__file__, w.__file__)",
+        "import etcray, etcray_storage.protocol.wire as w; print(etcray.__file__, w.__file__)",
     ]
     files = subprocess.check_output(where, cwd=tmp_path, env=environment, text=True).split()
     assert all(Path(file).is_relative_to(installed) for file in files), files

@@ -14,7 +14,7 @@ from etcray.config.weakening import weakened
 from etcray.errors import OptionsError
 from etcray.protocol.logged_settings import command_for, with_logged
 from etcray.protocol.spec import Transport
-from etcray_storage import control
+from etcray_storage.protocol import control
 from tests.cluster.test_launch_checks import make_spec
 from tests.simulation.control_plane.stored_options import STARTS
 

@@ -11,7 +11,7 @@ import argparse
 import sys
 from pathlib import Path
 
-from etcray_storage.limits import CACHE_BYTES
+from etcray_storage.protocol.limits import CACHE_BYTES
 from tests.consistency.campaign import FAULTS, Plan, describe, run_campaign
 from tests.simulation.mutants import MUTANTS
 

@@ -18,7 +18,7 @@ import msgspec
 import uvloop
 
 from etcray_bench import failures
-from etcray_storage.limits import CACHE_BYTES
+from etcray_storage.protocol.limits import CACHE_BYTES
 from tests.consistency.additions import as_transactions
 from tests.consistency.dumps import Dumps
 from tests.consistency.faults import NO_EFFECT, Faults

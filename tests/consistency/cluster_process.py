@@ -35,8 +35,8 @@ from etcray.protocol.methods import Kind
 from etcray.protocol.spec import RAY_NAMESPACE, member_actor_name
 from etcray_bench.systems.actors import threads_of
 from etcray_bench.systems.hosted import answer_lines, own_stdout, send_response
-from etcray_storage.commands import ReadKind
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.commands import ReadKind
 from etcray_storage.support.compiled import is_compiled
 from tests.consistency.fault_files import FAULTS_VARIABLE
 from tests.consistency.faulty_member import faulty_gateway_class, faulty_member_class

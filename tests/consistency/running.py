@@ -18,7 +18,7 @@ from etcray_bench.etcd import free_ports
 from etcray_bench.injection.interceptor import command_prefix
 from etcray_bench.systems.hosted import HostedProcess
 from etcray_bench.systems.system import SystemFailedError
-from etcray_storage.limits import CACHE_BYTES
+from etcray_storage.protocol.limits import CACHE_BYTES
 from tests.consistency.fault_files import FAULTS_VARIABLE, MISTAKE_VARIABLE
 
 ROOT: Final = Path(__file__).parents[2]

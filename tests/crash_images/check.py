@@ -14,7 +14,7 @@ from etcray.member.recovery import recover
 from etcray.protocol.spec import ClusterSpec
 from etcray_storage.errors import OperatingError
 from etcray_storage.files.data_directory import DataDirectory
-from etcray_storage.types import Index
+from etcray_storage.protocol.types import Index
 from tests.crash_images.disk import Image
 from tests.crash_images.journal import Call, Operation
 from tests.crash_images.workload import Promise, Truth, digest

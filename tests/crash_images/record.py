@@ -12,8 +12,8 @@ from pathlib import Path
 
 from etcray.member import storage
 from etcray.member.maintenance import flusher
-from etcray_storage.limits import KIB
 from etcray_storage.log import log
+from etcray_storage.protocol.limits import KIB
 from tests.crash_images.workload import run
 
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.limits import FLUSH_ROWS
 from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.protocol.limits import FLUSH_ROWS
 from tests.crash_images.check import write_image
 from tests.crash_images.disk import Disk
 from tests.crash_images.journal import build_recorder, compiler, read_journal
@@ -20,7 +20,7 @@ from tests.crash_images.journal import build_recorder, compiler, read_journal
 PROGRAM = """
 import os, sys
 from pathlib import Path
-from etcray_storage.limits import FLUSH_ROWS
+from etcray_storage.protocol.limits import FLUSH_ROWS
 from etcray_storage.mvcc.tables import tables as tables_module
 from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import flush, put, puts

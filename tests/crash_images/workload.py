@@ -21,7 +21,6 @@ from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Upkeep
 from etcray.raft.messages import AppendResponse, VoteRequest, VoteResponse
 from etcray.transport.calls import envelope_in_reply, envelope_in_request
-from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.proto.rpc_pb2 import (
     CompactionRequest,
@@ -33,8 +32,9 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from etcray_storage.types import Entry
-from etcray_storage.versions import NEWEST
+from etcray_storage.protocol.commands import Batch, CommandKind, ReadKind
+from etcray_storage.protocol.types import Entry
+from etcray_storage.protocol.versions import NEWEST
 from tests.member import local_cluster
 from tests.member.local_cluster import Line, LocalCluster
 

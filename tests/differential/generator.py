@@ -12,7 +12,6 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar
 
 from etcray.protocol.spec import TXN_OPS_MAX
-from etcray_storage.limits import GRPC_RECEIVE_BYTES_MAX, REQUEST_BYTES_MAX
 from etcray_storage.proto.rpc_pb2 import (
     CompactionRequest,
     Compare,
@@ -22,6 +21,7 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from etcray_storage.protocol.limits import GRPC_RECEIVE_BYTES_MAX, REQUEST_BYTES_MAX
 from tests.differential.calls import Answer, Call, Request
 
 KEYS: Final = (

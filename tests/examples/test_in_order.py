@@ -11,7 +11,7 @@ from importlib.util import find_spec
 import pytest
 
 from etcray_bench import failures
-from etcray_storage import versions
+from etcray_storage.protocol import versions
 from tests.addons.postgres.serving import program
 from tests.etcd_tools import require_etcdctl
 from tests.examples.blocks import example, examples

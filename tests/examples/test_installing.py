@@ -10,11 +10,11 @@ import tomllib
 
 import pytest
 
-from etcray_storage.versions import NEWEST
+from etcray_storage.protocol.versions import NEWEST
 from tests.examples.blocks import example
 from tests.examples.test_own_experiment import run_own_experiment
 from tests.manual.markdown import ROOT
-from tests.upgrade.releases import PREVIOUS
+from tests.upgrade.releases import RELEASED
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(3600)]
 
@@ -54,13 +54,13 @@ def test_the_first_command_of_the_readme(checkout):
 
 
 def test_installation_and_rolling_upgrade(checkout):
-    checkout.run(f"{WITHOUT_COMPILER}\ngit checkout -q {PREVIOUS}")
+    checkout.run(f"{WITHOUT_COMPILER}\ngit checkout -q {RELEASED}")
     checkout.run(example("quick-start.md", "pip install"), seconds=INSTALL_SECONDS)
-    assert PREVIOUS in checkout.run("etcray --version")
+    assert RELEASED in checkout.run("etcray --version")
     checkout.run("etcray up --detach && etcray put greeting hello && git checkout -q -")
     checkout.run("etcray sql 'SELECT 1'")  # the history must have started before pip replaces its code
     checkout.run(example("upgrades.md", "etcray restart"), seconds=INSTALL_SECONDS)
-    assert PREVIOUS not in checkout.run("etcray --version")
+    assert RELEASED not in checkout.run("etcray --version")
     assert re.search(rf"(?s)(restarted once.*){{5}}cluster version {NEWEST}\n", checkout.run("etcray status"))
     assert checkout.run("etcray get greeting") == "greeting\nhello\n"
 

@@ -15,10 +15,8 @@ from etcray.member.leases.token_table import TokenTable
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.support.waiters import run
-from etcray_storage import commands, versions
-from etcray_storage.commands import ReadKind
-from etcray_storage.engine import Engine
 from etcray_storage.errors import BAD_LEADER_TRANSFEREE, EtcdError
+from etcray_storage.files.engine import Engine
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.flush import Flush
@@ -27,7 +25,9 @@ from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.mvcc.tables import schema
 from etcray_storage.mvcc.tables.events import EventRows, in_range, take_piece
 from etcray_storage.mvcc.tables.kv_hash import KvHash, hash_revisions
-from etcray_storage.types import NOBODY, Entry, EntryKind, Incarnation, Index, MemberId, Term
+from etcray_storage.protocol import commands, versions
+from etcray_storage.protocol.commands import ReadKind
+from etcray_storage.protocol.types import NOBODY, Entry, EntryKind, Incarnation, Index, MemberId, Term
 from tests.storage.machine_driver import raising_to, with_values
 
 CLUSTER_ID = 0x1234

@@ -6,7 +6,7 @@ from typing import Any
 
 from etcray.protocol.spec import ClientTls
 from etcray.testing.gateway import LocalGateway
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.types import ClusterId, MemberId
 from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID, LocalMember
 
 

@@ -14,9 +14,9 @@ from etcray.gateway.dispatch.proposals import Proposals, Result
 from etcray.gateway.dispatch.reads import Reads
 from etcray.gateway.dispatch.routing import BatchRouter, BatchType, Send
 from etcray.protocol import member as api
-from etcray_storage.commands import BatchAnswer, CommandKind, ReadKind
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import NOBODY, MemberId, Term
+from etcray_storage.protocol.commands import BatchAnswer, CommandKind, ReadKind
+from etcray_storage.protocol.types import NOBODY, MemberId, Term
 from tests.gateway.local_member import LocalMember
 
 MEMBERS = (MemberId(1), MemberId(2), MemberId(3))

@@ -13,7 +13,7 @@ from etcray.config.option_table import LaunchOptions
 from etcray.config.options import applied
 from etcray.errors import OptionsError
 from etcray.protocol.spec import DEFAULT_AUTH, ClientAuth, ClusterSpec, Settings
-from etcray_storage.types import ClusterId
+from etcray_storage.protocol.types import ClusterId
 from tests.cli import parsing
 
 

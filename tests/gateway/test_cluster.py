@@ -11,7 +11,7 @@ import pytest
 from etcray.gateway.dispatch.dispatcher import PROBE_SECONDS_MAX
 from etcray.gateway.services.cluster import new_member_id
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import ClusterId, Index, MemberId
+from etcray_storage.protocol.types import ClusterId, Index, MemberId
 from tests.gateway import json_calls
 from tests.gateway.grpc_calls import call, refusal, unary
 from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID, LocalMember

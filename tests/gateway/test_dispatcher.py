@@ -15,10 +15,10 @@ import uvloop
 from etcray.gateway.dispatch.dispatcher import PROBE_SECONDS_MAX, Dispatcher
 from etcray.support.tick_clock import TICK_SECONDS
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import MemberId, Term
+from etcray_storage.protocol.commands import CommandKind, ReadKind
+from etcray_storage.protocol.types import MemberId, Term
 from tests.gateway.local_member import MEMBER_ID, LocalMember
 
 OTHER = MemberId(77)

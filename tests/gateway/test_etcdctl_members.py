@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from etcray_storage.types import Index, MemberId
+from etcray_storage.protocol.types import Index, MemberId
 from tests.etcd_tools import Etcdctl, distributions
 from tests.gateway.local_member import MEMBER_ID
 from tests.gateway.serving import ServingGateway

@@ -10,9 +10,9 @@ import grpc.aio
 import pytest
 
 from etcray.gateway.grpc.framing import parse_timeout
-from etcray_storage import limits
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol import limits
 from tests.gateway.grpc_calls import KV, call, put, refusal, server_stream, unary
 from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID
 from tests.gateway.serving import ServingGateway

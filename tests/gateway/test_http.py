@@ -11,9 +11,9 @@ import pytest
 
 from etcray.gateway.http.listener import HttpServer
 from etcray.protocol import member as api
-from etcray_storage import limits
 from etcray_storage.errors import ListenError
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol import limits
 from tests.gateway.grpc_calls import call
 from tests.gateway.local_member import MEMBER_ID
 from tests.gateway.serving import ServingGateway

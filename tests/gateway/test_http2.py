@@ -20,9 +20,9 @@ from etcray.protocol.http2_frames import (
     PROTOCOL_ERROR,
     STREAM_CLOSED,
 )
-from etcray_storage import limits
 from etcray_storage.errors import Code
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol import limits
 from tests.gateway.grpc_calls import KV, put
 from tests.gateway.raw_http2 import (
     CONTINUATION,

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from etcray.gateway.json.routes import ROUTES
-from etcray_storage import limits
+from etcray_storage.protocol import limits
 from tests.gateway.json_calls import JsonStream, b64, ok, post, request
 from tests.gateway.raw_http2 import RawHttp2
 from tests.gateway.serving import ServingGateway

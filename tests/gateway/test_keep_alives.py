@@ -14,7 +14,7 @@ from etcray.gateway.dispatch.routing import REQUEST_SECONDS, BatchRouter, BatchT
 from etcray.protocol import member as api
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import NOBODY, MemberId, Term
+from etcray_storage.protocol.types import NOBODY, MemberId, Term
 
 A, B = MemberId(1), MemberId(2)
 

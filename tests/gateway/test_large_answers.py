@@ -29,8 +29,8 @@ from etcray.member.reads import answers, held_answers, range_reader
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.commands import ReadKind
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.commands import ReadKind
 from tests.gateway import raw_http2
 from tests.gateway.grpc_calls import KV, unary
 from tests.gateway.served_members import ServedByCalls, ServedBySockets

@@ -11,9 +11,9 @@ import pytest
 
 from etcray.gateway.dispatch import leader_guard
 from etcray.gateway.services.lease import KEEP_ALIVES_PER_STREAM_MAX
-from etcray_storage import limits
 from etcray_storage.machine.leases import LEASE_TTL_SECONDS_MIN
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol import limits
 from tests.gateway.grpc_calls import KV, call, refusal
 from tests.gateway.serving import ServingGateway
 from tests.waiting import wait_for

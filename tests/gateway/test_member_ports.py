@@ -10,9 +10,9 @@ import pytest
 
 from etcray.gateway.services.client_urls import deal, front_of
 from etcray.protocol import member as api
-from etcray_storage.commands import CommandKind, MemberPublish, encode_member_command
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.commands import CommandKind, MemberPublish, encode_member_command
+from etcray_storage.protocol.types import NOBODY, MemberId
 from tests.gateway import json_calls
 from tests.gateway.grpc_calls import put, unary
 from tests.gateway.local_member import MEMBER_ID, LocalMember

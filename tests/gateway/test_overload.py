@@ -21,10 +21,10 @@ from etcray.gateway.dispatch.routing import (
 )
 from etcray.protocol import member as api
 from etcray.protocol.tuning import DEFAULT_TUNING
-from etcray_storage import commands
-from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import NOBODY, Term
+from etcray_storage.protocol import commands
+from etcray_storage.protocol.commands import CommandKind, ReadKind
+from etcray_storage.protocol.types import NOBODY, Term
 from tests.gateway.simulated_cluster import MEMBERS
 from tests.gateway.test_proposals import opened
 

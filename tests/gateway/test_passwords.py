@@ -22,8 +22,8 @@ from etcray.gateway.auth.passwords import (
     Passwords,
     check_length,
 )
-from etcray_storage.commands import Credentials
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, EtcdError
+from etcray_storage.protocol.commands import Credentials
 from tests.this_thread import patch_in_this_thread
 from tests.waiting import wait_for_async
 

@@ -15,11 +15,11 @@ from etcray.gateway.dispatch.proposals import OVERLOAD_SECONDS_MAX
 from etcray.gateway.dispatch.routing import REQUEST_SECONDS, RESEND_SECONDS, SILENCE_SECONDS, BatchType
 from etcray.protocol.member import call_of_batch
 from etcray.protocol.tuning import BATCH_BYTES_MAX, BATCHES_IN_FLIGHT_MAX
-from etcray_storage import commands, limits
-from etcray_storage.commands import CommandKind
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.machine.sessions import SESSIONS_MAX
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol import commands, limits
+from etcray_storage.protocol.commands import CommandKind
 from tests.gateway.simulated_cluster import MEMBERS, SimulatedCluster
 
 

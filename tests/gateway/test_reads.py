@@ -22,10 +22,10 @@ from etcray.gateway.dispatch.routing import (
 )
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
-from etcray_storage import limits
-from etcray_storage.commands import ReadKind
 from etcray_storage.errors import EtcdError
-from etcray_storage.types import Term
+from etcray_storage.protocol import limits
+from etcray_storage.protocol.commands import ReadKind
+from etcray_storage.protocol.types import Term
 from tests.gateway.simulated_cluster import MEMBERS, SimulatedCluster
 
 

@@ -23,9 +23,9 @@ from etcray.testing.loop_thread import LoopThread
 from etcray.transport.link import Links, MemberUnreachableError
 from etcray.transport.memory import MemoryAddress
 from etcray.transport.selection import transport_of
-from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest, WatchResponse
+from etcray_storage.protocol.commands import CommandKind, ReadKind
 from tests.member.local_cluster import LocalCluster, make_spec
 from tests.transport.stream_cluster import StreamCluster, address_of
 from tests.waiting import wait_for

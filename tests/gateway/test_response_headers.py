@@ -10,10 +10,10 @@ import pytest
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.services.context import ServiceContext
-from etcray_storage.commands import CommandKind
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.rpc_pb2 import RangeResponse, ResponseHeader
-from etcray_storage.types import ClusterId, MemberId, Term
+from etcray_storage.protocol.commands import CommandKind
+from etcray_storage.protocol.types import ClusterId, MemberId, Term
 from tests.gateway.grpc_calls import call, put
 from tests.gateway.local_member import MEMBER_ID, LocalMember
 from tests.gateway.serving import ServingGateway

@@ -16,8 +16,8 @@ from etcray.gateway.grpc.direct_stream import Responses, StreamSession
 from etcray.gateway.grpc.unary_call import Responder
 from etcray.protocol.http2_frames import FLOW_CONTROL_ERROR, WINDOW_UPDATE
 from etcray_bench import failures
-from etcray_storage import limits
 from etcray_storage.errors import Code, EtcdError
+from etcray_storage.protocol import limits
 from tests.gateway.grpc_calls import refusal
 from tests.gateway.raw_http2 import RawHttp2
 from tests.gateway.serving import ServingGateway

@@ -20,7 +20,7 @@ from etcray.member.leases import token_table
 from etcray.member.leases.token_table import TokenTable
 from etcray.protocol import member as api
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.types import ClusterId, MemberId
 from tests.gateway import local_member
 from tests.gateway.json_calls import b64, post
 from tests.gateway.local_member import CLUSTER_ID, MEMBER_ID, LocalMember

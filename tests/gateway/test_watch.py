@@ -13,10 +13,10 @@ from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.direct_stream import GatheredResponses
 from etcray.gateway.http.request_head import HeaderFields
 from etcray.gateway.services.watch import WatchService
-from etcray_storage import limits
 from etcray_storage.errors import STOPPED, error_by_number
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.kv_pb2 import Event
+from etcray_storage.protocol import limits
 from tests.gateway.grpc_calls import KV, call, put
 from tests.gateway.raw_http2 import RawHttp2
 from tests.gateway.serving import ServingGateway

@@ -23,7 +23,7 @@ from wsproto.events import (
 from etcray.gateway.http.peer import Peer
 from etcray.gateway.http.request_head import HeaderFields
 from etcray.gateway.http.websocket import read_handshake
-from etcray_storage import limits
+from etcray_storage.protocol import limits
 from tests.gateway.json_calls import b64, ok, request
 from tests.gateway.serving import ServingGateway
 from tests.waiting import wait_for

@@ -17,11 +17,11 @@ from etcray.protocol.member import MemberStatus, encode
 from etcray.protocol.spec import BackupPlan, Placement
 from etcray.runtime.ray_private import MissingNameError
 from etcray.supervisor.history.controller import START_SECONDS
-from etcray_storage import versions
 from etcray_storage.errors import DataDirectoryError
-from etcray_storage.limits import MIB
 from etcray_storage.machine.alarms import SUPERSEDED
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.limits import MIB
 from tests.simulation.control_plane.actors import Directory, Disk, Gateway, History, Member
 from tests.simulation.control_plane.scenario import Scenario
 

@@ -28,9 +28,9 @@ from etcray.gateway.metrics.text import Page
 from etcray.health import kinds
 from etcray.protocol.status import encode_status
 from etcray.supervisor.ray_metrics import samples
-from etcray_storage.commands import CommandKind
 from etcray_storage.machine.alarms import SUPERSEDED
 from etcray_storage.proto.rpc_pb2 import NOSPACE, AlarmRequest
+from etcray_storage.protocol.commands import CommandKind
 from tests.cli.test_status import run, wait_until_served, without_ray
 from tests.examples.blocks import example
 from tests.gateway.metrics.reading import read_page

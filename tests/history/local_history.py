@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from etcray.addons.following import SourceThread
+from etcray.addons.source.thread import SourceThread
 from etcray.gateway.api.sql import HistoryUnreachableError
 from etcray.history.fetcher import Fetcher
 from etcray.history.links import MemberLinks
@@ -30,7 +30,6 @@ from etcray.protocol.history import (
 from etcray.protocol.spec import BackupPlan, HistorySpec, SourceSpec, Transport
 from etcray.transport.calls import CallServer
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
@@ -44,7 +43,8 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.commands import Batch, CommandKind
+from etcray_storage.protocol.types import MemberId
 from tests.member.local_cluster import LocalCluster
 from tests.storage.model import Change, Model
 from tests.waiting import wait_for

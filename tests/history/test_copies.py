@@ -19,12 +19,12 @@ from etcray.protocol.history import RequestsNote
 from etcray.protocol.spec import BackupPlan, HistoryCopy, HistorySpec, NodePin
 from etcray.runtime import state_file
 from etcray_storage.backup.manifests import read_backups
-from etcray_storage.commands import Batch, CommandKind
-from etcray_storage.control import NO_LIMIT
 from etcray_storage.files import disk_space
 from etcray_storage.history import HistoryStore, Retention, receiving
 from etcray_storage.history.erasing import adopt, request_erasure
 from etcray_storage.proto.rpc_pb2 import CompactionRequest
+from etcray_storage.protocol.commands import Batch, CommandKind
+from etcray_storage.protocol.control import NO_LIMIT
 from tests.history.local_history import LocalLink, Workload
 from tests.history.model import all_rows
 from tests.history.searching import files_with, secret

@@ -5,13 +5,13 @@ import random
 
 import pytest
 
-from etcray_storage import control
-from etcray_storage.control import NO_LIMIT
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history import parts
 from etcray_storage.history import store as store_module
 from etcray_storage.history.erasing import adopt, due, erase_due, request_erasure, revision_at
 from etcray_storage.history.retention import Retention
+from etcray_storage.protocol import control
+from etcray_storage.protocol.control import NO_LIMIT
 from tests.history.model import Model, all_rows, expected_rows, open_store
 from tests.history.searching import files_with, secret
 from tests.storage.history.test_store_crash import StoreImages

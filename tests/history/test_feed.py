@@ -12,11 +12,11 @@ from etcray.member.feeds.row_feed import COPY_LIVE_SECONDS, CopyProgress
 from etcray.member.member import Member
 from etcray.protocol import member as api
 from etcray.protocol.spec import HistorySpec, Timing
-from etcray_storage import control
-from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind
-from etcray_storage.limits import HISTORY_UNREAD_SECONDS_MAX
 from etcray_storage.mvcc.tables.space import NOTHING_UNREAD
-from etcray_storage.types import MemberId
+from etcray_storage.protocol import control
+from etcray_storage.protocol.commands import INTERNAL_SESSION, Batch, CommandKind
+from etcray_storage.protocol.limits import HISTORY_UNREAD_SECONDS_MAX
+from etcray_storage.protocol.types import MemberId
 from tests.history.local_history import Workload, fetch_all, rows_of
 from tests.member.local_cluster import LocalCluster, make_spec
 from tests.waiting import wait_for

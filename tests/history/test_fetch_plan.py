@@ -12,7 +12,7 @@ from etcray.history.fetch_plan import (
     Step,
 )
 from etcray.protocol.member import HistoryRowsReply, Outcome
-from etcray_storage.types import NOBODY, MemberId, Term
+from etcray_storage.protocol.types import NOBODY, MemberId, Term
 
 A, B, C = MemberId(1), MemberId(2), MemberId(3)
 

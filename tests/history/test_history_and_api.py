@@ -13,7 +13,6 @@ import pytest
 
 from etcray.history.service import HistoryService
 from etcray.protocol.member import Outcome, ReadReply, ReadRequest, encode
-from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.errors import COMPACTED
 from etcray_storage.proto.rpc_pb2 import (
     CompactionRequest,
@@ -26,6 +25,7 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from etcray_storage.protocol.commands import Batch, CommandKind, ReadKind
 from tests.history.local_history import rows_from, serving_history
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for

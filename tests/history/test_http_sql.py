@@ -22,8 +22,8 @@ from etcray.client.errors import SqlError, UnavailableError
 from etcray.gateway.api.sql import ARROW, SQL_BODY_BYTES_MAX
 from etcray.history.service import HistoryService
 from etcray.sql.json_answers import plain
-from etcray_storage.commands import CommandKind
 from etcray_storage.proto.rpc_pb2 import PutRequest
+from etcray_storage.protocol.commands import CommandKind
 from tests.gateway.serving import ServingGateway
 from tests.history.endless import ENDLESS
 from tests.history.local_history import ServiceChannel, Workload, serving_history

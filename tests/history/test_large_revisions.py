@@ -17,7 +17,7 @@ from etcray.transport.link import MemberUnreachableError
 from etcray_storage.history import merge, parts
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import ROWS_SCHEMA, HistoryBatch
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 from tests.history import local_history
 from tests.history.model import ask, open_store, rows_of
 from tests.history.served import serving

@@ -14,7 +14,7 @@ from etcray.history.threads import Threads
 from etcray.protocol.member import Outcome, ReadReply, decode_read_reply, encode
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.types import NOBODY
+from etcray_storage.protocol.types import NOBODY
 
 MEMBERS = (1, 2, 3)
 DOWN = None

@@ -13,7 +13,7 @@ from etcray.history.maintenance.pruning import prune_directory, prune_store
 from etcray_storage.errors import DataDirectoryInUseError
 from etcray_storage.files.disk_space import Ballast, directory_bytes, free_bytes
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 from tests.history.local_history import Workload, rows_from, serving_history
 from tests.history.model import Model, open_store, pairs_of
 from tests.member.local_cluster import LocalCluster

@@ -17,9 +17,9 @@ from etcray.protocol.spec import Upkeep
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, table
 from etcray_storage.log.columns import entry_row
+from etcray_storage.protocol.types import Index
+from etcray_storage.protocol.versions import LOG_COLUMNS
 from etcray_storage.query.messages import LogRange
-from etcray_storage.types import Index
-from etcray_storage.versions import LOG_COLUMNS
 from tests.history.local_history import ask_sql, rows_from, serving_history
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
 from tests.storage.log.test_log_segments import formats_in_mark

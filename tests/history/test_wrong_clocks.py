@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage import versions
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.restoring import restore_history
@@ -22,6 +21,7 @@ from etcray_storage.history.store import HistoryStore
 from etcray_storage.history.times import COLUMNS, stretches_in
 from etcray_storage.lineage import Ancestor
 from etcray_storage.machine.clock import Clock
+from etcray_storage.protocol import versions
 from etcray_storage.query.result_types import WARNING
 from etcray_storage.revisions.timeline import DAY_MS, SUSPECTS_MAX, Stretch, Timeline, timeline_of
 from tests.history.model import Model, ask, open_store, rows_of, table_of

@@ -30,8 +30,8 @@ from etcray.runtime.run_file import RunRecord
 from etcray_storage.backup.heartbeat import Heartbeat
 from etcray_storage.backup.manifests import Backup, Users
 from etcray_storage.backup.overview import Overview
-from etcray_storage.control import NO_LIMIT, decode_change
 from etcray_storage.history.erasures import Erasure
+from etcray_storage.protocol.control import NO_LIMIT, decode_change
 from etcray_storage.recency import Recency
 
 pytestmark = pytest.mark.slow

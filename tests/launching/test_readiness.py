@@ -20,8 +20,8 @@ from etcray.launching.serving.readiness import (
 from etcray.protocol.conditions import Condition, Severity
 from etcray.protocol.history import SourceStatus
 from etcray.protocol.status import ClusterStatus, GatewayReport, HistoryReport, MemberReport, SupervisorReport
+from etcray_storage.protocol.types import NOBODY, ClusterId, Index, MemberId, Term
 from etcray_storage.support.progress import Progress
-from etcray_storage.types import NOBODY, ClusterId, Index, MemberId, Term
 
 
 def member(

@@ -14,8 +14,8 @@ from etcray.member.event_notes import EventNotes
 from etcray.protocol.member import SLOW_CALL_SECONDS
 from etcray.protocol.spec import Timing
 from etcray.support.log_files import Event, EventLogReader, in_order
-from etcray_storage.limits import DISK_FREE_LOW_BYTES
 from etcray_storage.proto.rpc_pb2 import NOSPACE
+from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES
 from tests.member.local_cluster import STEADY, LocalCluster
 from tests.waiting import wait_for
 

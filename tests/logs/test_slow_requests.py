@@ -12,8 +12,8 @@ import pytest
 from etcray.gateway.dispatch.dispatcher import Dispatcher
 from etcray.gateway.dispatch.slow_requests import SLOW_REQUEST_SECONDS, OldestRequest, log_if_slow
 from etcray.protocol import member as api
-from etcray_storage.commands import OWN, CommandKind, ReadKind, command_by, read_by
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest
+from etcray_storage.protocol.commands import OWN, CommandKind, ReadKind, command_by, read_by
 from tests.gateway.local_member import MEMBER_ID, LocalMember
 
 PUT = PutRequest(key=b"/jobs/17\n", value=b"secret").SerializeToString()

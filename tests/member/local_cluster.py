@@ -21,7 +21,9 @@ from etcray.protocol.spec import (
 from etcray.testing.specs import make_spec, member_spec
 from etcray.transport.link import MemberUnreachableError
 from etcray.transport.memory import MemoryAddress
-from etcray_storage.commands import (
+from etcray_storage.errors import LEARNER_NOT_READY
+from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
+from etcray_storage.protocol.commands import (
     Batch,
     CommandKind,
     MemberAdd,
@@ -32,11 +34,9 @@ from etcray_storage.commands import (
     encode_batch,
     encode_member_command,
 )
-from etcray_storage.errors import LEARNER_NOT_READY
-from etcray_storage.limits import CACHE_BYTES
-from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
-from etcray_storage.types import MemberId
-from etcray_storage.versions import CONTROL_RECORDS
+from etcray_storage.protocol.limits import CACHE_BYTES
+from etcray_storage.protocol.types import MemberId
+from etcray_storage.protocol.versions import CONTROL_RECORDS
 from tests.member.called import BlockingMember
 from tests.waiting import wait_for
 

@@ -30,7 +30,7 @@ from tests.member.called import BlockingMember
 CALL_SECONDS = 2.0
 
 PROGRAM = """
-from etcray_storage.engine import configure_arrow
+from etcray_storage.files.engine import configure_arrow
 configure_arrow()
 from tests.member.member_process import main
 main()

@@ -11,8 +11,8 @@ import sys
 from pathlib import Path
 
 from etcray.protocol.spec import Upkeep
-from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
+from etcray_storage.protocol.commands import Batch, CommandKind
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
 from tests.waiting import wait_for
 

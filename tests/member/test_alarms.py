@@ -10,12 +10,12 @@ import pytest
 
 from etcray.member.opened import OpenMember
 from etcray.protocol.spec import Upkeep
-from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.errors import CORRUPT as CORRUPT_ERROR
 from etcray_storage.errors import NO_SPACE
-from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest, CompactionRequest, DeleteRangeRequest
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.commands import Batch, CommandKind
+from etcray_storage.protocol.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES, MIB
+from etcray_storage.protocol.types import NOBODY, MemberId
 from tests.member.local_cluster import STEADY, LocalCluster
 from tests.waiting import wait_for
 

@@ -9,9 +9,9 @@ import pytest
 from etcray.member.consensus import applier as applier_module
 from etcray.member.consensus.applier import EVENTS_FIRST_MAX, Applier
 from etcray.support.waiters import Waiter
-from etcray_storage.commands import Batch, Payload, encode_batch, encode_payload
 from etcray_storage.machine.machine import StateMachine
-from etcray_storage.types import Entry, EntryKind, Index, Term
+from etcray_storage.protocol.commands import Batch, Payload, encode_batch, encode_payload
+from etcray_storage.protocol.types import Entry, EntryKind, Index, Term
 from tests.member.local_cluster import put_batch
 from tests.storage.machine_driver import MEMBERS, MemoryTables
 from tests.waiting import wait_for

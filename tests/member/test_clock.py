@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from etcray.health.rules import of_clocks
 from etcray.protocol.spec import Upkeep
-from etcray_storage import versions
+from etcray_storage.protocol import versions
 from tests.member.local_cluster import LocalCluster
 
 YEAR_NS = 365 * 86_400 * 10**9

@@ -8,7 +8,7 @@ import msgspec
 
 from etcray.member.maintenance.disk_use import measure
 from etcray.protocol.spec import BackupPlan, HistorySpec, Timing
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 from tests.member.local_cluster import make_spec
 from tests.storage.small_disk import small_disk
 

@@ -30,10 +30,10 @@ from etcray.raft.messages import (
 from etcray.raft.progress import ProgressState
 from etcray.raft.raft import Raft
 from etcray.raft.ready import ReadyRecord, Role
-from etcray_storage.commands import Batch, Payload, encode_batch, encode_payload
 from etcray_storage.log import Record
 from etcray_storage.machine.machine import StateMachine
-from etcray_storage.types import (
+from etcray_storage.protocol.commands import Batch, Payload, encode_batch, encode_payload
+from etcray_storage.protocol.types import (
     NOBODY,
     ClusterId,
     Entry,

@@ -19,12 +19,12 @@ from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
 from etcray_bench.failures import expect
 from etcray_storage import errors
-from etcray_storage.commands import CommandKind, ReadKind, encode_batch
 from etcray_storage.errors import StorageMemoryError
 from etcray_storage.machine.handlers import Handlers
 from etcray_storage.mvcc.rows import Point
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
+from etcray_storage.protocol.commands import CommandKind, ReadKind, encode_batch
 from tests.member.test_values import OLD, SESSION, all_opened, command, started
 from tests.waiting import wait_for
 

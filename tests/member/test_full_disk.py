@@ -13,11 +13,11 @@ from etcray.protocol.member import Outcome
 from etcray.protocol.spec import Timing
 from etcray.transport.link import MemberUnreachableError
 from etcray_bench import failures
-from etcray_storage.commands import Batch, encode_batch
 from etcray_storage.errors import NO_SPACE
 from etcray_storage.files.disk_space import MAINTENANCE_FREE_BYTES_MIN
-from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.proto.rpc_pb2 import NOSPACE
+from etcray_storage.protocol.commands import Batch, encode_batch
+from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES, MIB
 from tests.member.local_cluster import make_spec, put_batch, range_request, value_of
 from tests.member.member_process import MemberProcess
 from tests.storage.small_disk import fill, small_disk

@@ -10,7 +10,7 @@ import pytest
 from etcray.member.consensus import leader_log
 from etcray.member.consensus.leader_log import LeaderLog
 from etcray.raft.ready import Cause, Role, SoftState
-from etcray_storage.types import NOBODY, MemberId, Term
+from etcray_storage.protocol.types import NOBODY, MemberId, Term
 
 ONE, TWO = MemberId(1), MemberId(2)
 NAMES = {ONE: "member1", TWO: "one of two words"}

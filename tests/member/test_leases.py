@@ -30,7 +30,6 @@ from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Timing
 from etcray.raft.errors import NotLeaderError
 from etcray.support.waiters import ReadWaiter, run
-from etcray_storage.commands import Batch, CommandKind, ReadKind
 from etcray_storage.errors import CORRUPT
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
@@ -41,7 +40,8 @@ from etcray_storage.proto.rpc_pb2 import (
     LeaseTimeToLiveResponse,
     PutRequest,
 )
-from etcray_storage.types import Term
+from etcray_storage.protocol.commands import Batch, CommandKind, ReadKind
+from etcray_storage.protocol.types import Term
 from tests.member.local_cluster import STEADY, LocalCluster
 from tests.member.test_relay import relay_of
 from tests.waiting import wait_for

@@ -13,10 +13,10 @@ from etcray.protocol.methods import Kind
 from etcray.protocol.spec import Timing, Upkeep
 from etcray.support.waiters import run
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage import limits, versions
-from etcray_storage.commands import Batch, ReadKind, encode_batch
 from etcray_storage.proto.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
-from etcray_storage.types import MemberId
+from etcray_storage.protocol import limits, versions
+from etcray_storage.protocol.commands import Batch, ReadKind, encode_batch
+from etcray_storage.protocol.types import MemberId
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch, range_request
 from tests.waiting import WAIT_SECONDS, wait_for
 

@@ -14,7 +14,6 @@ import pytest
 
 from etcray.protocol.member import Outcome, TransferRequest, encode
 from etcray.protocol.spec import Timing
-from etcray_storage.commands import CommandKind, MemberAdd, MemberPromote, MemberRemove, encode_batch
 from etcray_storage.errors import (
     BAD_LEADER_TRANSFEREE,
     LEARNER_NOT_READY,
@@ -26,7 +25,8 @@ from etcray_storage.errors import (
     UNHEALTHY,
     QuarantinedError,
 )
-from etcray_storage.types import MemberId, Membership
+from etcray_storage.protocol.commands import CommandKind, MemberAdd, MemberPromote, MemberRemove, encode_batch
+from etcray_storage.protocol.types import MemberId, Membership
 from tests.member.local_cluster import LocalCluster, member_spec, put_batch
 from tests.waiting import wait_for
 

@@ -12,9 +12,9 @@ from etcray.member import storage
 from etcray.member.storage import MemberStorage
 from etcray.protocol.member import BackupRequest, HashKVRequest, HistoryRowsRequest, encode
 from etcray.protocol.spec import Upkeep
-from etcray_storage import versions
-from etcray_storage.commands import CommandKind
 from etcray_storage.proto.rpc_pb2 import CompactionRequest, PutRequest
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import CommandKind
 from tests.member.local_cluster import STEADY, LocalCluster
 from tests.member.oversized import Writer, large_response, long_keys
 from tests.waiting import wait_for

@@ -12,8 +12,8 @@ from etcray.member.opened import EXIT_FATAL
 from etcray.protocol.spec import Timing
 from etcray.transport.link import MemberUnreachableError
 from etcray_bench import failures
-from etcray_storage.commands import Batch, encode_batch
 from etcray_storage.errors import QuarantinedError, StorageBusyError
+from etcray_storage.protocol.commands import Batch, encode_batch
 from tests.member.local_cluster import STEADY, LocalCluster, make_spec, put_batch
 from tests.member.member_process import MemberProcess
 from tests.storage.duckdb_files import cut_in_half, open_elsewhere

@@ -7,7 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcray.member.consensus.reconfiguration import LeaderView, check_change
-from etcray_storage.commands import (
+from etcray_storage.errors import LEARNER_NOT_READY, MEMBER_NOT_ENOUGH_STARTED, UNHEALTHY, EtcdError
+from etcray_storage.machine.members import ListedMember
+from etcray_storage.protocol.commands import (
     CommandKind,
     MemberAdd,
     MemberPromote,
@@ -15,9 +17,7 @@ from etcray_storage.commands import (
     MemberUpdate,
     encode_member_command,
 )
-from etcray_storage.errors import LEARNER_NOT_READY, MEMBER_NOT_ENOUGH_STARTED, UNHEALTHY, EtcdError
-from etcray_storage.machine.members import ListedMember
-from etcray_storage.types import Index, MemberId
+from etcray_storage.protocol.types import Index, MemberId
 
 NEW = MemberId(99)
 

@@ -12,10 +12,10 @@ from etcray.errors import ClusterRunningError, OptionsError
 from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import state_file
-from etcray_storage import recover
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.files import data_directory
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
+from etcray_storage.recovery import lost_quorum
 from tests.member.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.slow
@@ -122,7 +122,7 @@ def test_a_recovery_that_was_cut_short_is_finished_by_the_next(
 ) -> None:
     stopped_cluster(tmp_path)
     lose(tmp_path, "m2", "m3")
-    owner = recover if crash_at == "make_sole_member" else data_directory.DataDirectory
+    owner = lost_quorum if crash_at == "make_sole_member" else data_directory.DataDirectory
 
     def crash(*_: object) -> None:
         raise SystemExit(crash_at)

@@ -10,7 +10,7 @@ import pytest
 from etcray.protocol.spec import Timing
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.log import Log, Record
-from etcray_storage.types import NOBODY, Entry, EntryKind, HardState, Index
+from etcray_storage.protocol.types import NOBODY, Entry, EntryKind, HardState, Index
 from tests.member.local_cluster import LocalCluster, put_batch
 
 SESSION = 5

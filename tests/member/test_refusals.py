@@ -7,11 +7,11 @@ import pytest
 from etcray.member.consensus.refusals import refused
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
-from etcray_storage import versions
-from etcray_storage.commands import RECONFIGURATIONS, Batch, CommandKind, command_by, encode_batch
 from etcray_storage.errors import NOT_CAPABLE, SUPERSEDED_CLUSTER
 from etcray_storage.machine.alarms import SUPERSEDED
 from etcray_storage.proto.rpc_pb2 import AlarmRequest
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import RECONFIGURATIONS, Batch, CommandKind, command_by, encode_batch
 from tests.member.local_cluster import LocalCluster, put_batch
 
 

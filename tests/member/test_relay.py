@@ -13,9 +13,9 @@ from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.support.waiters import Waiter, run
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.commands import Batch, CommandKind, encode_batch
 from etcray_storage.errors import NOT_CAPABLE, SESSION_EXPIRED
-from etcray_storage.limits import GATEWAYS_MAX
+from etcray_storage.protocol.commands import Batch, CommandKind, encode_batch
+from etcray_storage.protocol.limits import GATEWAYS_MAX
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
 from tests.transport.stream_cluster import StreamCluster, calls_of
 from tests.waiting import wait_for

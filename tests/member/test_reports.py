@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from etcray.member.maintenance.reports import STATE_HASHES_MAX, STATE_REPORTS_MAX, PeerReports, StateHashes
 from etcray.protocol.envelope import NO_HASH
-from etcray_storage.types import NOBODY, Index, MemberId
+from etcray_storage.protocol.types import NOBODY, Index, MemberId
 
 LEADER, SECOND, THIRD, FOURTH, FIFTH = (MemberId(number) for number in range(1, 6))
 THREE = (LEADER, SECOND, THIRD)

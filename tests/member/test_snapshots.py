@@ -18,11 +18,11 @@ from etcray.protocol.envelope import (
     encode,
 )
 from etcray.protocol.spec import Upkeep
-from etcray_storage import versions
-from etcray_storage.commands import Payload, encode_batch, encode_payload
 from etcray_storage.files import disk_space
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
-from etcray_storage.types import MemberId, SnapshotMeta
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import Payload, encode_batch, encode_payload
+from etcray_storage.protocol.types import MemberId, SnapshotMeta
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
 from tests.waiting import WAIT_SECONDS, wait_for
 

@@ -8,18 +8,6 @@ from pathlib import Path
 import pytest
 
 from etcray.protocol.member import Outcome, ReadReply, ReadRequest, encode
-from etcray_storage.commands import (
-    AuthEnable,
-    Batch,
-    CommandKind,
-    MemberAdd,
-    MemberPromote,
-    ReadKind,
-    command_by,
-    encode_auth,
-    encode_member_command,
-    read_by,
-)
 from etcray_storage.errors import LEARNER_NOT_READY, PERMISSION_DENIED, USER_EMPTY
 from etcray_storage.proto.rpc_pb2 import (
     AuthUserAddRequest,
@@ -31,7 +19,19 @@ from etcray_storage.proto.rpc_pb2 import (
     RangeRequest,
     RangeResponse,
 )
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.commands import (
+    AuthEnable,
+    Batch,
+    CommandKind,
+    MemberAdd,
+    MemberPromote,
+    ReadKind,
+    command_by,
+    encode_auth,
+    encode_member_command,
+    read_by,
+)
+from etcray_storage.protocol.types import MemberId
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for
 

@@ -13,8 +13,6 @@ from etcray.member.snapshots import sender
 from etcray.member.storage import MemberStorage
 from etcray.protocol.member import WatchPoll, encode
 from etcray.protocol.spec import Upkeep
-from etcray_storage import versions
-from etcray_storage.commands import Batch, CommandKind
 from etcray_storage.errors import (
     COMPACTED,
     EtcdError,
@@ -34,6 +32,8 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import Batch, CommandKind
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
 from tests.waiting import wait_for
 

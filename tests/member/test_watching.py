@@ -21,11 +21,11 @@ from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.protocol.spec import GatewaySpec
 from etcray.support.waiters import run
-from etcray_storage.commands import Batch, CommandKind
-from etcray_storage.limits import GATEWAYS_MAX
 from etcray_storage.proto.kv_pb2 import Event
 from etcray_storage.proto.rpc_pb2 import CompactionRequest, WatchCreateRequest, WatchResponse
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.commands import Batch, CommandKind
+from etcray_storage.protocol.limits import GATEWAYS_MAX
+from etcray_storage.protocol.types import MemberId
 from tests.gateway.watch.validators import Recording, validate
 from tests.member.local_cluster import STEADY, LocalCluster, make_spec, put_batch
 from tests.waiting import WAIT_SECONDS, wait_for

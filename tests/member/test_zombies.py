@@ -21,7 +21,7 @@ from etcray.protocol.envelope import Envelope
 from etcray.protocol.member import Outcome
 from etcray.protocol.spec import ClusterSpec, Timing
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.commands import (
+from etcray_storage.protocol.commands import (
     Batch,
     CommandKind,
     MemberAdd,
@@ -30,7 +30,7 @@ from etcray_storage.commands import (
     encode_batch,
     encode_member_command,
 )
-from etcray_storage.types import ClusterId, Incarnation, Index, MemberId
+from etcray_storage.protocol.types import ClusterId, Incarnation, Index, MemberId
 from tests.member.local_cluster import make_spec, member_spec, put_batch
 from tests.member.member_process import MemberProcess
 from tests.waiting import wait_for

@@ -14,7 +14,7 @@ from etcray.raft.messages import (
     VoteResponse,
 )
 from etcray.raft.ready import ReadyRecord
-from etcray_storage.types import NOBODY, Entry, EntryKind, HardState, Index, MemberId, Term
+from etcray_storage.protocol.types import NOBODY, Entry, EntryKind, HardState, Index, MemberId, Term
 
 from .cluster import Cluster, Member
 

@@ -4,7 +4,7 @@ changes of membership."""
 from __future__ import annotations
 
 from etcray.raft.ready import Ready
-from etcray_storage.types import Entry, EntryKind, Index, MemberId, Membership, Term
+from etcray_storage.protocol.types import Entry, EntryKind, Index, MemberId, Membership, Term
 
 from .cluster import Cluster, Member, change_membership
 

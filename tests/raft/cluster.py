@@ -18,7 +18,7 @@ from etcray.raft.config import RaftConfig
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Ready, ReadyRecord, Role, SnapshotWanted
-from etcray_storage.types import (
+from etcray_storage.protocol.types import (
     Entry,
     EntryKind,
     HardState,

@@ -21,7 +21,7 @@ from etcray.raft.messages import (
     VoteResponse,
 )
 from etcray.raft.ready import Ready, Status
-from etcray_storage.types import NOBODY, Entry, EntryKind, HardState, Membership
+from etcray_storage.protocol.types import NOBODY, Entry, EntryKind, HardState, Membership
 
 DATA_SHOWN_BYTES: Final = 16
 

@@ -11,7 +11,7 @@ from etcray.raft.progress import ProgressState
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Role
 from etcray.raft.state import Leadership, State
-from etcray_storage.types import NOBODY, Index
+from etcray_storage.protocol.types import NOBODY, Index
 
 
 class Invariants:

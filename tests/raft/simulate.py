@@ -21,7 +21,7 @@ from collections.abc import Callable
 from etcray.raft.config import BACKOFF_FACTOR
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.ready import Ready
-from etcray_storage.types import NOBODY, Index, MemberId
+from etcray_storage.protocol.types import NOBODY, Index, MemberId
 
 from .checker import SafetyChecker
 from .cluster import ELECTION_S, HEARTBEAT_S, Cluster, Member

@@ -8,7 +8,7 @@ import pytest
 
 from etcray.raft.messages import AppendResponse, PreVoteRequest, PreVoteResponse, VoteRequest, VoteResponse
 from etcray.raft.ready import Role
-from etcray_storage.types import NOBODY
+from etcray_storage.protocol.types import NOBODY
 
 from .build import (
     answers,

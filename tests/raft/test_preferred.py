@@ -8,7 +8,7 @@ import pytest
 
 from etcray.raft.messages import AppendRequest
 from etcray.raft.preferred import BEHIND_MAX, SLOW_PEER_SECONDS
-from etcray_storage.types import Index
+from etcray_storage.protocol.types import Index
 
 from .cluster import HEARTBEAT_S, Cluster
 

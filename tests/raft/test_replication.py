@@ -10,7 +10,7 @@ from etcray.raft.errors import NotLeaderError, ProposalDroppedError
 from etcray.raft.messages import AppendRequest, AppendResponse
 from etcray.raft.progress import ProgressState
 from etcray.raft.ready import Role
-from etcray_storage.types import Index, Term
+from etcray_storage.protocol.types import Index, Term
 
 from .build import (
     ack,

@@ -40,7 +40,7 @@ from pathlib import Path
 import pytest
 
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError, TransferRefusedError
-from etcray_storage.types import Index
+from etcray_storage.protocol.types import Index
 
 from .cluster import Cluster
 from .describe import describe_membership, describe_status

@@ -6,7 +6,7 @@ import pytest
 
 from etcray.raft.messages import InstallSnapshotRequest
 from etcray.raft.progress import ProgressState
-from etcray_storage.types import Index, MemberId, SnapshotMeta, Term
+from etcray_storage.protocol.types import Index, MemberId, SnapshotMeta, Term
 
 from .build import acked, answers, append, cluster_with_logs, entry, pre_vote_request, pre_voted, terms_of
 from .cluster import ELECTION_S, HEARTBEAT_S, Cluster, Member

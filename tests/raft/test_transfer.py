@@ -7,7 +7,7 @@ import pytest
 from etcray.raft.errors import DropReason, NotLeaderError, ProposalDroppedError, TransferRefusedError
 from etcray.raft.messages import TimeoutNow, VoteRequest, VoteResponse
 from etcray.raft.ready import Role
-from etcray_storage.types import NOBODY, Index, MemberId, Term
+from etcray_storage.protocol.types import NOBODY, Index, MemberId, Term
 
 from .build import append, entry, vote_request
 from .cluster import ELECTION_S, HEARTBEAT_S, Cluster

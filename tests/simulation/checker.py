@@ -22,8 +22,15 @@ from etcray.raft.log import LogReader
 from etcray.raft.messages import AppendResponse, VoteRequest, VoteResponse
 from etcray.raft.raft import Raft
 from etcray.raft.ready import Ready, Role
-from etcray_storage import versions
-from etcray_storage.commands import (
+from etcray_storage.errors import MALFORMED_REQUEST, NOT_CAPABLE, SESSION_EXPIRED, TIMEOUT
+from etcray_storage.machine.clock import HELD_MS_MAX
+from etcray_storage.machine.machine import StateMachine
+from etcray_storage.mvcc import pair as pairs
+from etcray_storage.mvcc.memory import references
+from etcray_storage.mvcc.memory.change import Change
+from etcray_storage.mvcc.memory.store import checked, point_of
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import (
     Batch,
     BatchAnswer,
     CommandKind,
@@ -32,14 +39,7 @@ from etcray_storage.commands import (
     decode_lease_expiry,
     decode_payload,
 )
-from etcray_storage.errors import MALFORMED_REQUEST, NOT_CAPABLE, SESSION_EXPIRED, TIMEOUT
-from etcray_storage.machine.clock import HELD_MS_MAX
-from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc import pair as pairs
-from etcray_storage.mvcc.memory import references
-from etcray_storage.mvcc.memory.change import Change
-from etcray_storage.mvcc.memory.store import checked, point_of
-from etcray_storage.types import NOBODY, Entry, HardState, Index, MemberId, Membership, Term
+from etcray_storage.protocol.types import NOBODY, Entry, HardState, Index, MemberId, Membership, Term
 from tests.raft.invariants import Invariants
 from tests.simulation.hosts import Host, Hosts
 from tests.simulation.primitives import the

@@ -14,9 +14,9 @@ import msgspec
 
 from etcray.gateway.dispatch.proposals import Result
 from etcray_storage import errors
-from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.commands import CommandKind, ReadKind
 from tests.consistency.additions import Add
 from tests.consistency.history import (
     Answer,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from etcray.gateway.dispatch.proposals import Result
 from etcray.protocol import member as api
 from etcray.protocol.spec import MemberSpec, derive_member_id, peer_url
-from etcray_storage.commands import (
+from etcray_storage.protocol.commands import (
     BatchAnswer,
     CommandKind,
     MemberAdd,
@@ -21,7 +21,7 @@ from etcray_storage.commands import (
     MemberRemove,
     encode_member_command,
 )
-from etcray_storage.types import MemberId, Membership
+from etcray_storage.protocol.types import MemberId, Membership
 from tests.simulation.gateway import Gateway
 from tests.simulation.hosts import Host, open_member
 

@@ -20,7 +20,7 @@ from typing import Any
 from etcray_storage.errors import QuarantinedError, StorageFatalError, StorageFullError
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables.schema import EMPTY, Meta
-from etcray_storage.types import Entry, HardState, Index, Term
+from etcray_storage.protocol.types import Entry, HardState, Index, Term
 from tests.simulation.primitives import the
 from tests.simulation.scheduler import Killed, Process
 

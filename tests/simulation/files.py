@@ -20,7 +20,7 @@ from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
 from etcray_storage.mvcc.tables.events import EventRows, in_range, take_piece
 from etcray_storage.mvcc.tables.schema import Meta
-from etcray_storage.types import (
+from etcray_storage.protocol.types import (
     Entry,
     HardState,
     Incarnation,

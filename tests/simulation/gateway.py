@@ -16,8 +16,8 @@ from etcray.gateway.dispatch.reads import Reads
 from etcray.gateway.dispatch.routing import BatchRouter, BatchType, Send
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
-from etcray_storage.commands import OWN, BatchAnswer, CommandKind, ReadKind, command_by, read_by
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.commands import OWN, BatchAnswer, CommandKind, ReadKind, command_by, read_by
+from etcray_storage.protocol.types import MemberId
 from tests.simulation.hosts import Hosts, open_member
 
 OnResult = Callable[[Result], None]

@@ -26,7 +26,7 @@ from etcray.protocol.spec import (
 from etcray.transport.calls import envelope_in_reply, envelope_in_request
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFatalError, StorageFullError
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 from tests.member.called import BlockingMember
 from tests.simulation import files
 from tests.simulation.disk import Disk

@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Final
 
 from etcray.raft.ready import Role, SoftState
-from etcray_storage.types import NOBODY
+from etcray_storage.protocol.types import NOBODY
 
 counts: Final[Counter[str]] = Counter()
 """Of the running simulation, which clears it."""

@@ -21,7 +21,7 @@ from etcray_storage.machine import counters
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.sessions import Sessions
 from etcray_storage.mvcc.flush import Flush
-from etcray_storage.types import Index
+from etcray_storage.protocol.types import Index
 from tests.simulation import snapshot_files
 from tests.simulation.primitives import the
 from tests.simulation.substitution import Replacements

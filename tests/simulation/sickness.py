@@ -11,8 +11,8 @@ from math import inf
 
 from etcray.member.work import Activity
 from etcray.protocol import member as api
-from etcray_storage.commands import CommandKind
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.commands import CommandKind
 from tests.consistency.history import Range
 from tests.simulation.clients import Client
 from tests.simulation.hosts import open_member

@@ -20,9 +20,9 @@ import msgspec
 from etcray.protocol.spec import Timing, Upkeep
 from etcray.protocol.tuning import RELAY_ABOVE_GATEWAYS
 from etcray.raft.ready import Role
-from etcray_storage import versions
 from etcray_storage.mvcc.memory.change import Change
 from etcray_storage.proto.kv_pb2 import KeyValue
+from etcray_storage.protocol import versions
 from tests.consistency.additions import as_transactions
 from tests.consistency.history import Delete, DeleteAnswer, Event, Operation, Txn, TxnAnswer
 from tests.consistency.history import Outcome as Status

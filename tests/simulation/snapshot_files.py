@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Built, Part, PartKind
-from etcray_storage.types import SnapshotMeta
+from etcray_storage.protocol.types import SnapshotMeta
 from tests.simulation.disk import DurableTables
 from tests.simulation.files import Path, Tables, decode_stored
 

@@ -94,7 +94,7 @@ _IDLE_THREAD = SimpleNamespace(used=lambda: (0.0, 0))
 MEMBER = (
     "etcray.member",
     "etcray_storage.log.writer",
-    "etcray_storage.loading",
+    "etcray_storage.recovery.loading",
     "etcray.transport.calls",
     "etcray.support.waiters",
 )

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from etcray.member.consensus.group_commit import GroupCommit
-from etcray_storage.commands import CommandKind
 from etcray_storage.proto.rpc_pb2 import PutRequest
+from etcray_storage.protocol.commands import CommandKind
 from tests.simulation.simulation import raft_of
 from tests.simulation.test_many_gateways import Calls
 from tests.simulation.test_relays import running

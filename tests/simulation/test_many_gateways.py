@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from etcray.protocol.methods import Kind
-from etcray_storage.limits import GATEWAYS_MAX
+from etcray_storage.protocol.limits import GATEWAYS_MAX
 from tests.simulation.checker import ObservedMachine, ObservedRaft
 from tests.simulation.hosts import Host
 from tests.simulation.profiles import ROUNDS, Profile

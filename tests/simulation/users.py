@@ -11,9 +11,9 @@ from typing import Any
 
 from etcray.gateway.dispatch.proposals import Result
 from etcray_storage import errors
-from etcray_storage.commands import AuthEnable, CommandKind, ReadKind, encode_auth
 from etcray_storage.proto import auth_pb2
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.commands import AuthEnable, CommandKind, ReadKind, encode_auth
 from tests.consistency.history import Put
 from tests.simulation.clients import Client
 

@@ -7,7 +7,9 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from etcray_storage.commands import (
+from etcray_storage.proto import rpc_pb2
+from etcray_storage.proto.auth_pb2 import Permission
+from etcray_storage.protocol.commands import (
     OWN,
     AuthEnable,
     CommandKind,
@@ -22,9 +24,7 @@ from etcray_storage.commands import (
     encode_auth,
     read_by,
 )
-from etcray_storage.proto import rpc_pb2
-from etcray_storage.proto.auth_pb2 import Permission
-from etcray_storage.types import EntryKind
+from etcray_storage.protocol.types import EntryKind
 from tests.storage.machine_driver import MachineDriver
 
 READ: Final = Permission.READ

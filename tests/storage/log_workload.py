@@ -6,7 +6,7 @@ import math
 import os
 from pathlib import Path
 
-from etcray_storage.engine import Engine
+from etcray_storage.files.engine import Engine
 from etcray_storage.log import Log, Record
 from etcray_storage.log.columns import EntryRow
 from etcray_storage.log.journal import Journal
@@ -14,7 +14,7 @@ from etcray_storage.log.preallocation import PreallocatedFiles
 from etcray_storage.log.record import encode_row
 from etcray_storage.log.segment import ROWS_PER_TABLE, segment_path
 from etcray_storage.log.table import read_piece
-from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
+from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, MemberId, Term
 
 ALL = 1 << 40
 """More bytes than any read of a test."""

@@ -10,30 +10,6 @@ from google.protobuf.message import Message
 
 from etcray.member.reads.values import Values
 from etcray.support.waiters import run
-from etcray_storage import versions
-from etcray_storage.commands import (
-    INTERNAL_SESSION,
-    RECONFIGURATIONS,
-    Batch,
-    BatchAnswer,
-    CommandKind,
-    LeaseCheckpoint,
-    LeaseExpiry,
-    MemberAdd,
-    MemberPromote,
-    MemberPublish,
-    MemberRemove,
-    MemberUpdate,
-    Payload,
-    ReadKind,
-    SpaceReport,
-    encode_batch,
-    encode_cluster_version,
-    encode_lease_command,
-    encode_member_command,
-    encode_payload,
-)
-from etcray_storage.limits import CACHE_BYTES
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.flush import Flush
@@ -61,7 +37,31 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from etcray_storage.types import Entry, EntryKind, Index, MemberId, Term
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import (
+    INTERNAL_SESSION,
+    RECONFIGURATIONS,
+    Batch,
+    BatchAnswer,
+    CommandKind,
+    LeaseCheckpoint,
+    LeaseExpiry,
+    MemberAdd,
+    MemberPromote,
+    MemberPublish,
+    MemberRemove,
+    MemberUpdate,
+    Payload,
+    ReadKind,
+    SpaceReport,
+    encode_batch,
+    encode_cluster_version,
+    encode_lease_command,
+    encode_member_command,
+    encode_payload,
+)
+from etcray_storage.protocol.limits import CACHE_BYTES
+from etcray_storage.protocol.types import Entry, EntryKind, Index, MemberId, Term
 from tests.storage.tables_model import loaded
 
 MEMBERS = (

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from etcray_storage.files.disk_space import free_bytes
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 
 @contextmanager

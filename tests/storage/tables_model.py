@@ -7,7 +7,6 @@ import random
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from etcray_storage import wire
 from etcray_storage.mvcc.columns import Rows, RowWriter
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows, Point, RevisionRow, StateItem
@@ -15,7 +14,8 @@ from etcray_storage.mvcc.tables.generations import Builder, publish
 from etcray_storage.mvcc.tables.schema import EMPTY, insert_meta
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Part, StreamReceiver
 from etcray_storage.mvcc.tables.tables import Tables
-from etcray_storage.types import Index, MemberId, Membership, Term
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.types import Index, MemberId, Membership, Term
 
 MEMBERSHIP = Membership((MemberId(1), MemberId(2), MemberId(3)), (MemberId(4),))
 

@@ -6,9 +6,10 @@ from hypothesis import strategies as st
 
 from etcray.protocol import logged_settings
 from etcray.protocol.spec import Authority, BackupPlan, HistorySpec
-from etcray_storage import control, errors
-from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind
-from etcray_storage.control import (
+from etcray_storage import errors
+from etcray_storage.protocol import control
+from etcray_storage.protocol.commands import INTERNAL_SESSION, Batch, CommandKind
+from etcray_storage.protocol.control import (
     NO_LIMIT,
     AddRemovals,
     Control,

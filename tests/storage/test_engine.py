@@ -15,9 +15,9 @@ import duckdb
 import pyarrow as pa
 import pytest
 
-from etcray_storage import engine as engine_module
-from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageFullError, StorageMemoryError
+from etcray_storage.files import engine as engine_module
+from etcray_storage.files.engine import Engine
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ def test_arrow_is_small_in_members_and_pandas_stays_there_for_others() -> None:
     code = """
 import sys
 import pyarrow as pa
-from etcray_storage.engine import Engine, configure_arrow
+from etcray_storage.files.engine import Engine, configure_arrow
 configure_arrow()
 engine = Engine.open(None)
 engine.execute("CREATE TABLE numbers (a BIGINT)")

@@ -9,7 +9,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from librt.strings import BytesWriter
 
-from etcray_storage import wire
 from etcray_storage.proto.kv_pb2 import KeyValue
 from etcray_storage.proto.rpc_pb2 import (
     DeleteRangeResponse,
@@ -24,6 +23,7 @@ from etcray_storage.proto.rpc_pb2 import (
     WatchCreateRequest,
     WatchRequest,
 )
+from etcray_storage.protocol import wire
 
 INT64 = st.one_of(
     st.integers(0, 300), st.integers(-(1 << 63), (1 << 63) - 1), st.sampled_from([127, 128, 16383, 16384])

@@ -15,10 +15,11 @@ import grpc
 
 from etcray.client import Client, Delete, Put
 from etcray_bench import failures
-from etcray_storage import errors, versions
-from etcray_storage.limits import KIB, MIB
+from etcray_storage import errors
 from etcray_storage.machine.budget import KEY_BYTES, READ_BYTES_MAX
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.limits import KIB, MIB
 from tests.stress.data import Ledger, check_list, check_pair, summary, value_for
 from tests.stress.plan import ENVELOPE_BYTES, Plan, size_up_to
 from tests.stress.served import Served

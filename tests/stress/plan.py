@@ -6,7 +6,7 @@ import math
 import random
 from dataclasses import dataclass
 
-from etcray_storage.limits import KIB, MIB, REQUEST_BYTES_MAX
+from etcray_storage.protocol.limits import KIB, MIB, REQUEST_BYTES_MAX
 
 ENVELOPE_BYTES = 64
 """What a put's request needs beside its key and value, at most."""

@@ -9,7 +9,7 @@ import pytest
 
 from etcray.client import UnavailableError
 from etcray_storage.errors import Code
-from etcray_storage.limits import REQUEST_BYTES_MAX
+from etcray_storage.protocol.limits import REQUEST_BYTES_MAX
 from tests.stress.data import Ledger, check_list, value_for
 from tests.stress.plan import draw
 from tests.stress.rounds import Round

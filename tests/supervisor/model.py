@@ -10,8 +10,14 @@ from etcray.protocol.spec import Intent, derive_member_id
 from etcray.supervisor.facts import Facts, Node, ObservedMember
 from etcray.supervisor.membership.reconciler import Plan, plan
 from etcray.supervisor.placement.spread import node_for
-from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.commands import (
+    MemberAdd,
+    MemberPromote,
+    MemberPublish,
+    MemberRemove,
+    MemberUpdate,
+)
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 URLS = ("http://127.0.0.1:2379",)
 DEADLINE = 60.0

@@ -11,10 +11,10 @@ from etcray.health.supervised import conclude
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.status import AlarmReport, ClusterStatus, SupervisorReport, as_json
-from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, MIB
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE
-from etcray_storage.types import NOBODY, ClusterId, Incarnation, Index, MemberId, Membership, Term
+from etcray_storage.protocol.limits import DISK_FREE_ENOUGH_BYTES, MIB
+from etcray_storage.protocol.types import NOBODY, ClusterId, Incarnation, Index, MemberId, Membership, Term
 
 FIRST, SECOND, THIRD = (MemberId(number) for number in (0xA1, 0xA2, 0xA3))
 MEMBERS = tuple(ListedMember(member, f"member{member - 0xA0}", (), ()) for member in (FIRST, SECOND, THIRD))

@@ -7,7 +7,7 @@ import pytest
 from etcray.errors import MembershipError
 from etcray.operations.cluster_membership import free_name
 from etcray.protocol.status import ClusterStatus, SupervisorReport
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.types import ClusterId, MemberId
 
 
 def status(next_name: str) -> ClusterStatus:

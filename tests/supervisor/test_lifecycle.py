@@ -31,8 +31,8 @@ from etcray_storage.errors import (
     QuarantinedError,
     StorageBusyError,
 )
+from etcray_storage.protocol.types import Membership
 from etcray_storage.support.progress import Progress
-from etcray_storage.types import Membership
 from tests.member.local_cluster import make_spec
 from tests.waiting import wait_for
 

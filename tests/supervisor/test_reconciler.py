@@ -23,8 +23,8 @@ from etcray.protocol.goals import (
 )
 from etcray.supervisor.facts import Node, ObservedMember
 from etcray.supervisor.membership.reconciler import Plan, plan
-from etcray_storage.commands import CommandKind, MemberPublish
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.commands import CommandKind, MemberPublish
+from etcray_storage.protocol.types import NOBODY, MemberId
 from tests.supervisor.model import DEADLINE, URLS, Model, id_of
 
 

@@ -33,8 +33,7 @@ def check_imports():
     assert "ray" not in sys.modules
     assert all("installed" in module.__file__ for module in ours().values())
     rewritten = {name for name, module in ours().items() if "@pytest_ar" in vars(module)}
-    assert rewritten <= {"etcray.moved", "etcray.own_release", "etcray.testing", "etcray.testing.plugin",
-                         "etcray_storage.moved"}
+    assert rewritten <= {"etcray.own_release", "etcray.testing", "etcray.testing.plugin"}
 """
 UNRELATED = """
 import sys
@@ -44,9 +43,7 @@ from conftest import ours
 
 def test_nothing_else_is_loaded(pytestconfig):
     assert pytestconfig.pluginmanager.has_plugin("etcray")
-    assert set(ours()) == {"etcray", "etcray.moved", "etcray.own_release",
-                           "etcray.testing", "etcray.testing.plugin",
-                           "etcray_storage", "etcray_storage.moved"}
+    assert set(ours()) == {"etcray", "etcray.own_release", "etcray.testing", "etcray.testing.plugin"}
     assert not {"duckdb", "pyarrow", "msgspec", "uvloop", "google.protobuf"} & set(sys.modules)
 """
 UNANNOTATED = (

@@ -19,7 +19,7 @@ from etcray.testing import LocalServer, server
 from etcray.testing.plugin import etcray_server
 from etcray_storage.errors import ListenError
 from etcray_storage.proto import rpc_pb2
-from etcray_storage.versions import NEWEST
+from etcray_storage.protocol.versions import NEWEST
 from tests.waiting import wait_for
 
 __all__ = ["etcray_server"]

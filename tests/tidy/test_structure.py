@@ -126,7 +126,8 @@ def test_what_is_compiled_defines_no_message() -> None:
 
 def test_duckdb_is_imported_only_by_the_engines() -> None:
     engines = [
-        f"storage/etcray_storage/{name}.py" for name in ("engine", "query/engine", "query/views/exported")
+        f"storage/etcray_storage/{name}.py"
+        for name in ("files/engine", "query/engine", "query/views/exported")
     ]
     assert importers(PRODUCT, {"duckdb"}) == engines
 
@@ -238,7 +239,7 @@ def test_a_package_cycle_is_found_although_its_modules_have_none() -> None:
 LAYERS = (
     "cli testing",
     "addons",
-    "cluster spec status tuning",
+    "cluster",
     "operations",
     "launching maps",
     "supervisor",
@@ -251,7 +252,7 @@ LAYERS = (
     "protocol",
     "raft",
     "own_release support",
-    "errors moved",
+    "errors",
 )
 
 

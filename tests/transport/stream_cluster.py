@@ -13,7 +13,7 @@ from etcray.runtime.authority import found
 from etcray.transport.direct.handshake import credentials_of
 from etcray.transport.direct.member_calls import MemberCalls
 from etcray.transport.direct.sockets import socket_path
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 from tests.member.local_cluster import LocalCluster, make_spec
 
 

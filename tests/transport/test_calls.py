@@ -22,7 +22,7 @@ from etcray.transport.calls import CallTransport, envelope_in_reply, envelope_in
 from etcray.transport.large_replies import MARGIN_BYTES
 from etcray.transport.link import MemberUnreachableError
 from etcray.transport.ray import ABANDONED_CALLS_MAX, PREFIXED_BYTES_MAX, RayAddress, joined
-from etcray_storage.limits import KIB
+from etcray_storage.protocol.limits import KIB
 from tests.member import local_cluster
 from tests.member.local_cluster import LocalCluster
 from tests.waiting import wait_for

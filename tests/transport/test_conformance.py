@@ -18,7 +18,7 @@ from etcray.transport.memory import MemoryAddress
 from etcray.transport.ray import RayAddress
 from etcray.transport.selection import transport_of
 from etcray_bench import failures
-from etcray_storage.commands import Batch, encode_batch
+from etcray_storage.protocol.commands import Batch, encode_batch
 from tests.cluster.writers import wait_until_healed
 from tests.member.local_cluster import LocalCluster, put_batch, range_request, value_of
 from tests.transport.stream_cluster import StreamCluster

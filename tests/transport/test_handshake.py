@@ -17,7 +17,7 @@ from etcray.transport.direct.handshake import (
     credentials_of,
     prove,
 )
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.types import ClusterId, MemberId
 
 MEMBER = MemberId(7)
 NONCE, OTHER_NONCE = bytes(NONCE_BYTES), bytes([1]) * NONCE_BYTES

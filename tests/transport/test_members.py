@@ -25,10 +25,10 @@ from etcray.transport.direct.frames import header
 from etcray.transport.direct.handshake import Credentials, credentials_of
 from etcray.transport.direct.sockets import dial, listen_unix, socket_path
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.commands import Batch, CommandKind, Payload, encode_batch, encode_payload
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.proto.rpc_pb2 import LeaseGrantRequest
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.commands import Batch, CommandKind, Payload, encode_batch, encode_payload
+from etcray_storage.protocol.types import ClusterId, MemberId
 from tests.member.local_cluster import LocalCluster, put_batch, range_request, value_of
 from tests.member.member_process import MemberProcess
 from tests.waiting import wait_for

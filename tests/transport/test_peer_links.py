@@ -19,8 +19,8 @@ from etcray.raft.messages import AppendRequest, Message, TimeoutNow
 from etcray.transport.direct.frame_writer import FrameWriter
 from etcray.transport.direct.frames import FrameDecoder
 from etcray.transport.direct.transport import DirectTransport
-from etcray_storage.limits import OUTBOX_MESSAGES_MAX
-from etcray_storage.types import ClusterId, Entry, EntryKind, Incarnation, Index, MemberId, Term
+from etcray_storage.protocol.limits import OUTBOX_MESSAGES_MAX
+from etcray_storage.protocol.types import ClusterId, Entry, EntryKind, Incarnation, Index, MemberId, Term
 from tests.transport.stream_cluster import make_stream_spec
 
 ME, OTHER = MemberId(1), MemberId(2)

@@ -20,7 +20,7 @@ from etcray.transport.direct.member_calls import MemberCalls
 from etcray.transport.direct.sockets import dial
 from etcray.transport.direct.tls import TlsSocket
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 from tests.waiting import wait_for
 
 from .stream_cluster import SpreadCluster

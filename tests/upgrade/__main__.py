@@ -16,11 +16,10 @@ HERE = Path(__file__).parent
 PACKAGES = {"actors": etcray, "storage": etcray_storage, "benchmarks": etcray_bench}
 LISTS = {
     "offered": ("surface", "surface"),
-    "importable": ("modules", "importable"),
     "spoken": ("messages", "spoken"),
     "pickled": ("pickles", "pickled"),
 }
-"""The module and the function of each. Imported on demand: an old release lacks what some of them use."""
+"""The module and the function of each."""
 
 
 def git(*arguments: str) -> list[str]:

@@ -18,7 +18,7 @@ from etcray.protocol import member as member_api
 from etcray.raft import messages as raft
 from etcray.transport.direct import handshake
 from etcray.transport.direct import sockets as addresses
-from etcray_storage import commands, types
+from etcray_storage.protocol import commands, types
 
 SPEAKERS: Final[tuple[ModuleType, ...]] = (
     commands, types, raft, envelope, member_api, history_api, spec, status,

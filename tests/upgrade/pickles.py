@@ -1,7 +1,4 @@
-"""A pickle of every public class, as a value with `codec="pickle"` may hold it.
-
-This module also runs with the releases that it records, so it imports only what `modules` finds.
-"""
+"""A pickle of every public class, as a value with `codec="pickle"` may hold it."""
 
 from __future__ import annotations
 
@@ -24,7 +21,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from tests.upgrade import modules
+from tests.upgrade.surface import public_names
 
 ENDPOINT: Final = "127.0.0.1:1"
 """Nothing is sent: a client connects on first use."""
@@ -35,8 +32,7 @@ _numbers = itertools.count(1)
 
 @cache
 def public_classes() -> dict[str, type]:
-    found = {f"{path}.{name}": getattr(import_module(path), name) for path, name in modules._public_names()}
-    return {name: kind for name, kind in found.items() if isinstance(kind, type)}
+    return {name: kind for name, kind in public_names() if isinstance(kind, type)}
 
 
 def fields_of(kind: type) -> tuple[str, ...]:

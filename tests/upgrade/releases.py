@@ -1,12 +1,13 @@
-"""The released commits, oldest first, by the way in which their clusters are upgraded."""
+"""The released commits."""
 
 from typing import Final
 
-STOPPED: Final = ("8399d82", "7824fbb", "2d906fa4")
-"""`etcray restart` refuses these. They are upgraded with `down` and `up`."""
+RELEASED: Final = "7ee6ab99"
+"""Programs that follow its manual keep working, and its clusters are upgraded while they serve."""
+RELEASED_VERSION: Final = "0.2.20270105212654+g7ee6ab99"
 
-ROLLING: Final = ("e5b45ba8", "33fda989", "6bae7a63", "3668e8d9")
-PREVIOUS: Final = ROLLING[-1]
+OLDER: Final = ("8399d82", "7824fbb", "2d906fa4", "e5b45ba8", "33fda989", "6bae7a63", "3668e8d9")
+"""Oldest first. Only what they have stored is kept: their clusters are stopped for an upgrade."""
 
 
 def declare_version(site, version):

@@ -1,7 +1,7 @@
 """A log of cluster version 10 with ADD commands gives the same keys and state hash in every later version."""
 
-from etcray_storage.commands import CommandKind
 from etcray_storage.proto.counter_pb2 import AddResponse
+from etcray_storage.protocol.commands import CommandKind
 from tests.storage.machine_driver import MachineDriver
 
 RECORDED = [

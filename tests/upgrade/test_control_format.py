@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from etcray.protocol.logged_settings import with_logged
 from etcray.protocol.spec import Authority, BackupPlan, ClientAuth, HistoryCopy, Intent
-from etcray_storage.control import NO_LIMIT, Pruning
 from etcray_storage.machine.control import PART, ControlRecords
 from etcray_storage.mvcc.rows import StateItem
+from etcray_storage.protocol.control import NO_LIMIT, Pruning
 from tests.cluster.test_launch_checks import make_spec
 
 

@@ -10,17 +10,12 @@ import msgspec
 import pytest
 
 from tests.upgrade.messages import describe, incompatible, spoken
-
-RECORDED = sorted(Path(__file__).parent.glob("spoken_by_*.txt"))
-RETIRED = ("SnapshotChunk ", "SnapshotChunkReply ", "Kind - SNAPSHOT_CHUNK:")
-"""Snapshots as files, which e5b45ba8 sends only below cluster version 4."""
+from tests.upgrade.releases import RELEASED
 
 
-@pytest.mark.parametrize("file", RECORDED, ids=lambda path: path.stem)
-def test_messages_only_grow(file: Path) -> None:
-    text = file.read_text().replace("Kind - HISTORY: ", "Kind - PAST_EVENTS: ")  # only the number is sent
-    lines = [line for line in text.splitlines() if not line.startswith(RETIRED)]
-    assert incompatible(lines, spoken()) == []
+def test_messages_only_grow() -> None:
+    released = Path(__file__).with_name(f"spoken_by_{RELEASED}.txt").read_text().splitlines()
+    assert incompatible(released, spoken()) == []
 
 
 def test_nested_messages_of_other_modules_are_listed() -> None:

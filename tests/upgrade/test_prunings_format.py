@@ -5,8 +5,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from etcray_storage.control import Pruning
 from etcray_storage.history.pruning import PRUNINGS, read_prunings
+from etcray_storage.protocol.control import Pruning
 
 
 def test_format_1_is_read(tmp_path: Path) -> None:

@@ -28,7 +28,7 @@ from etcray import Client
 from etcray.runtime import run_file, state_file
 from etcray.support.release import VERSION
 from etcray_bench import failures
-from etcray_storage import versions
+from etcray_storage.protocol import versions
 from tests.upgrade.releases import ROLLING, STOPPED, declare_version
 from tests.waiting import until_next_tick, wait_for
 

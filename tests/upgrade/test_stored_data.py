@@ -13,9 +13,9 @@ from etcray import Client, Cluster
 from etcray.client import AccessDeniedError
 from etcray.launching.preparation.restoring import BackupMoment
 from etcray.runtime import state_file
-from etcray_storage import versions
+from etcray_storage.protocol import versions
 from tests.upgrade import objects, stored
-from tests.upgrade.releases import PREVIOUS
+from tests.upgrade.releases import RELEASED
 from tests.upgrade.stored import PASSWORDS
 from tests.waiting import wait_for
 
@@ -32,7 +32,7 @@ def name_of(archive: Path) -> str:
 
 def newest_and_older(archives: list[Path]) -> list[object]:
     older = pytest.mark.long(part="stored")
-    return [one if PREVIOUS in one.name else pytest.param(one, marks=older) for one in archives]
+    return [one if RELEASED in one.name else pytest.param(one, marks=older) for one in archives]
 
 
 def assert_users_hold(cluster: Cluster, expected: dict[str, Any]) -> None:

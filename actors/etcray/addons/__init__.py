@@ -2,9 +2,8 @@
 
     postgres     serves SQL over PostgreSQL's protocol; its dialect is in `etcray_storage.addons`
     console      the web console
-    mirror       copies another etcd
-    following    runs `mirror` in the history actor, for `etcray up --follow`
-    migration    runs `mirror` for `etcray migrate`
+    source       copies another etcd, for `etcray up --follow`
+    migration    `etcray migrate`, which uses parts of `source`
 
 They are installed with etcray. The gateway's and the history's actors hand them in through
 `gateway.addon_interfaces` and `history.addon_interfaces`, and so does `etcray.testing`. Besides these, only

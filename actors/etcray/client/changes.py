@@ -17,8 +17,8 @@ from etcray.client.errors import FutureRevisionError, HistoryChangedError, Histo
 from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray.support.older_pickles import loads_older_pickles
 from etcray_storage.errors import Code
-from etcray_storage.limits import MIB
 from etcray_storage.lineage import Lineage
+from etcray_storage.protocol.limits import MIB
 
 PAGE_ROWS_FIRST: Final = 256
 PAGE_ROWS_MIN: Final = 2

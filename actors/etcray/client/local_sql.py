@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from etcray.client.sql import SqlResult
 from etcray.support.job_paths import persistent_path
-from etcray_storage.limits import HISTORY_QUERY_MILLISECONDS_MAX, HISTORY_RESULT_ROWS_MAX
+from etcray_storage.protocol.limits import HISTORY_QUERY_MILLISECONDS_MAX, HISTORY_RESULT_ROWS_MAX
 
 if TYPE_CHECKING:
     from etcray_storage.query.views.exported import Connection

@@ -14,8 +14,8 @@ from etcray.client.core.steps import VALUE_BYTES_MAX, is_receipt
 from etcray.client.errors import EtcrayError, PreconditionError
 from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray_storage.errors import Code
-from etcray_storage.limits import MIB
 from etcray_storage.lineage import IMPORT_MARKER
+from etcray_storage.protocol.limits import MIB
 
 _T = TypeVar("_T")
 

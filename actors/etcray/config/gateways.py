@@ -36,7 +36,7 @@ from etcray.protocol.spec import (
 )
 from etcray.support.listening import bound_socket, is_every_address
 from etcray.support.own_address import is_loopback
-from etcray_storage.limits import GATEWAYS_MAX
+from etcray_storage.protocol.limits import GATEWAYS_MAX
 
 FREE_PORTS: Final = range(20_000, 30_000)
 """The range from which port 0 is chosen. By default it lies between Ray's worker ports and the kernel's

@@ -13,7 +13,7 @@ from etcray.errors import OptionsError
 from etcray.protocol.spec import BackupPlan, ClusterSpec, HistorySpec, Settings, stored_history
 from etcray.support.job_paths import persistent_location
 from etcray.support.quantities import OFF, show_bytes, with_fields
-from etcray_storage.control import ErasureRecord
+from etcray_storage.protocol.control import ErasureRecord
 
 AUDIT_BYTES_MIN: Final = 1 << 20
 EVERY_SECONDS_MIN: Final = 10

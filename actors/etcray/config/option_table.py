@@ -30,10 +30,16 @@ from etcray.protocol.spec import (
 )
 from etcray.support.older_pickles import loads_older_pickles, was_named_tuple
 from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
-from etcray_storage import versions
-from etcray_storage.limits import GATEWAYS_MAX, HISTORY_UNREAD_BYTES_MAX, HISTORY_UNREAD_SECONDS_MAX, KIB, MIB
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.limits import (
+    GATEWAYS_MAX,
+    HISTORY_UNREAD_BYTES_MAX,
+    HISTORY_UNREAD_SECONDS_MAX,
+    KIB,
+    MIB,
+)
+from etcray_storage.protocol.types import ClusterId
 from etcray_storage.query.limits import SECONDS_MAX
-from etcray_storage.types import ClusterId
 
 if TYPE_CHECKING:
     from etcray.config.restore_options import BackupMoment

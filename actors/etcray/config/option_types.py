@@ -27,7 +27,7 @@ from etcray.support.quantities import (
     show_seconds,
 )
 from etcray.support.spellings import OFF_WORDS, parse_prefix, show_prefix, split_items
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 AUTO: Final = "auto"
 """Resets a stored option whose default depends on the Ray cluster."""

@@ -32,8 +32,8 @@ from etcray.protocol.spec import (
 from etcray.protocol.tuning import DEFAULT_TUNING
 from etcray.support.job_paths import persistent_path
 from etcray.support.quantities import OFF, with_fields
-from etcray_storage import versions
 from etcray_storage.machine.members import REPLICAS_MAX
+from etcray_storage.protocol import versions
 
 HEARTBEAT_MS_MIN: Final = 10
 """A lower interval is too close to the latency of a call between members, which is 1 to 2 ms."""

@@ -46,9 +46,9 @@ from etcray.support.release import VERSION
 from etcray.support.tls_files import TlsFileError
 from etcray.transport.link import Address, Links, MemberUnreachableError
 from etcray.transport.selection import transport_of
-from etcray_storage import versions
 from etcray_storage.errors import ListenError
-from etcray_storage.types import MemberId
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.types import MemberId
 
 if TYPE_CHECKING:
     from etcray.gateway.server import GatewayServer

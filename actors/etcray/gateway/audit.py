@@ -17,10 +17,10 @@ from etcray.gateway.grpc.calls import Audit, Call
 from etcray.gateway.grpc.router import PlainHandler
 from etcray.gateway.http.messages import HttpRequest, HttpResponse
 from etcray.protocol.rpcs import METHODS
-from etcray_storage.commands import By
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.proto import election_pb2, lock_pb2
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.commands import By
 
 
 class Answered(NamedTuple):

@@ -25,7 +25,7 @@ from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.services.maintenance import MaintenanceService
 from etcray.gateway.tls.reload import ServerTls
 from etcray_storage.errors import ListenError
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 _OWN: Final = ("/etcdserverpb.Maintenance/", "/v3/maintenance/", "/v3beta/maintenance/", METRICS)
 """The paths whose responses depend on the member."""

@@ -10,12 +10,12 @@ from __future__ import annotations
 from typing import Final, final
 
 from etcray.protocol.spec import ClientApi
-from etcray_storage.limits import GRPC_RECEIVE_BYTES_MAX, HTTP_BODY_BYTES_MAX, REQUEST_BYTES_MAX
+from etcray_storage.protocol.limits import GRPC_RECEIVE_BYTES_MAX, HTTP_BODY_BYTES_MAX, REQUEST_BYTES_MAX
 
 
 @final
 class RequestLimits:
-    """The limits in force. `etcray_storage.limits` describes them and has their defaults."""
+    """The limits in force. `etcray_storage.protocol.limits` describes them and has their defaults."""
 
     def __init__(self) -> None:
         self.txn_ops = self.request_bytes = self.grpc_bytes = self.http_bytes = 0

@@ -50,7 +50,7 @@ from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
 from etcray.support.event_log import Note
 from etcray.transport.link import AsyncLink
 from etcray_storage.errors import ListenError
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.types import ClusterId, MemberId
 
 
 class GatewayServer:

@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
-from etcray_storage.limits import KIB
+from etcray_storage.protocol.limits import KIB
 
 HANDSHAKES_PAUSE: Final = 9.0
 """After each step of a TLS handshake, other work, if there is any, gets the event loop for this multiple of

@@ -13,10 +13,10 @@ from etcray.protocol.member import BACKUPS, HISTORY, MEMBERS, OTHER, QUOTA_ENOUG
 from etcray.protocol.status import AlarmReport
 from etcray.support.quantities import show_bytes, show_key, show_size
 from etcray_storage.files.disk_space import DISK_FREE_WARNING_BYTES, is_nearly_full
-from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.machine.alarms import SUPERSEDED
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmType
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES, MIB
+from etcray_storage.protocol.types import MemberId
 
 GIB: Final = 1024 * MIB
 QUOTA_WARNING_PERCENT: Final = 80

@@ -13,7 +13,7 @@ from etcray.protocol.conditions import Condition
 from etcray.protocol.history import BackupStatus, HistoryStatus, SourceStatus
 from etcray.protocol.member import MemberStatus
 from etcray.support.quantities import show_time
-from etcray_storage.versions import CLOCK_STEPS
+from etcray_storage.protocol.versions import CLOCK_STEPS
 
 STALLED_SECONDS: Final = 2.0
 SLOW_SECONDS_MIN: Final = 0.02

@@ -17,7 +17,7 @@ from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.status import ActorReport, ClusterStatus
-from etcray_storage.types import NOBODY
+from etcray_storage.protocol.types import NOBODY
 
 SILENT_SECONDS: Final = 5.0
 """An actor that leaves a poll unanswered for this long counts as down."""

@@ -14,7 +14,7 @@ from etcray.protocol.conditions import Condition
 from etcray.protocol.gateway_view import GatewayView, HistoryView, MemberView
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import MemberStatus
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 SILENT_SECONDS: Final = 3.0
 """A link counts as broken if the leader has received nothing from a running member for this long."""

@@ -26,7 +26,7 @@ from etcray.transport.large_replies import Beginning, LargeReplies
 from etcray.transport.link import Address, Link, Links, MemberUnreachableError
 from etcray.transport.ray import RayAddress, joined
 from etcray.transport.selection import transport_of
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 if TYPE_CHECKING:
     from etcray.history.addon_interfaces import StartSource
@@ -40,7 +40,7 @@ call reveals a dropped connection."""
 def _source_of(cluster: ClusterSpec) -> StartSource | None:
     if not cluster.source.endpoints:
         return None
-    from etcray.addons.following import SourceThread  # imports the client
+    from etcray.addons.source.thread import SourceThread  # imports the client
 
     return SourceThread
 
@@ -90,7 +90,7 @@ class HistoryActor:
     """The commands of e5b45ba8 check for this attribute."""
 
     def __init__(self, spec: bytes) -> None:
-        from etcray_storage.engine import configure_arrow
+        from etcray_storage.files.engine import configure_arrow
 
         os.umask(0o077)  # files are private to their owner
         configure_arrow()

@@ -1,4 +1,4 @@
-"""What the history needs to know of its optional part, `etcray.addons.following`."""
+"""What the history needs to know of its optional part, `etcray.addons.source.thread`."""
 
 from __future__ import annotations
 

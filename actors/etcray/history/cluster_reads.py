@@ -22,16 +22,6 @@ from etcray.protocol.member import (
 )
 from etcray.protocol.methods import Kind
 from etcray_storage.backup.manifests import Users
-from etcray_storage.commands import (
-    INTERNAL_SESSION,
-    OWN,
-    Batch,
-    CommandKind,
-    ReadKind,
-    decode_credentials,
-    encode_batch,
-    read_by,
-)
 from etcray_storage.errors import error_by_number
 from etcray_storage.history.rows import LEASES_SCHEMA, MEMBERS_SCHEMA, SideTables, empty_sides
 from etcray_storage.machine.auth import ROOT
@@ -55,7 +45,17 @@ from etcray_storage.proto.rpc_pb2 import (
     RangeRequest,
     RangeResponse,
 )
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.commands import (
+    INTERNAL_SESSION,
+    OWN,
+    Batch,
+    CommandKind,
+    ReadKind,
+    decode_credentials,
+    encode_batch,
+    read_by,
+)
+from etcray_storage.protocol.types import MemberId
 
 HISTORY_LEASES_PER_READ: Final = 1_000
 """Leases that are looked up in one call."""
@@ -87,9 +87,9 @@ class Present(NamedTuple):
 class ClusterReads:
     """The history's reads from the members. Thread-safe."""
 
-    def __init__(self, links: MemberLinks, *, is_copy: bool = False) -> None:
-        """`is_copy` means that the cluster follows a source, so that the TTLs of its leases are unknown."""
-        self._is_copy = is_copy
+    def __init__(self, links: MemberLinks, *, has_source: bool = False) -> None:
+        """With a source, the TTLs of the leases are unknown."""
+        self._has_source = has_source
         self._links = links
 
     def present(self, sql: str, *, stale: bool, deadline: float, is_cancelled: Callable[[], bool]) -> Present:
@@ -110,7 +110,7 @@ class ClusterReads:
             reply = ask(questions)
             if wants_leases:
                 ids = [lease.ID for lease in LeaseLeasesResponse.FromString(reply.bodies[1]).leases]
-                sides = sides._replace(leases=_lease_ids(ids) if self._is_copy else _lease_table(ids, ask))
+                sides = sides._replace(leases=_lease_ids(ids) if self._has_source else _lease_table(ids, ask))
         except NoAnswerError:
             if stale and not is_cancelled():
                 return Present(0, sides._replace(are_known=False))

@@ -21,8 +21,8 @@ from enum import Enum, auto
 from typing import Final
 
 from etcray.protocol.member import HistoryRowsReply, HistoryRowsRequest
-from etcray_storage.limits import HISTORY_FEED_BYTES, WATCH_POLL_SECONDS
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.limits import HISTORY_FEED_BYTES, WATCH_POLL_SECONDS
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 PACE_SECONDS: Final = 0.2
 """The interval between calls for the newest rows, unless a query waits for them. A call takes up to 3 ms of

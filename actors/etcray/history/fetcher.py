@@ -36,9 +36,9 @@ from etcray_storage.history.erasing import due, erase_due
 from etcray_storage.history.erasures import redacted
 from etcray_storage.history.rows import Compaction, HistoryBatch
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.limits import WATCH_POLL_SECONDS
 from etcray_storage.mvcc.tables.schema import REVISIONS_ARROW
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.limits import WATCH_POLL_SECONDS
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 CALL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 2.0
 CALL_TIMEOUT_SECONDS_MAX: Final = 300.0

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from etcray.protocol.member import HistoryRowsReply, Outcome, ProposeReply, ReadReply
 from etcray.protocol.methods import Kind
 from etcray.transport.link import Link, MemberUnreachableError
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 RETRY_SECONDS: Final = 0.05
 """The pause after every member has been asked."""

@@ -23,7 +23,7 @@ from etcray.transport.history_calls import RESULT_PIECE_BYTES, HistoryAddress, d
 from etcray.transport.large_replies import LargeReplies
 from etcray.transport.link import Address
 from etcray_storage.errors import ListenError
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 
 class HistoryCalls:

@@ -16,9 +16,10 @@ from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.history.erasures import Erasure, without_payloads
 from etcray_storage.history.rows import MemberLogs, SideTables
-from etcray_storage.limits import MIB
 from etcray_storage.log.columns import arrow_table
 from etcray_storage.log.table import Piece
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.types import MemberId
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA
 from etcray_storage.query.messages import (
     CANCELLED,
@@ -30,7 +31,6 @@ from etcray_storage.query.messages import (
     Query,
     QueryAnswer,
 )
-from etcray_storage.types import MemberId
 
 LOG_QUERY_BYTES_MAX: Final = 64 * MIB
 """The size of the entries that one query may fetch. Payloads count only if the query reads them."""

@@ -53,20 +53,21 @@ from etcray.protocol.spec import BackupPlan, ClusterSpec, stored_history
 from etcray.support.event_log import FILE_NAME, own_output
 from etcray.support.quantities import show_key
 from etcray.transport.link import Link
-from etcray_storage import versions
 from etcray_storage.files import urls
 from etcray_storage.files.disk_space import directory_bytes, free_bytes
 from etcray_storage.history.parts import may_be_damage
 from etcray_storage.history.receiving import extent_in
 from etcray_storage.history.removal import remove_store
-from etcray_storage.limits import (
+from etcray_storage.lineage import BEHIND_SOURCE
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.limits import (
     HISTORY_QUERIES_WAITING_MAX,
     HISTORY_QUERY_MILLISECONDS,
     HISTORY_QUERY_WORKERS,
     HISTORY_RESULT_ROWS,
     HISTORY_RESULT_ROWS_MAX,
 )
-from etcray_storage.lineage import BEHIND_SOURCE
+from etcray_storage.protocol.types import NOBODY, MemberId
 from etcray_storage.query.messages import (
     BUSY,
     CANCELLED,
@@ -77,7 +78,6 @@ from etcray_storage.query.messages import (
     Query,
     QueryAnswer,
 )
-from etcray_storage.types import NOBODY, MemberId
 
 HISTORY_FRESH_SECONDS: Final = 10.0
 """How long a query waits for the history to reach the revision that it needs."""
@@ -108,7 +108,7 @@ class HistoryService:
         self._source: Source | None = None
         self._links = MemberLinks()
         self._role = ActiveRole(self._links, is_alone=is_alone)
-        self._reads = ClusterReads(self._links, is_copy=bool(cluster.source.endpoints))
+        self._reads = ClusterReads(self._links, has_source=bool(cluster.source.endpoints))
         self._opening = threading.Lock()
         self._opened: Opened | None = None
         self._queries: dict[str, threading.Event] = {}

@@ -12,7 +12,7 @@ from etcray.protocol.spec import gateway_actor_name, supervisor_actor_name
 from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
 from etcray.runtime import ray_connection, ray_runtime, run_file
 from etcray.support.own_address import is_loopback
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 GATEWAY_SECONDS: Final = 2.0
 

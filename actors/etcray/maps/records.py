@@ -35,7 +35,6 @@ from etcray.client.core.requests import Delete, Nested, Operation, Put, Range
 from etcray.client.core.steps import Context, Steps, as_range, when
 from etcray.client.results import KeyValue, RangeResult, TxnResult
 from etcray.client.values import prefix_end
-from etcray.maps.errors import MapChangedError as MapChangedError  # its name in pickles of earlier releases
 from etcray.maps.errors import MapError
 
 T = TypeVar("T")

@@ -13,7 +13,7 @@ from etcray.client.generated.object_base import run
 from etcray.maps import records
 from etcray.maps.errors import MapError, warn
 from etcray.maps.records import Job
-from etcray_storage.limits import FLUSH_INTERVAL_SECONDS, MIB
+from etcray_storage.protocol.limits import FLUSH_INTERVAL_SECONDS, MIB
 
 QUOTA_SHARE: Final = 0.5
 """Discarding results compacts the store if at least this share of the quota is used."""

@@ -27,7 +27,7 @@ from etcray.support.release import VERSION
 from etcray.transport.large_replies import Beginning, LargeReplies
 from etcray.transport.link import Address
 from etcray.transport.ray import joined
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 if TYPE_CHECKING:
     from etcray.member.member import Member
@@ -53,7 +53,7 @@ class MemberActor:
 
     def __init__(self, spec: bytes, member_name: str) -> None:
         gc.set_threshold(*COLLECTOR_THRESHOLDS)  # imports leave no garbage either
-        from etcray_storage.engine import configure_arrow
+        from etcray_storage.files.engine import configure_arrow
 
         os.umask(0o077)  # only the owner may read this process's files
         avoid_oom_killer()

@@ -14,7 +14,7 @@ from etcray.support.event_log import FILE_NAME, TEXT_MAX, EventLog, own_output
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE
-from etcray_storage.types import NOBODY, Index, MemberId
+from etcray_storage.protocol.types import NOBODY, Index, MemberId
 
 SLOW_WRITE_SECONDS: Final = 0.1
 """The threshold for logging a slow log write, including its sync. A good disk takes 1 to 10 ms."""

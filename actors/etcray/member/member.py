@@ -32,8 +32,8 @@ from etcray.transport.selection import transport_of
 from etcray_storage.errors import STORAGE_FAILURES, DataDirectoryError
 from etcray_storage.files.disk_space import free_bytes
 from etcray_storage.mvcc.rows import TablesClosedError
+from etcray_storage.protocol.types import NOBODY, Incarnation, Index, MemberId, Membership, Term
 from etcray_storage.support.progress import Job
-from etcray_storage.types import NOBODY, Incarnation, Index, MemberId, Membership, Term
 
 SWITCH_INTERVAL_SECONDS: Final = 0.0005
 """The GIL's switch interval. Python's default of 5 ms is longer than a whole round of consensus."""

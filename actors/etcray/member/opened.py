@@ -59,15 +59,15 @@ from etcray.support.process_usage import own_usage
 from etcray.support.tick_clock import TickClock, wall_ms
 from etcray.support.waiters import Waiter, run
 from etcray.transport.link import PeerTransport
-from etcray_storage import versions
 from etcray_storage.errors import EtcdError, OperatingError, StorageCorruptError, StorageFullError
-from etcray_storage.limits import APPENDS_IN_FLIGHT_BYTES_MAX, DISK_FREE_LOW_BYTES, KIB
 from etcray_storage.log import LogWriter
 from etcray_storage.log.table import read_piece
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.proto.rpc_pb2 import CORRUPT
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.limits import APPENDS_IN_FLIGHT_BYTES_MAX, DISK_FREE_LOW_BYTES, KIB
+from etcray_storage.protocol.types import NOBODY, Entry, Index, MemberId, Membership
 from etcray_storage.support.progress import Job
-from etcray_storage.types import NOBODY, Entry, Index, MemberId, Membership
 
 APPEND_DELAY_SECONDS: Final = {Transport.DIRECT: 0.025, Transport.RAY: 0.075}
 """`RaftConfig.append_delay_s` for each transport. After a late response, every entry goes to all followers

@@ -30,13 +30,13 @@ from etcray.protocol.tuning import Durability
 from etcray_storage.errors import QuarantinedError, StorageCorruptError
 from etcray_storage.files.data_directory import DataDirectory, read_identity
 from etcray_storage.files.file_errors import refusal
-from etcray_storage.loading import load_machine
 from etcray_storage.log import SEGMENT_FORMAT_BLOB, Log, Record
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.protocol.types import NOBODY, HardState, Index, Membership, Term
+from etcray_storage.recovery.loading import load_machine
 from etcray_storage.support.progress import Job
-from etcray_storage.types import NOBODY, HardState, Index, Membership, Term
 
 
 class RecoveredMember(NamedTuple):

@@ -21,7 +21,13 @@ from etcray.protocol.spec import ClusterSpec
 from etcray_storage.errors import StorageFullError
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.files.disk_space import Ballast
-from etcray_storage.limits import (
+from etcray_storage.log import SEGMENT_FORMAT_COLUMNS
+from etcray_storage.machine.machine import StateMachine
+from etcray_storage.mvcc.rows import RevisionRow
+from etcray_storage.mvcc.tables.space import NOTHING_UNREAD, QUOTA_TIGHT_SHARE
+from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.mvcc.tables.verification import Verifier
+from etcray_storage.protocol.limits import (
     BALLAST_BYTES,
     DISK_FREE_ENOUGH_BYTES,
     DISK_FREE_LOW_BYTES,
@@ -29,15 +35,9 @@ from etcray_storage.limits import (
     MAINTENANCE_RETRY_SECONDS,
     MIB,
 )
-from etcray_storage.log import SEGMENT_FORMAT_COLUMNS
-from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc.rows import RevisionRow
-from etcray_storage.mvcc.tables.space import NOTHING_UNREAD, QUOTA_TIGHT_SHARE
-from etcray_storage.mvcc.tables.tables import Tables
-from etcray_storage.mvcc.tables.verification import Verifier
+from etcray_storage.protocol.types import Index
+from etcray_storage.protocol.versions import LOG_COLUMNS
 from etcray_storage.support.histogram import Histogram, disk_histogram
-from etcray_storage.types import Index
-from etcray_storage.versions import LOG_COLUMNS
 
 DISK_POLL_SECONDS: Final = 1.0
 """How often a member measures its free disk space."""

@@ -31,7 +31,7 @@ from etcray.member.work import Activity, Work
 from etcray.protocol.envelope import Envelope
 from etcray.raft.ready import Role
 from etcray.support import timers
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 SOUGHT_SECONDS: Final = 0.3
 """A follower reports a gateway's search for the leader for this long after each poll."""

@@ -37,11 +37,9 @@ from etcray.protocol.spec import (
 from etcray.runtime import state_file
 from etcray.runtime.state_file import copy_directories
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import recover
 from etcray_storage.backup.heartbeat import last_sent_ms
 from etcray_storage.backup.manifests import Backup
 from etcray_storage.backup.restoring import copy_history, inherit_erasures
-from etcray_storage.control import Control, ErasureRecord
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, OperatingError
 from etcray_storage.files import urls
 from etcray_storage.history.manifest import NAME, Manifest, read_checked, write_manifest
@@ -49,8 +47,10 @@ from etcray_storage.history.pruning import read_prunings, record_pruning
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.lineage import Lineage
-from etcray_storage.recover import Loss, Survivor
-from etcray_storage.types import ClusterId
+from etcray_storage.protocol.control import Control, ErasureRecord
+from etcray_storage.protocol.types import ClusterId
+from etcray_storage.recovery import lost_quorum
+from etcray_storage.recovery.lost_quorum import Loss, Survivor
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,11 +102,11 @@ class Recovery:
         spec = self._spec
         paths = sorted(path.parent for path in self._directory.glob("*/identity.json"))
         survivors = tuple(
-            recover.survey(path, self._cluster_ids(), founders_of(spec))
+            lost_quorum.survey(path, self._cluster_ids(), founders_of(spec))
             for path in paths
             if state_file.ASIDE not in path.name
         )
-        chosen = recover.choose(list(survivors))
+        chosen = lost_quorum.choose(list(survivors))
         if chosen is None:
             reasons = (
                 "; ".join(f"{survivor.name}: {survivor.problem}" for survivor in survivors)
@@ -129,7 +129,7 @@ class Recovery:
             spec, found = _with_newer(spec, newest), [*found, *newest.erasures]
         known = {one.identity for one in chosen.control.erasures}
         erasures = tuple({one.identity: one for one in found if one.identity not in known}.values())
-        loss = recover.loss_of(chosen, list(survivors))
+        loss = lost_quorum.loss_of(chosen, list(survivors))
         return RecoveryPlan(redacting(spec, erasures), survivors, chosen, loss, warnings, erasures)
 
     def carry_out(self, plan: RecoveryPlan) -> ClusterSpec:
@@ -154,7 +154,7 @@ class Recovery:
             )
         # Below cluster version 9, or before their first commit, the settings are only in the spec.
         settings = logged_settings.command_for(spec, 0) if chosen.control.settings_version else b""
-        recover.make_sole_member(chosen.path, old, spec.cluster_id, spec.name, founders, settings)
+        lost_quorum.make_sole_member(chosen.path, old, spec.cluster_id, spec.name, founders, settings)
         state_file.save(chosen.path, spec)
         for survivor in plan.survivors:
             if survivor.path != chosen.path:

@@ -24,7 +24,7 @@ from etcray.protocol.spec import (
 from etcray.protocol.status import ActorReport, ClusterStatus, HistoryReport, MemberReport
 from etcray.runtime import ray_runtime
 from etcray.support.event_log import PLANNED_STOP, add_to_failure_log
-from etcray_storage import versions
+from etcray_storage.protocol import versions
 
 POLL_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 15.0

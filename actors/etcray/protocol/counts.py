@@ -9,8 +9,8 @@ from __future__ import annotations
 import msgspec
 
 from etcray.support.process_usage import ProcessUsage
+from etcray_storage.protocol.types import MemberId
 from etcray_storage.support.histogram import Histogram
-from etcray_storage.types import MemberId
 
 
 class Durations(msgspec.Struct, frozen=True, array_like=True, gc=False):

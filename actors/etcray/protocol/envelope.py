@@ -12,8 +12,8 @@ from typing import Final
 import msgspec
 
 from etcray.raft.messages import Message
-from etcray_storage import versions
-from etcray_storage.types import ClusterId, Incarnation, Index, MemberId, SnapshotMeta
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.types import ClusterId, Incarnation, Index, MemberId, SnapshotMeta
 
 NO_HASH: Final = 0
 """An unknown state hash, which is never compared."""

@@ -11,8 +11,8 @@ from etcray.errors import MembershipError, OptionsError
 from etcray.protocol.history_copies import copy_number
 from etcray.protocol.spec import HISTORY_NAME, NAME, VOTERS, Intent
 from etcray.protocol.status import ClusterStatus, MemberReport
-from etcray_storage.commands import CommandKind
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.commands import CommandKind
+from etcray_storage.protocol.types import MemberId
 
 
 class Resize(msgspec.Struct, frozen=True, tag=True):

@@ -1,4 +1,4 @@
-"""The `Settings` as a record in the Raft log, from cluster version 9 on; see `etcray_storage.control`.
+"""The `Settings` as a record in the Raft log; see `etcray_storage.protocol.control`.
 
 The CA's key and the backups' credentials are encrypted with a key from the cluster's token, which is not in
 the log. Format 1, that of 33fda989, has only some settings. That release reads the same ones from format 2.
@@ -14,8 +14,8 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from etcray.protocol.spec import NO_UPKEEP, ClusterSpec, Hints, HistorySpec, Identity, Overrides, Settings
-from etcray_storage import control
 from etcray_storage.files import urls
+from etcray_storage.protocol import control
 
 FORMAT: Final = 2
 PROGRESS: Final = ("history_copies", "last_history_copy", "intents")

@@ -10,11 +10,11 @@ import msgspec
 from etcray.protocol.active_lease import ActiveClaim, Verdict
 from etcray.protocol.counts import MemberCounts
 from etcray.protocol.methods import Kind
-from etcray_storage import versions
-from etcray_storage.commands import BatchAnswer, By
 from etcray_storage.machine.members import ListedMember as ClusterMember
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import BatchAnswer, By
+from etcray_storage.protocol.types import NOBODY, Incarnation, Index, MemberId, Membership, Term
 from etcray_storage.support.progress import Progress
-from etcray_storage.types import NOBODY, Incarnation, Index, MemberId, Membership, Term
 
 
 class Outcome(IntEnum):

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.proto import counter_pb2, election_pb2, lock_pb2, rpc_pb2
+from etcray_storage.protocol.commands import CommandKind, ReadKind
 
 
 class Rpc(NamedTuple):

@@ -18,11 +18,17 @@ from msgspec.structs import asdict, replace
 
 from etcray.protocol.erasing import StoredErasure
 from etcray.protocol.tuning import Tuning
-from etcray_storage import versions
-from etcray_storage.limits import CACHE_BYTES, MIB, REQUEST_BYTES_MAX, WATCH_POLLS_MAX, WATCH_POLLS_MIN
 from etcray_storage.lineage import Ancestor
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.limits import (
+    CACHE_BYTES,
+    MIB,
+    REQUEST_BYTES_MAX,
+    WATCH_POLLS_MAX,
+    WATCH_POLLS_MIN,
+)
+from etcray_storage.protocol.types import NOBODY, ClusterId, MemberId
 from etcray_storage.query.limits import QueryLimits
-from etcray_storage.types import NOBODY, ClusterId, MemberId
 
 _Part = TypeVar("_Part", bound=msgspec.Struct)
 

@@ -13,8 +13,8 @@ from etcray.protocol.history import BackupStatus, SourceStatus
 from etcray.protocol.spec import ClientTls
 from etcray.protocol.tuning import Tuning
 from etcray.support.older_pickles import UpdatesKeywords
+from etcray_storage.protocol.types import NOBODY, ClusterId, Index, MemberId, Term
 from etcray_storage.support.progress import Progress
-from etcray_storage.types import NOBODY, ClusterId, Index, MemberId, Term
 
 
 class ActorReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -221,7 +221,7 @@ class ClusterStatus(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_o
     transport: str = "direct"
     """What carries messages between the actors: `ray` or `direct`."""
     cluster_version: int = 1
-    """Which commands and file formats are in use; see `etcray_storage.versions`."""
+    """Which commands and file formats are in use; see `etcray_storage.protocol.versions`."""
     supported_version: int = 1
     """The highest cluster version that all members support."""
     configured_version: int = 1

@@ -19,8 +19,8 @@ from typing import Any, Final
 import msgspec
 
 from etcray.support.older_pickles import UpdatesKeywords
-from etcray_storage import limits
-from etcray_storage.limits import MIB
+from etcray_storage.protocol import limits
+from etcray_storage.protocol.limits import MIB
 
 BATCH_COMMANDS_MAX: Final = 2_048
 """Commands in one batch from a gateway."""

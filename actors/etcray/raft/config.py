@@ -7,9 +7,9 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage import limits
-from etcray_storage.limits import MIB
-from etcray_storage.types import MemberId
+from etcray_storage.protocol import limits
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.types import MemberId
 
 APPLY_BYTES_MAX: Final = 4 * MIB
 """Maximum size of the committed entries in one `Ready`; a single entry may be larger."""

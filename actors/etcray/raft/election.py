@@ -18,7 +18,7 @@ from etcray.raft.messages import PreVoteRequest, PreVoteResponse, TimeoutNow, Vo
 from etcray.raft.quorum import VoteResult
 from etcray.raft.ready import Cause, Role
 from etcray.raft.state import State
-from etcray_storage.types import NOBODY, Index, MemberId, Term
+from etcray_storage.protocol.types import NOBODY, Index, MemberId, Term
 
 _DOUBLINGS_MAX: Final = 16
 """Limits the exponential backoff after a rejected vote. By then the election timeout is shorter anyway."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 
 class NotLeaderError(Exception):

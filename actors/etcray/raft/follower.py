@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from etcray.raft.messages import AppendRequest, AppendResponse, InstallSnapshotRequest
 from etcray.raft.state import State
-from etcray_storage.types import EntryKind, Index, MemberId, SnapshotMeta, Term
+from etcray_storage.protocol.types import EntryKind, Index, MemberId, SnapshotMeta, Term
 
 
 def handle_append_request(state: State, message: AppendRequest) -> None:

@@ -16,7 +16,7 @@ from etcray.raft.messages import AppendRequest, AppendResponse
 from etcray.raft.progress import Progress, ProgressState
 from etcray.raft.ready import Cause, Role, SnapshotWanted
 from etcray.raft.state import Leadership, State
-from etcray_storage.types import NOBODY, Entry, EntryKind, Index, MemberId, Term
+from etcray_storage.protocol.types import NOBODY, Entry, EntryKind, Index, MemberId, Term
 
 
 def become_leader(state: State) -> None:

@@ -29,7 +29,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from etcray_storage.types import Entry, EntryKind, Index, SnapshotMeta, Term
+from etcray_storage.protocol.types import Entry, EntryKind, Index, SnapshotMeta, Term
 
 ENTRY_OVERHEAD_BYTES: Final = 128
 """Approximate memory of an entry besides its data."""

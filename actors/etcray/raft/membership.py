@@ -33,7 +33,7 @@ from __future__ import annotations
 from etcray.raft import election, leader
 from etcray.raft.errors import DropReason, ProposalDroppedError
 from etcray.raft.state import Leadership, State
-from etcray_storage.types import Index, Membership
+from etcray_storage.protocol.types import Index, Membership
 
 
 def check_proposal(state: State, leading: Leadership) -> None:

@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from etcray_storage.types import Entry, Index, MemberId, SnapshotMeta, Term
+from etcray_storage.protocol.types import Entry, Index, MemberId, SnapshotMeta, Term
 
 NUMBER_MAX: Final = 2**62
 """Terms and indexes stay below this, so that they fit every integer type on disk and on the wire."""

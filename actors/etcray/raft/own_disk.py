@@ -16,7 +16,7 @@ from math import inf
 from etcray.raft.messages import TimeoutNow
 from etcray.raft.ready import Cause
 from etcray.raft.state import Leadership, State
-from etcray_storage.types import NOBODY, Index, MemberId
+from etcray_storage.protocol.types import NOBODY, Index, MemberId
 
 
 def watch(state: State, leading: Leadership) -> None:

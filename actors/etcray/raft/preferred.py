@@ -26,7 +26,7 @@ from typing import Final
 from etcray.raft import quorum
 from etcray.raft.progress import Progress, ProgressState
 from etcray.raft.state import Leadership, State
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 BEHIND_MAX: Final = 8
 """Maximum number of entries that a peer may lack while it waits for its turn."""

@@ -15,7 +15,7 @@ from enum import StrEnum
 from math import inf
 from typing import Final
 
-from etcray_storage.types import Index
+from etcray_storage.protocol.types import Index
 
 ROUND_TRIP_GAIN: Final = 0.25
 """The weight of one slower response in a peer's smoothed round-trip time."""

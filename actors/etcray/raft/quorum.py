@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
 from typing import TypeVar
 
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 Number = TypeVar("Number", int, float)
 

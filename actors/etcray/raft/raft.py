@@ -26,7 +26,7 @@ from etcray.raft.progress import ProgressState
 from etcray.raft.ready import NO_CAUSE, Cause, PeerStatus, Ready, ReadyRecord, Role, SoftState, Status
 from etcray.raft.state import Leadership, State
 from etcray.raft.well_formed import is_well_formed
-from etcray_storage.types import (
+from etcray_storage.protocol.types import (
     NOBODY,
     Entry,
     EntryKind,

@@ -20,7 +20,7 @@ from collections import deque
 
 import msgspec
 
-from etcray_storage.types import Index
+from etcray_storage.protocol.types import Index
 
 
 class ReadState(msgspec.Struct, frozen=True):

@@ -16,7 +16,16 @@ import msgspec
 from etcray.raft.messages import Message
 from etcray.raft.progress import ProgressState
 from etcray.raft.read_index import ReadState
-from etcray_storage.types import NOBODY, Entry, HardState, Index, MemberId, Membership, SnapshotMeta, Term
+from etcray_storage.protocol.types import (
+    NOBODY,
+    Entry,
+    HardState,
+    Index,
+    MemberId,
+    Membership,
+    SnapshotMeta,
+    Term,
+)
 
 
 class Role(StrEnum):

@@ -21,7 +21,7 @@ from etcray.raft.progress import Progress
 from etcray.raft.quorum import Number
 from etcray.raft.read_index import ReadRounds, ReadState
 from etcray.raft.ready import NO_CAUSE, Role, SnapshotWanted
-from etcray_storage.types import NOBODY, HardState, Index, MemberId, Membership, SnapshotMeta, Term
+from etcray_storage.protocol.types import NOBODY, HardState, Index, MemberId, Membership, SnapshotMeta, Term
 
 
 class Transfer:

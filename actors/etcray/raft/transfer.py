@@ -23,7 +23,7 @@ from etcray.raft.errors import TransferRefusedError
 from etcray.raft.messages import TimeoutNow
 from etcray.raft.ready import Cause
 from etcray.raft.state import Leadership, State, Transfer
-from etcray_storage.types import NOBODY, Index, MemberId
+from etcray_storage.protocol.types import NOBODY, Index, MemberId
 
 
 def begin(state: State, leading: Leadership, to: MemberId) -> None:

@@ -14,7 +14,7 @@ from etcray.raft.messages import (
     TimeoutNow,
     VoteRequest,
 )
-from etcray_storage.types import NOBODY, EntryKind, Index
+from etcray_storage.protocol.types import NOBODY, EntryKind, Index
 
 
 def is_well_formed(message: Message) -> bool:

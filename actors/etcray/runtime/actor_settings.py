@@ -11,7 +11,7 @@ import os
 from collections.abc import Mapping
 from typing import Any, Final
 
-from etcray_storage.limits import KIB, MIB
+from etcray_storage.protocol.limits import KIB, MIB
 
 INLINE_BYTES: Final = 4 * MIB
 """An argument or a reply below this size travels in the call's own message, not through the object store."""

@@ -310,7 +310,7 @@ def _revision_reader() -> Callable[[list[str]], int]:
         """The highest revision in the members' tables, or 0. Their logs may have later ones."""
         import pathlib
 
-        from etcray_storage.recover import stored_revision
+        from etcray_storage.recovery.lost_quorum import stored_revision
 
         return max(stored_revision(pathlib.Path(path)) for path in paths)
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 TRIM_SECONDS: Final = 60.0
 FILE_BYTES_MAX: Final = 4 * MIB

@@ -27,8 +27,8 @@ from etcray.sql.export_files import ExportDirectory, other_content
 from etcray_storage.history import times
 from etcray_storage.history.imports import Mark, imported
 from etcray_storage.history.rows import LOST_DELETION_SUB, Gap, merged
-from etcray_storage.limits import MIB
 from etcray_storage.lineage import BEHIND_SOURCE, IMPORT_MARKER, Lineage, UnknownTime
+from etcray_storage.protocol.limits import MIB
 from etcray_storage.query.result_types import LINEAGE, PERMISSIONS, WARNING, timeline_in
 from etcray_storage.query.views import exported
 from etcray_storage.query.views.schema import EXPORT_COLUMNS, LAST_TIME_MS

@@ -28,14 +28,13 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from etcray.errors import CommandFailedError
-from etcray_storage import object_store
 from etcray_storage.errors import OperatingError
-from etcray_storage.files import urls
+from etcray_storage.files import object_store, urls
 from etcray_storage.files.atomic import replacing
 from etcray_storage.files.locks import take_lock
+from etcray_storage.files.object_store import ObjectStore
 from etcray_storage.history.rows import Gap
 from etcray_storage.lineage import Lineage
-from etcray_storage.object_store import ObjectStore
 from etcray_storage.query.views import exported
 
 FORMAT: Final = 1

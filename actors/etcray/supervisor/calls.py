@@ -15,7 +15,7 @@ from etcray.protocol.member import ProposeReply, TransferReply, decode_propose_r
 from etcray.protocol.spec import ClusterSpec, decode_spec
 from etcray.runtime.ray_runtime import Failure, locator
 from etcray.supervisor.book import read_copy, write_copy
-from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind, encode_batch
+from etcray_storage.protocol.commands import INTERNAL_SESSION, Batch, CommandKind, encode_batch
 
 T = TypeVar("T")
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from etcray.protocol.goals import Goal
 from etcray.protocol.spec import Intent
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 CAUGHT_UP_ENTRIES: Final = 1_000
 """A learner that lags by at most this many entries has caught up. The leader checks again at promotion."""

@@ -8,7 +8,7 @@ from typing import Final
 from etcray.protocol.member import MemberStatus
 from etcray.raft.config import beyond_heartbeats
 from etcray.supervisor.records import MemberRecord
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 SILENT_SECONDS: Final = 3.0
 """A member that leaves a poll unanswered for this long may be down, which says nothing about its links. A

@@ -24,7 +24,7 @@ from typing import Final
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.spec import MinimumState
 from etcray.raft.config import beyond_heartbeats
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 STORE_SECONDS: Final = 30.0
 

@@ -41,8 +41,8 @@ from etcray.supervisor.supervision import ActorState, Phase
 from etcray.transport.link import Address
 from etcray.transport.ray import RayAddress
 from etcray_storage.files import urls
+from etcray_storage.protocol.types import Term
 from etcray_storage.support.progress import Progress
-from etcray_storage.types import Term
 
 MEMBER_CONCURRENCY: Final = 16
 """Threads for the supervisor's calls, some of which wait, and for gateways that ask for the status."""

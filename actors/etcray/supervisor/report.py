@@ -21,8 +21,8 @@ from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.placement.spread import quorum_risk
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
 from etcray.support.release import VERSION
-from etcray_storage import versions
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 CUT_OFF_SECONDS: Final = 5.0
 """A gateway is reported if the leader has not answered it for this long. It probes the leader after two

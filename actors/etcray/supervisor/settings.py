@@ -38,8 +38,8 @@ from etcray.supervisor.records import MemberRecord, members_of
 from etcray.supervisor.report import find_leader, newest_status
 from etcray.supervisor.spec_store import FIRST_VERSION, SpecStore
 from etcray.support.event_log import Note
-from etcray_storage import versions
-from etcray_storage.commands import CommandKind
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import CommandKind
 
 PROPOSE_SECONDS: Final = 2.0
 """A proposal whose result does not show is repeated at this interval."""

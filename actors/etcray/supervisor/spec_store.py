@@ -30,8 +30,8 @@ from etcray.supervisor.calls import READ_SPEC
 from etcray.supervisor.placement.matching import nodes_at, pin_of, pins_of, suited
 from etcray.supervisor.records import MemberRecord
 from etcray.supervisor.runtime import Runtime
-from etcray_storage import versions
 from etcray_storage.errors import DataDirectoryError
+from etcray_storage.protocol import versions
 
 COPIES_SECONDS: Final = 5.0
 """How long a restarted supervisor waits for the members' copies."""

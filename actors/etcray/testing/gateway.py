@@ -21,7 +21,7 @@ from etcray.gateway.server import GatewayServer
 from etcray.protocol.spec import ClientTls
 from etcray.testing.loop_thread import LoopThread
 from etcray.transport.link import AsyncLink
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.types import ClusterId, MemberId
 
 STOP_GRACE_SECONDS: Final = 1.0
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import pytest
 
-from etcray.moved import present_name
+from etcray import own_release
 
 if TYPE_CHECKING:
     from etcray.testing.server import LocalServer
@@ -31,9 +31,9 @@ class _PlainImporter:
     with a plugin, which takes seconds, and makes code that is pickled for Ray depend on pytest."""
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> ModuleSpec | None:
-        if name.partition(".")[0] not in PACKAGES or present_name(name):
+        if name.partition(".")[0] not in PACKAGES:
             return None
-        return PathFinder.find_spec(name, path)
+        return own_release.FINDER.find_spec(name) or PathFinder.find_spec(name, path)
 
 
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:

@@ -19,8 +19,8 @@ from etcray.testing.gateway import LocalGateway
 from etcray.testing.specs import make_spec
 from etcray.transport.memory import MemoryAddress
 from etcray.transport.selection import transport_of
-from etcray_storage.commands import CommandKind, LeaseExpiry, ReadKind, encode_lease_command
 from etcray_storage.proto.rpc_pb2 import LeaseTimeToLiveRequest, LeaseTimeToLiveResponse
+from etcray_storage.protocol.commands import CommandKind, LeaseExpiry, ReadKind, encode_lease_command
 
 if TYPE_CHECKING:
     from etcray.client import Client

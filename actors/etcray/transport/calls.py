@@ -29,8 +29,8 @@ from etcray.support import timers
 from etcray.support.tick_clock import TICK_SECONDS, TickClock
 from etcray.support.waiters import run
 from etcray.transport.link import Address, MemberUnreachableError, Observer, Service, encoded, failed_call
-from etcray_storage.limits import MIB
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 BYTES_PER_SECOND_MIN: Final = 4 * MIB
 """The timeout of a large envelope grows by its transfer time at this rate."""

@@ -16,8 +16,8 @@ from etcray.transport.calls import CallTransport
 from etcray.transport.direct.transport import DirectTransport
 from etcray.transport.large_replies import Beginning
 from etcray.transport.link import Address, PeerTransport
-from etcray_storage.limits import KIB
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.limits import KIB
+from etcray_storage.protocol.types import MemberId
 
 RESULT_PIECE_BYTES: Final = 512 * KIB
 """A query result is fetched in pieces of this size. One piece for each of a link's `STREAM_CALLS_MAX` calls

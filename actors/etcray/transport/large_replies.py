@@ -15,7 +15,7 @@ from itertools import count
 from typing import Any, Final
 
 from etcray.runtime.actor_settings import inline_bytes
-from etcray_storage.limits import KIB, MIB
+from etcray_storage.protocol.limits import KIB, MIB
 
 MARGIN_BYTES: Final = 4 * KIB
 """Room for Ray's serialisation overhead."""

@@ -10,7 +10,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from etcray.protocol.member import StreamAddress, encode
 from etcray.protocol.methods import Kind
 from etcray.support.waiters import Steps
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 Address = Any
 """The address of a member. It is opaque outside its transport."""

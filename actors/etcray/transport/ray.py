@@ -21,7 +21,7 @@ from etcray.runtime.raylets import Endpoint
 from etcray.transport.large_replies import Assembly, inline_piece_bytes
 from etcray.transport.link import MemberUnreachableError
 from etcray.transport.reachability import Reachability
-from etcray_storage.limits import KIB, STREAM_CALLS_MAX
+from etcray_storage.protocol.limits import KIB, STREAM_CALLS_MAX
 
 ABANDONED_CALLS_MAX: Final = 4
 """Calls of one link that timed out and have not ended. At the limit the member is not called until one ends:

@@ -25,7 +25,7 @@ from etcray_bench.experiments.experiment import Experiment, Plot
 from etcray_bench.experiments.trial import Trial
 from etcray_bench.processes import private_bytes
 from etcray_bench.systems.spec import ETCD
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 SOURCE: Final = {"system": ETCD, "members": 1}
 WRITERS: Final = 64

@@ -16,17 +16,17 @@ from typing import Final
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings, Variable
 from etcray_bench.results.records import Sample
 from etcray_bench.results.store import now
-from etcray_storage import commands, versions
-from etcray_storage.commands import CommandKind
-from etcray_storage.engine import configure_arrow
-from etcray_storage.limits import FLUSH_ROWS
+from etcray_storage.files.engine import configure_arrow
 from etcray_storage.log.log import Log
 from etcray_storage.log.record import Record
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.proto.rpc_pb2 import PutRequest
-from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
+from etcray_storage.protocol import commands, versions
+from etcray_storage.protocol.commands import CommandKind
+from etcray_storage.protocol.limits import FLUSH_ROWS
+from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, MemberId, Term
 
 WARM_UP_SECONDS: Final = 0.5
 VALUE_BYTES: Final = 256

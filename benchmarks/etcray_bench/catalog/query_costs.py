@@ -29,7 +29,7 @@ from etcray_bench.systems.spec import ETCRAY
 from etcray_storage.history import HistoryBatch, HistoryStore, Retention
 from etcray_storage.history.parts import quoted_list
 from etcray_storage.history.rows import ROWS_SCHEMA, empty_sides
-from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
+from etcray_storage.protocol.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.query.limits import SECONDS_MAX, QueryLimits
 from etcray_storage.query.messages import Query
 from etcray_storage.query.workers.pool import QueryPool

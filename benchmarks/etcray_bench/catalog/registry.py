@@ -32,13 +32,6 @@ MODULES: Final = (
 )
 """The modules are in the order of `etcray experiment list`."""
 
-ANSWERED: Final = {
-    "pipeline": "four appends in flight to a peer are as good as sixteen, and better than one",
-    "steps": "a put waits for one message to the leader, one to a follower, and the follower's synced write; "
-    "`parts` measures that write",
-}
-"""Former experiments, with their conclusions."""
-
 
 def experiments() -> dict[str, Experiment]:
     """One instance of each built-in experiment, by name."""
@@ -53,8 +46,6 @@ def experiments() -> dict[str, Experiment]:
 
 def find(name: str) -> Experiment:
     """Raises LaboratoryError if there is none of that name."""
-    if name in ANSWERED:
-        raise LaboratoryError(f"{name} is answered: {ANSWERED[name]}")
     known = experiments()
     if name not in known:
         raise LaboratoryError(

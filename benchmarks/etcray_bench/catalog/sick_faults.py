@@ -18,7 +18,7 @@ from etcray_bench.injection import faults
 from etcray_bench.injection.interceptor import Rule
 from etcray_bench.systems import throttling
 from etcray_bench.systems.system import HEAL_SECONDS_MAX, Actor, System
-from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX
+from etcray_storage.protocol.limits import HISTORY_TAIL_BYTES_MAX
 
 DISKS: Final = {
     "hung-writes": faults.HUNG_WRITES,

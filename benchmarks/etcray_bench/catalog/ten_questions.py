@@ -20,7 +20,7 @@ from etcray_bench.systems.spec import ETCRAY
 from etcray_storage.history import HistoryBatch, HistoryStore
 from etcray_storage.history.parts import quoted_list
 from etcray_storage.history.rows import ROWS_SCHEMA
-from etcray_storage.limits import HISTORY_ROW_GROUP_ROWS
+from etcray_storage.protocol.limits import HISTORY_ROW_GROUP_ROWS
 
 _COPY: Final = """SELECT key_text AS key, decode(value) AS value, main, version, create_revision, tombstone,
     tombstone AND author <> '' AS expired, make_timestamptz(time_ms * 1000) AS time FROM read_parquet({})"""

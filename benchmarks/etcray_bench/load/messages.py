@@ -12,7 +12,7 @@ from mypy_extensions import i64
 
 from etcray_bench.load.keys import KeySpace, Values
 from etcray_bench.load.options import NUMBER_DIGITS_MIN, STAMP_BYTES
-from etcray_storage.wire import bytes_field, repeated_bytes_field, varint, varint_field
+from etcray_storage.protocol.wire import bytes_field, repeated_bytes_field, varint, varint_field
 
 PUT: Final = "/etcdserverpb.KV/Put"
 RANGE: Final = "/etcdserverpb.KV/Range"

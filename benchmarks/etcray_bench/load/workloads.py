@@ -25,7 +25,7 @@ from etcray_bench.load.options import Load
 from etcray_bench.load.single_key import Get, Put
 from etcray_bench.load.watching import WatchedPut, Watchers
 from etcray_storage.proto import rpc_pb2
-from etcray_storage.wire import varint_field
+from etcray_storage.protocol.wire import varint_field
 
 SCAN_KEYS_MAX: Final = 100
 YCSB_SHARES: Final[dict[str, dict[str, float]]] = {

@@ -29,8 +29,8 @@ from etcray.transport.link import (
 )
 from etcray_bench.network.description import PERFECT, Network, Path
 from etcray_bench.network.timing import Direction
-from etcray_storage.limits import MIB, STREAM_CALLS_MAX
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.limits import MIB, STREAM_CALLS_MAX
+from etcray_storage.protocol.types import MemberId
 
 GIVE_UP_SECONDS: Final = 2.0
 """A call or a stream fails after so long in a partition, as the sockets of `direct` do."""

@@ -17,8 +17,8 @@ from etcray_bench.network import VARIABLES, Network, network_of
 from etcray_bench.prediction.costs import REQUEST_OVERHEAD_BYTES
 from etcray_bench.results.records import Variables
 from etcray_bench.systems import throttling
-from etcray_storage import limits
 from etcray_storage.machine.members import REPLICAS_MAX
+from etcray_storage.protocol import limits
 
 ONE_SITE: Final = Network(sites=("site1",))
 

@@ -19,7 +19,7 @@ from etcray.support.waiters import Steps, Waiter
 from etcray_bench.prediction.configuration import Configuration
 from etcray_bench.prediction.machines import Action, Process
 from etcray_bench.prediction.world import Batch, World
-from etcray_storage.types import Entry, HardState, Index, MemberId, Membership, Term
+from etcray_storage.protocol.types import Entry, HardState, Index, MemberId, Membership, Term
 
 STARTED_AT: Final = 10.0
 """The simulated time by which every group has a leader."""

@@ -12,7 +12,7 @@ from etcray.member.consensus.merging import GatewayCall, Merged, MergeQueue
 from etcray.support.waiters import Waiter
 from etcray_bench.prediction.members import Follower, Leader
 from etcray_bench.prediction.world import Batch, World
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 
 class Relay:

@@ -18,17 +18,17 @@ from typing import Any, Final
 import msgspec
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, StorageCorruptError
 from etcray_storage.files import urls
 from etcray_storage.files.atomic import publish
 from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.files.engine import translated
 from etcray_storage.files.locks import open_lock_file, take_lock
+from etcray_storage.files.object_store import Entry, ObjectStore
 from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.history.manifest import PARTS, Part, read_checked, write_checked
 from etcray_storage.history.parts import checksum
-from etcray_storage.limits import MIB
-from etcray_storage.object_store import Entry, ObjectStore
+from etcray_storage.protocol.limits import MIB
 
 LOCK: Final = "LOCK"
 GENERATION: Final = "generation-"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pyarrow as pa
 
-from etcray_storage.engine import Engine
+from etcray_storage.files.engine import Engine
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.parts import quoted_list
 from etcray_storage.history.rows import ROWS_SCHEMA

@@ -28,7 +28,7 @@ from etcray_storage.backup.receipts import Receipt, Receipts, key_of
 from etcray_storage.backup.retention import apply_retention
 from etcray_storage.backup.writing import Content, Written, add_backup, begin_generation
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError, OperatingError
-from etcray_storage.object_store import ObjectStoreError
+from etcray_storage.files.object_store import ObjectStoreError
 
 TAKE_OVER_EFFECT: Final = "Any other owner must be stopped first, and refuses writes if it returns"
 """It follows all advice to run `etcray backup --take-over`."""

@@ -13,12 +13,12 @@ import msgspec
 
 from etcray_storage.backup.directories import Directory, as_directory
 from etcray_storage.errors import DataDirectoryError, OperatingError, StorageCorruptError
+from etcray_storage.files.object_store import Entry
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.parts import why_damaged
 from etcray_storage.history.rows import Compaction, Gap
 from etcray_storage.lineage import Ancestor, Lineage
-from etcray_storage.object_store import Entry
 from etcray_storage.recency import Recency, count_auth_changes
 
 FORMAT: Final = 4

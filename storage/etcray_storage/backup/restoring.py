@@ -31,8 +31,6 @@ from etcray_storage.backup.location import Location
 from etcray_storage.backup.manifests import Users
 from etcray_storage.backup.writing import Content, Origin
 from etcray_storage.bbolt.restore import FirstState, attached_leases
-from etcray_storage.commands import SECRET_BYTES
-from etcray_storage.control import Control, ErasureRecord
 from etcray_storage.files.disk_space import check_free_space
 from etcray_storage.history.erasing import erase_due
 from etcray_storage.history.erasures import with_logged
@@ -48,6 +46,8 @@ from etcray_storage.mvcc.tables.generations import Builder, work_directory
 from etcray_storage.mvcc.tables.layout import scan
 from etcray_storage.mvcc.tables.schema import is_needed
 from etcray_storage.proto.auth_pb2 import Role, User
+from etcray_storage.protocol.commands import SECRET_BYTES
+from etcray_storage.protocol.control import Control, ErasureRecord
 
 LEASE_SECONDS: Final = 600
 """The TTL of a restored lease that had already ended when the backup was made."""

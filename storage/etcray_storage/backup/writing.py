@@ -24,14 +24,14 @@ import pyarrow.compute as compute
 from etcray_storage.backup.directories import Directory
 from etcray_storage.backup.generations import Generation, Generations
 from etcray_storage.backup.manifests import Backup, Checker, Lease, SizeChecker, Users, name_of
-from etcray_storage.control import Control
-from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.files.engine import translated
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.merge import in_groups_by_key
 from etcray_storage.history.parts import write_part
 from etcray_storage.history.store import Snapshot
+from etcray_storage.protocol.control import Control
 from etcray_storage.recency import Recency, last_removal_in
 
 INLINE_BYTES_MAX: Final = 64 * 1024

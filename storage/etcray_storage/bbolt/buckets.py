@@ -18,8 +18,6 @@ from typing import Final, NamedTuple, TypeVar
 
 from google.protobuf.message import DecodeError
 
-from etcray_storage import wire
-from etcray_storage.commands import OWN
 from etcray_storage.errors import ForeignFileError
 from etcray_storage.machine.leases import Lease
 from etcray_storage.machine.members import ListedMember
@@ -27,7 +25,9 @@ from etcray_storage.proto.auth_pb2 import Role, User
 from etcray_storage.proto.kv_pb2 import KeyValue
 from etcray_storage.proto.lease_pb2 import Lease as StoredLease
 from etcray_storage.proto.rpc_pb2 import AlarmMember
-from etcray_storage.types import MemberId, Membership
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import OWN
+from etcray_storage.protocol.types import MemberId, Membership
 
 KEY: Final = b"key"
 META: Final = b"meta"

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import IO, Final
 
 from etcray_storage.bbolt.layout import HEADER_BYTES, MAGIC
-from etcray_storage.engine import translated
 from etcray_storage.errors import ForeignFileError
 from etcray_storage.files.disk_space import check_free_space
-from etcray_storage.limits import MIB
+from etcray_storage.files.engine import translated
 from etcray_storage.mvcc.tables.generations import work_directory
+from etcray_storage.protocol.limits import MIB
 
 _PIECE_BYTES: Final = 4 * MIB
 _HEAD_BYTES: Final = 512

@@ -27,23 +27,8 @@ from etcray_storage.bbolt import buckets
 from etcray_storage.bbolt.buckets import Change
 from etcray_storage.bbolt.compressed import is_packed, unpacked
 from etcray_storage.bbolt.reader import Database
-from etcray_storage.commands import (
-    INTERNAL_SESSION,
-    SECRET_BYTES,
-    Batch,
-    CommandKind,
-    LeaseCheckpoint,
-    MemberAdd,
-    Payload,
-    encode_batch,
-    encode_lease_command,
-    encode_member_command,
-    encode_payload,
-)
-from etcray_storage.control import ErasureRecord, decode_control
 from etcray_storage.errors import ForeignFileError, error_by_number
 from etcray_storage.files.locks import take_lock
-from etcray_storage.limits import LEASE_TTL_SECONDS_MAX, MIB
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
@@ -58,7 +43,22 @@ from etcray_storage.mvcc.tables.schema import (
 )
 from etcray_storage.proto.auth_pb2 import Role, User
 from etcray_storage.proto.rpc_pb2 import AlarmRequest, LeaseGrantRequest
-from etcray_storage.types import Entry, EntryKind, Index, Term
+from etcray_storage.protocol.commands import (
+    INTERNAL_SESSION,
+    SECRET_BYTES,
+    Batch,
+    CommandKind,
+    LeaseCheckpoint,
+    MemberAdd,
+    Payload,
+    encode_batch,
+    encode_lease_command,
+    encode_member_command,
+    encode_payload,
+)
+from etcray_storage.protocol.control import ErasureRecord, decode_control
+from etcray_storage.protocol.limits import LEASE_TTL_SECONDS_MAX, MIB
+from etcray_storage.protocol.types import Entry, EntryKind, Index, Term
 
 _BATCH_ROWS: Final = 2_048
 _BATCH_BYTES: Final = 4 * MIB

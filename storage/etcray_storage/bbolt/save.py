@@ -16,14 +16,11 @@ from typing import IO, Final
 import msgspec
 import pyarrow.parquet as parquet
 
-from etcray_storage import wire
 from etcray_storage.bbolt import buckets
 from etcray_storage.bbolt.saving import DATABASE, FULL_STATUS
 from etcray_storage.bbolt.writer import Writer
-from etcray_storage.control import Control, encode
 from etcray_storage.errors import OperatingError, StorageFullError
 from etcray_storage.files.disk_space import FULL, check_free_space
-from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.machine import alarms as alarms_part
 from etcray_storage.machine import auth as auth_part
 from etcray_storage.machine import control as control_part
@@ -36,6 +33,9 @@ from etcray_storage.machine.members import ListedMember, Members
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.mvcc.rows import NoRows, StateItem
 from etcray_storage.mvcc.tables.snapshots.snapshot import ITEMS, MANIFEST, REVISIONS, Manifest, batches_of
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.control import Control, encode
+from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.query.workers.confinement import end_with_parent
 
 NICENESS: Final = 10

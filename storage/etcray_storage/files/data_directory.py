@@ -44,7 +44,7 @@ from etcray_storage.files.disk_space import FULL, Ballast
 from etcray_storage.files.file_errors import is_refusal, refusal
 from etcray_storage.files.locks import open_lock_file, read_holder, record_holder, take_lock
 from etcray_storage.files.syncing import sync_directory
-from etcray_storage.types import ClusterId, Incarnation, MemberId
+from etcray_storage.protocol.types import ClusterId, Incarnation, MemberId
 
 FORMAT: Final = 3
 """Format 2: log segments have several tables. 3: the log ends in a journal. An older directory is opened as

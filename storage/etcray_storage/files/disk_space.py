@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from etcray_storage.errors import StorageFullError
-from etcray_storage.limits import BALLAST_BYTES, DISK_FREE_ENOUGH_BYTES, MIB
+from etcray_storage.protocol.limits import BALLAST_BYTES, DISK_FREE_ENOUGH_BYTES, MIB
 
 MAINTENANCE_FREE_BYTES_MIN: Final = 32 * MIB
 """Deferrable work (a checkpoint, a rewrite, a snapshot) leaves this much space free for the log."""

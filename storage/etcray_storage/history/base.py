@@ -26,7 +26,7 @@ from typing import Final, Protocol
 import pyarrow as pa
 import pyarrow.compute as compute
 
-from etcray_storage.engine import translated
+from etcray_storage.files.engine import translated
 from etcray_storage.history.manifest import PARTS, Manifest, Part
 from etcray_storage.history.merge import (
     KEYS_SCHEMA,
@@ -38,8 +38,8 @@ from etcray_storage.history.merge import (
 from etcray_storage.history.parts import write_part
 from etcray_storage.history.rows import LOST_DELETION_SUB, ROWS_SCHEMA, Gap
 from etcray_storage.history.tail import above
-from etcray_storage.limits import HISTORY_MERGE_PARTS, HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.mvcc.rows import RevisionRow
+from etcray_storage.protocol.limits import HISTORY_MERGE_PARTS, HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 
 
 class Store(Protocol):

@@ -23,7 +23,6 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
 
-from etcray_storage.control import ErasureRecord, with_redactions, within_limit
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history import times
 from etcray_storage.history.erasures import Erasure, at_position, with_logged, without_values
@@ -32,6 +31,7 @@ from etcray_storage.history.merge import KEYS_SCHEMA, newest_of_each, sorted_by_
 from etcray_storage.history.parts import row_groups, why_damaged, write_part
 from etcray_storage.history.rows import ROWS_SCHEMA
 from etcray_storage.history.store import HistoryStore, Snapshot
+from etcray_storage.protocol.control import ErasureRecord, with_redactions, within_limit
 
 _as_py = methodcaller("as_py")
 

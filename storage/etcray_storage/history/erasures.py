@@ -17,7 +17,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as compute
 
-from etcray_storage.control import NO_LIMIT, ErasureRecord
+from etcray_storage.protocol.control import NO_LIMIT, ErasureRecord
 
 
 class Erasure(ErasureRecord, frozen=True, kw_only=True):

@@ -13,9 +13,9 @@ from typing import Final
 import msgspec
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.engine import translated
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError
 from etcray_storage.files.atomic import publish
+from etcray_storage.files.engine import translated
 from etcray_storage.files.syncing import sync_file
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.rows import Compaction, Gap

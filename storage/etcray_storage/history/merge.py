@@ -17,10 +17,16 @@ import pyarrow as pa
 import pyarrow.compute as compute
 import pyarrow.parquet as parquet
 
-from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
+from etcray_storage.files.engine import translated
 from etcray_storage.history.rows import ROWS_SCHEMA
-from etcray_storage.limits import HISTORY_MERGE_BYTES, HISTORY_MERGE_PARTS, HISTORY_ROW_GROUP_ROWS, KIB, MIB
+from etcray_storage.protocol.limits import (
+    HISTORY_MERGE_BYTES,
+    HISTORY_MERGE_PARTS,
+    HISTORY_ROW_GROUP_ROWS,
+    KIB,
+    MIB,
+)
 
 HISTORY_PIECE_BYTES: Final = 1 * MIB
 """The approximate size of one piece of a part."""

@@ -27,15 +27,15 @@ import pyarrow.compute as compute
 import pyarrow.parquet as parquet
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError
 from etcray_storage.files.atomic import publish
+from etcray_storage.files.engine import translated
 from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.history.digests import DIGEST_FORMAT, DIGEST_SCHEMA, digest_columns
 from etcray_storage.history.manifest import PARTS, Manifest, Part
 from etcray_storage.history.merge import row_sizes, spans
 from etcray_storage.history.rows import ROWS_SCHEMA
-from etcray_storage.limits import HISTORY_ROW_GROUP_ROWS, MIB
+from etcray_storage.protocol.limits import HISTORY_ROW_GROUP_ROWS, MIB
 
 HISTORY_ROW_GROUP_BYTES: Final = 4 * MIB
 """Large rows end a row group early, because a reader holds one group of each part in memory."""

@@ -15,13 +15,13 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage.control import PRUNINGS_MAX, Pruning
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.files.disk_space import Ballast, free_bytes
 from etcray_storage.history.manifest import read_checked, write_checked
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.limits import BALLAST_BYTES, DISK_FREE_ENOUGH_BYTES
+from etcray_storage.protocol.control import PRUNINGS_MAX, Pruning
+from etcray_storage.protocol.limits import BALLAST_BYTES, DISK_FREE_ENOUGH_BYTES
 
 PRUNINGS: Final = "prunings.json"
 

@@ -16,10 +16,10 @@ from typing import Final
 import msgspec
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.engine import translated
 from etcray_storage.errors import StorageFullError
 from etcray_storage.files.atomic import publish
 from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.files.engine import translated
 from etcray_storage.files.syncing import sync_file
 from etcray_storage.history.copying import Offer, after_transfer, extent_of
 from etcray_storage.history.manifest import PARTS, Part
@@ -27,7 +27,7 @@ from etcray_storage.history.parts import row_groups, write_part
 from etcray_storage.history.rows import ROWS_SCHEMA, Gap
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.history.tail import above
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 from etcray_storage.revisions.extents import EVERYTHING, Extent
 
 PIECE_BYTES: Final = 2 * MIB

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from etcray_storage.engine import translated
 from etcray_storage.files.disk_space import BALLAST
+from etcray_storage.files.engine import translated
 from etcray_storage.history.manifest import FORMAT, HEARTBEAT, NAME, PARTS, RECEIPTS, Manifest
 from etcray_storage.history.parts import remove_unlisted
 from etcray_storage.history.pruning import PRUNINGS

@@ -17,11 +17,11 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.parquet as parquet
 
-from etcray_storage.engine import translated
 from etcray_storage.files.atomic import replacing
+from etcray_storage.files.engine import translated
 from etcray_storage.files.syncing import sync_file
 from etcray_storage.history.rows import REQUESTS_SCHEMA, Requests
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 REQUESTS: Final = "requests"
 """The name of its directory, inside the history's."""

@@ -15,13 +15,13 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.engine import translated
 from etcray_storage.errors import (
     DataDirectoryError,
     DataDirectoryInUseError,
     StorageCorruptError,
     StorageFullError,
 )
+from etcray_storage.files.engine import translated
 from etcray_storage.files.locks import open_lock_file, take_lock
 from etcray_storage.files.syncing import sync_directory
 from etcray_storage.history.base import BaseBuilder
@@ -35,8 +35,8 @@ from etcray_storage.history.rows import ROWS_SCHEMA, Compaction, Gap, HistoryBat
 from etcray_storage.history.spill import SPILL, remove_spill_files
 from etcray_storage.history.tail import Tail, above
 from etcray_storage.history.times import StretchCache
-from etcray_storage.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.lineage import Ancestor, Lineage
+from etcray_storage.protocol.limits import HISTORY_TAIL_BYTES_MAX, HISTORY_TAIL_ROWS_MAX
 from etcray_storage.revisions.timeline import CLOCK_SKEW_MS, Stretch, Timeline, timeline_of
 
 HISTORY_COMPACTIONS_MAX: Final = 10_000

@@ -25,8 +25,8 @@ import pyarrow as pa
 import pyarrow.compute as compute
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.engine import translated
 from etcray_storage.errors import StorageCorruptError, StorageFullError
+from etcray_storage.files.engine import translated
 from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.history.imports import marks_in
 from etcray_storage.history.rows import ROWS_SCHEMA, Compaction

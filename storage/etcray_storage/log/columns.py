@@ -10,8 +10,8 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.commands import INTERNAL_SESSION
-from etcray_storage.types import Entry, EntryKind
+from etcray_storage.protocol.commands import INTERNAL_SESSION
+from etcray_storage.protocol.types import Entry, EntryKind
 
 EntryRow = tuple[int, int, int | None, str, str | None, int, int, bytes | None]
 """The values of ENTRY_SCHEMA, with the time in milliseconds since 1970."""

@@ -31,7 +31,7 @@ from etcray_storage.errors import DataDirectoryError, StorageCorruptError
 from etcray_storage.files.atomic import replace_file
 from etcray_storage.log.record import Checksum, Sequence
 from etcray_storage.log.segment import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS
-from etcray_storage.types import Index, Term
+from etcray_storage.protocol.types import Index, Term
 
 _SLOT: Final = struct.Struct(">9QQ")
 _SLOT_DISTANCE: Final = 4096

@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage.engine import translated
+from etcray_storage.files.engine import translated
 from etcray_storage.files.syncing import write_at
 from etcray_storage.log.preallocation import PreallocatedFiles
 from etcray_storage.log.record import (

@@ -15,7 +15,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from etcray_storage import limits
 from etcray_storage.errors import StorageBusyError, StorageCorruptError, StorageFatalError, StorageFullError
 from etcray_storage.files.syncing import sync_directory
 from etcray_storage.log.high_water_mark import HighWaterMarkFile
@@ -46,7 +45,8 @@ from etcray_storage.log.segment import (
 )
 from etcray_storage.log.segment_writer import SegmentWriter
 from etcray_storage.log.verification import Verifier
-from etcray_storage.types import Entry, HardState, Index, Term
+from etcray_storage.protocol import limits
+from etcray_storage.protocol.types import Entry, HardState, Index, Term
 
 LOG_PREALLOCATE_ROWS: Final = 64
 LOG_PREALLOCATE_ROW_BYTES: Final = 32 * limits.KIB

@@ -12,7 +12,7 @@ from bisect import bisect_left, bisect_right
 from typing import NamedTuple
 
 from etcray_storage.log.record import decode_entries
-from etcray_storage.types import Entry, Index, Term
+from etcray_storage.protocol.types import Entry, Index, Term
 
 
 class Place(NamedTuple):

@@ -18,10 +18,10 @@ import threading
 from pathlib import Path
 from typing import Final
 
-from etcray_storage.engine import translated
 from etcray_storage.errors import StorageFullError
+from etcray_storage.files.engine import translated
 from etcray_storage.files.syncing import write_at
-from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES
+from etcray_storage.protocol.limits import DISK_FREE_ENOUGH_BYTES
 
 _NAMES: Final = ("room", "room-2", "room-3")
 """There is at most one file of each name. One compaction under load frees up to three journals."""

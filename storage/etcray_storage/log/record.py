@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, NewType
 import msgspec
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.types import Entry, HardState, Index, MemberId, Term
+from etcray_storage.protocol.types import Entry, HardState, Index, MemberId, Term
 
 Sequence = NewType("Sequence", int)
 """Number of a row, from 1; 0 stands before the first row."""

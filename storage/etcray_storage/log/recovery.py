@@ -39,7 +39,7 @@ from etcray_storage.log.segment import (
     segment_numbers,
     segment_path,
 )
-from etcray_storage.types import HardState, Index, Term
+from etcray_storage.protocol.types import HardState, Index, Term
 
 _MARK_NAME = "tip"
 _REMEDY = (

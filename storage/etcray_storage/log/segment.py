@@ -17,13 +17,13 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
-from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.limits import MIB
+from etcray_storage.files.engine import Engine
 from etcray_storage.log.columns import KINDS, EntryRow
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.record import Row, decode_row, encode_entries
-from etcray_storage.types import Entry
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.types import Entry
 
 SEGMENT_FORMAT_BLOB: Final = 1
 """The table `records`, with one BLOB for each row of the journal."""

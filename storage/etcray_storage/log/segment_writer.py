@@ -14,10 +14,9 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.engine import NO_WAL, Engine
 from etcray_storage.errors import StorageCorruptError
+from etcray_storage.files.engine import NO_WAL, Engine
 from etcray_storage.files.syncing import sync_directory, sync_file
-from etcray_storage.limits import KIB, MIB
 from etcray_storage.log.columns import ENTRY_SCHEMA, arrow_table, entry_row
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.record import Row, decode_entries, encode_row
@@ -27,6 +26,7 @@ from etcray_storage.log.segment import (
     remove_database,
     segment_path,
 )
+from etcray_storage.protocol.limits import KIB, MIB
 
 _PIECE_BYTES: Final = 1 * MIB
 """Read from the journal at once, so that the intermediate copies reuse their memory."""

@@ -7,13 +7,13 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage.limits import MIB
 from etcray_storage.log.columns import EntryRow, entry_row
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.log import CompactedError, Log
 from etcray_storage.log.positions import Place, entries_at
 from etcray_storage.log.segment import SEGMENT_FORMAT_COLUMNS, Segment
-from etcray_storage.types import Index
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.types import Index
 
 PIECE_BYTES: Final = 2 * MIB
 PIECE_ENTRIES: Final = 2_048

@@ -14,10 +14,10 @@ from typing import Final, NoReturn, Protocol
 import msgspec
 
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.limits import VERIFY_STEP_BYTES, VERIFY_STEP_ROWS
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.record import Checksum, Row, decode_header, row_checksum
 from etcray_storage.log.segment import Segment
+from etcray_storage.protocol.limits import VERIFY_STEP_BYTES, VERIFY_STEP_ROWS
 
 _BATCH_ROWS: Final = 64
 

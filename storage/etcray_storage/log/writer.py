@@ -15,12 +15,12 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple, final
 
-from etcray_storage import limits
 from etcray_storage.errors import StorageFullError
 from etcray_storage.log.log import Log
 from etcray_storage.log.record import Record, merge
+from etcray_storage.protocol import limits
+from etcray_storage.protocol.types import HardState, Index, Term
 from etcray_storage.support.histogram import disk_histogram
-from etcray_storage.types import HardState, Index, Term
 
 LOG_QUEUE_RECORDS_MAX: Final = 65_536
 """The most records that may wait for the writer. The byte limit on proposals applies long before this."""

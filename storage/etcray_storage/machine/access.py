@@ -19,8 +19,7 @@ from __future__ import annotations
 
 from typing import Any, Final, final
 
-from etcray_storage import errors, wire
-from etcray_storage.commands import OWN, ByUser, PermissionCheck, Readable, Right, encode_auth
+from etcray_storage import errors
 from etcray_storage.errors import error_by_number
 from etcray_storage.machine import plain
 from etcray_storage.machine.auth import Auth, Rights
@@ -40,6 +39,8 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import OWN, ByUser, PermissionCheck, Readable, Right, encode_auth
 
 LEASE_WRITERS_MAX: Final = 10_000
 """The size limit of `_lease_writers`, which is cleared when it is full."""

@@ -15,12 +15,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from etcray_storage import errors, wire
-from etcray_storage.commands import SpaceReport
+from etcray_storage import errors
 from etcray_storage.errors import error_by_number
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NONE, NOSPACE, AlarmRequest
-from etcray_storage.types import MemberId
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import SpaceReport
+from etcray_storage.protocol.types import MemberId
 
 ALARMS_MAX: Final = 1_024
 """The most alarms that may be raised at once; further ones get "too many requests". The limit is needed

@@ -20,13 +20,14 @@ from collections.abc import Iterable
 from struct import Struct
 from typing import Final
 
-from etcray_storage import errors, wire
-from etcray_storage.commands import OWN, AuthEnable, Credentials, encode_auth
+from etcray_storage import errors
 from etcray_storage.errors import error_by_number
 from etcray_storage.machine.key_set import OPEN_END, KeySet
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.proto import rpc_pb2
 from etcray_storage.proto.auth_pb2 import Permission, Role, User
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import OWN, AuthEnable, Credentials, encode_auth
 
 PART = "auth"
 ROOT: Final = "root"

@@ -16,13 +16,13 @@ from mypy_extensions import i64
 
 from etcray_storage import errors
 from etcray_storage.errors import error_by_number
-from etcray_storage.limits import KIB, MIB
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.key_index import UNBOUNDED
 from etcray_storage.mvcc.memory.listing import total_size
 from etcray_storage.mvcc.memory.range import fetch_limit
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
+from etcray_storage.protocol.limits import KIB, MIB
 
 KEY_BYTES: Final = 64
 """The budget counts this overhead for each key, in addition to its length."""

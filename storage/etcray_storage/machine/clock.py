@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import Final
 
 from etcray_storage.mvcc.rows import StateItem
-from etcray_storage.versions import CLOCK_STEPS
+from etcray_storage.protocol.versions import CLOCK_STEPS
 
 PART = "clock"
 HELD_MS_MAX: Final = 5_000

@@ -1,12 +1,12 @@
 # etcray: pure
-"""The control records as a part of the replicated state; see `etcray_storage.control`."""
+"""The control records as a part of the replicated state; see `etcray_storage.protocol.control`."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from etcray_storage.control import AddRemovals, Control, SetSettings, changed, decode_control, encode
 from etcray_storage.mvcc.rows import StateItem
+from etcray_storage.protocol.control import AddRemovals, Control, SetSettings, changed, decode_control, encode
 
 PART: Final = "control"
 

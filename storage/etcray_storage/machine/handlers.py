@@ -16,37 +16,8 @@ from typing import Any, Final, final
 import msgspec
 from google.protobuf.message import DecodeError
 
-from etcray_storage import errors, wire
-from etcray_storage.commands import (
-    OWN,
-    RECONFIGURATIONS,
-    ByUser,
-    CommandKind,
-    LeaseCheckpoint,
-    LeaseExpiry,
-    Level,
-    ReadKind,
-    SourceChanges,
-    decode_auth_enable,
-    decode_by_user,
-    decode_lease_checkpoint,
-    decode_lease_expiry,
-    decode_level,
-    decode_member_add,
-    decode_member_promote,
-    decode_member_publish,
-    decode_member_remove,
-    decode_member_update,
-    decode_permission_check,
-    decode_prefix_quotas,
-    decode_source_changes,
-    decode_space_report,
-    decode_version,
-    encode_level,
-)
-from etcray_storage.control import AddRemovals, SetSettings, decode_change
+from etcray_storage import errors
 from etcray_storage.errors import EtcdError, error_by_number
-from etcray_storage.limits import REQUEST_BYTES_MAX
 from etcray_storage.machine import counters, plain, plain_apply, validate
 from etcray_storage.machine.access import Access
 from etcray_storage.machine.alarms import Alarms
@@ -95,7 +66,37 @@ from etcray_storage.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
 )
-from etcray_storage.types import Index
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import (
+    OWN,
+    RECONFIGURATIONS,
+    ByUser,
+    CommandKind,
+    LeaseCheckpoint,
+    LeaseExpiry,
+    Level,
+    ReadKind,
+    SourceChanges,
+    decode_auth_enable,
+    decode_by_user,
+    decode_lease_checkpoint,
+    decode_lease_expiry,
+    decode_level,
+    decode_member_add,
+    decode_member_promote,
+    decode_member_publish,
+    decode_member_remove,
+    decode_member_update,
+    decode_permission_check,
+    decode_prefix_quotas,
+    decode_source_changes,
+    decode_space_report,
+    decode_version,
+    encode_level,
+)
+from etcray_storage.protocol.control import AddRemovals, SetSettings, decode_change
+from etcray_storage.protocol.limits import REQUEST_BYTES_MAX
+from etcray_storage.protocol.types import Index
 
 _TXN_OPS_UNLIMITED = REQUEST_BYTES_MAX
 """In effect no limit, since an operation takes at least a byte. The gateway's limit is not checked again: it

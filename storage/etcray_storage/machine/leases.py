@@ -22,14 +22,15 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage import errors, wire
-from etcray_storage.commands import LeaseCheckpoint, LeaseExpiry
+from etcray_storage import errors
 from etcray_storage.errors import error_by_number
-from etcray_storage.limits import LEASE_TTL_SECONDS_MAX
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.proto.rpc_pb2 import LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest
-from etcray_storage.types import Index
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import LeaseCheckpoint, LeaseExpiry
+from etcray_storage.protocol.limits import LEASE_TTL_SECONDS_MAX
+from etcray_storage.protocol.types import Index
 
 LEASE_TTL_SECONDS_MIN: Final = 2
 """Shorter TTLs are raised to this. etcd's minimum is one and a half election timeouts, rounded up."""

@@ -15,19 +15,6 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage import versions, wire
-from etcray_storage.commands import (
-    INTERNAL_SESSION,
-    Answer,
-    Batch,
-    BatchAnswer,
-    CommandKind,
-    ReadKind,
-    decode_batch,
-    decode_payload,
-)
-from etcray_storage.control import Control
-from etcray_storage.limits import CACHE_BYTES, MIB
 from etcray_storage.machine import (
     alarms,
     auth,
@@ -62,7 +49,20 @@ from etcray_storage.mvcc.memory.change import NO_CHANGES, Changes
 from etcray_storage.mvcc.memory.range import Selection
 from etcray_storage.mvcc.memory.store import WHOLE, Store
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem, ValueReader
-from etcray_storage.types import Entry, EntryKind, Index, MemberId, Membership, Term
+from etcray_storage.protocol import versions, wire
+from etcray_storage.protocol.commands import (
+    INTERNAL_SESSION,
+    Answer,
+    Batch,
+    BatchAnswer,
+    CommandKind,
+    ReadKind,
+    decode_batch,
+    decode_payload,
+)
+from etcray_storage.protocol.control import Control
+from etcray_storage.protocol.limits import CACHE_BYTES, MIB
+from etcray_storage.protocol.types import Entry, EntryKind, Index, MemberId, Membership, Term
 
 _PUT: Final = int(CommandKind.PUT)
 _TXN: Final = int(CommandKind.TXN)

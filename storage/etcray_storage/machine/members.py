@@ -23,10 +23,11 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage import commands, errors, wire
+from etcray_storage import errors
 from etcray_storage.errors import error_by_number
 from etcray_storage.mvcc.rows import StateItem
-from etcray_storage.types import NOBODY, MemberId, Membership
+from etcray_storage.protocol import commands, wire
+from etcray_storage.protocol.types import NOBODY, MemberId, Membership
 
 PART = "member"
 

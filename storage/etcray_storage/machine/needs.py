@@ -13,8 +13,6 @@ from typing import Final
 import msgspec
 from google.protobuf.message import DecodeError
 
-from etcray_storage import wire
-from etcray_storage.commands import Batch, CommandKind, decode_by_user
 from etcray_storage.machine import plain
 from etcray_storage.proto.counter_pb2 import AddRequest
 from etcray_storage.proto.rpc_pb2 import (
@@ -25,6 +23,8 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import Batch, CommandKind, decode_by_user
 
 KeyRange = tuple[bytes, bytes]
 """A key and a range end, as in a request."""

@@ -6,12 +6,13 @@ Each has two halves: a check that may fail and changes nothing, and an execution
 
 from __future__ import annotations
 
-from etcray_storage import errors, wire
+from etcray_storage import errors
 from etcray_storage.errors import error_by_number
 from etcray_storage.machine.leases import Leases
 from etcray_storage.mvcc.memory.key_index import KeyRecord
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest
+from etcray_storage.protocol import wire
 
 
 def check_put_applies(store: Store, leases: Leases, request: PutRequest) -> None:

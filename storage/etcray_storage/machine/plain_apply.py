@@ -6,9 +6,8 @@ from __future__ import annotations
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-from etcray_storage import errors, wire
+from etcray_storage import errors
 from etcray_storage.errors import error_by_number
-from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.machine import plain
 from etcray_storage.machine.budget import Budget
 from etcray_storage.machine.leases import Leases
@@ -19,6 +18,8 @@ from etcray_storage.mvcc.memory.range import execute_range
 from etcray_storage.mvcc.memory.references import in_pieces
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest
+from etcray_storage.protocol import wire
+from etcray_storage.support.gil import EVERY, yield_gil
 
 
 def read_key(store: Store, key: bytes) -> bytes:

@@ -12,15 +12,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from etcray_storage import errors, wire
-from etcray_storage.commands import PrefixQuotas, decode_prefix_quotas, encode_prefix_quotas
+from etcray_storage import errors
 from etcray_storage.errors import error_by_number
-from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.machine.plain import PUT, PlainOperation, PlainTxn
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.proto.rpc_pb2 import PutRequest, RequestOp, TxnRequest
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import PrefixQuotas, decode_prefix_quotas, encode_prefix_quotas
+from etcray_storage.support.gil import EVERY, yield_gil
 
 PART = "quota"
 

@@ -23,11 +23,11 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage.commands import BatchAnswer
 from etcray_storage.errors import SESSION_EXPIRED, TIMEOUT_DUE_TO_CONNECTION_LOST
-from etcray_storage.limits import MIB, SESSION_ANSWERS_MAX
 from etcray_storage.mvcc.rows import StateItem
-from etcray_storage.versions import MANY_GATEWAYS
+from etcray_storage.protocol.commands import BatchAnswer
+from etcray_storage.protocol.limits import MIB, SESSION_ANSWERS_MAX
+from etcray_storage.protocol.versions import MANY_GATEWAYS
 
 SESSIONS_MAX: Final = 4_096
 """Gateway sessions that the state machine remembers; the longest unused one is forgotten first. It leaves

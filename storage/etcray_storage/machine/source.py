@@ -14,13 +14,13 @@ from typing import Final
 import msgspec
 
 from etcray_storage import errors
-from etcray_storage.commands import SourceChange, SourceChanges, SourceState
 from etcray_storage.errors import error_by_number
 from etcray_storage.machine.leases import Leases
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.mvcc.rows import LATE_AUTHOR, OBSERVED_AUTHOR, StateItem
-from etcray_storage.types import Index
+from etcray_storage.protocol.commands import SourceChange, SourceChanges, SourceState
+from etcray_storage.protocol.types import Index
 
 PART: Final = "source"
 

@@ -26,10 +26,10 @@ from typing import Final
 import msgspec
 from zlib_ng import zlib_ng as zlib
 
-from etcray_storage.commands import BatchAnswer
 from etcray_storage.mvcc.memory.change import Changes
 from etcray_storage.mvcc.rows import StateItem
-from etcray_storage.types import Entry
+from etcray_storage.protocol.commands import BatchAnswer
+from etcray_storage.protocol.types import Entry
 
 PART = "state-hash"
 

@@ -14,9 +14,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from etcray_storage import errors, wire
+from etcray_storage import errors
 from etcray_storage.errors import error_by_number
-from etcray_storage.limits import MIB
 from etcray_storage.machine.budget import Budget
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.operations import check_put_applies, execute_delete_range, execute_put
@@ -33,6 +32,8 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.limits import MIB
 
 COMPARED_BYTES = 4 * MIB
 """A compare of the values of a range reads this much at once."""

@@ -1,11 +1,11 @@
 # etcray: pure
-"""The cluster version as a part of the replicated state; see `etcray_storage.versions`."""
+"""The cluster version as a part of the replicated state; see `etcray_storage.protocol.versions`."""
 
 from __future__ import annotations
 
-from etcray_storage import versions
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.mvcc.rows import StateItem
+from etcray_storage.protocol import versions
 
 PART = "version"
 

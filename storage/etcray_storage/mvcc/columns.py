@@ -15,9 +15,9 @@ from typing import Final, final
 from librt.strings import BytesWriter, read_i32_le, read_i64_le, write_i32_le, write_i64_le
 from mypy_extensions import i32, i64, u8
 
-from etcray_storage.gil import EVERY, yield_gil
-from etcray_storage.limits import MIB
 from etcray_storage.mvcc.rows import Point, RevisionRow
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.support.gil import EVERY, yield_gil
 
 CHUNK_ROWS: Final = 2_048
 CHUNK_BYTES: Final = 1 * MIB

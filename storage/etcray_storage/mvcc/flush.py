@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from etcray_storage.mvcc.columns import Rows
 from etcray_storage.mvcc.rows import StateItem
-from etcray_storage.types import Index, Membership, Term
+from etcray_storage.protocol.types import Index, Membership, Term
 
 
 class Flush(NamedTuple):

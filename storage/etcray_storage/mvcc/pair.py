@@ -17,8 +17,8 @@ from typing import Final
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-from etcray_storage import wire
 from etcray_storage.proto.kv_pb2 import KeyValue
+from etcray_storage.protocol import wire
 
 _VALUE_TAG: Final = 0x2A
 _LEASE_TAG: Final = 0x30

@@ -1,6 +1,6 @@
 """DuckDB for untrusted SQL: an instance of its own for each query, in memory, locked.
 
-The members' wrapper around DuckDB (`etcray_storage.engine`) owns files. This one never opens a database
+The members' wrapper around DuckDB (`etcray_storage.files.engine`) owns files. This one never opens a database
 file: it sees Parquet files that it is told by name, and Arrow tables that it is handed. It assumes that its
 process may be killed.
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage.limits import HISTORY_QUERY_MILLISECONDS_MAX, MIB
+from etcray_storage.protocol.limits import HISTORY_QUERY_MILLISECONDS_MAX, MIB
 
 THREAD_ADDRESS_SPACE_MIB: Final = 192
 """A further thread's stack and allocator arena."""

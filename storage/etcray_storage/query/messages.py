@@ -17,13 +17,13 @@ import msgspec
 
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.rows import Gap, merged
-from etcray_storage.limits import (
+from etcray_storage.lineage import Lineage
+from etcray_storage.protocol.limits import (
     HISTORY_QUERY_MILLISECONDS,
     HISTORY_RESULT_BYTES_MAX,
     HISTORY_RESULT_ROWS,
     MIB,
 )
-from etcray_storage.lineage import Lineage
 from etcray_storage.revisions.timeline import Timeline
 
 INVALID: Final = "invalid"

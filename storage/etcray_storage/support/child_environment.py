@@ -6,7 +6,7 @@ import os
 import sys
 from typing import Final
 
-from etcray_storage.limits import NO_THREADS
+from etcray_storage.protocol.limits import NO_THREADS
 
 INTERPRETER_VARIABLES: Final = (
     "LD_LIBRARY_PATH",

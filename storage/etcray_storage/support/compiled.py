@@ -5,7 +5,7 @@ The same sources run both ways, with the same results. `.build/compiled.py` comp
 
 from __future__ import annotations
 
-from etcray_storage import wire
+from etcray_storage.protocol import wire
 
 
 def is_compiled() -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from etcray.addons.migration import migrator
-from etcray.addons.mirror import store
+from etcray.addons.source import store
 from etcray.client import Client
 from tests.gateway.serving import ServingGateway
 

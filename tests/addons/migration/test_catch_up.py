@@ -14,9 +14,9 @@ from contextlib import closing
 import pytest
 
 from etcray import Cluster
-from etcray.addons.following import MemberCopy
 from etcray.addons.migration.migrator import Migration
-from etcray.addons.mirror import plan, snapshot, spool, store, syncer
+from etcray.addons.source import plan, snapshot, spool, store, syncer
+from etcray.addons.source.thread import MemberTarget
 from etcray.client import Client
 from etcray.config.option_table import BLANK_SPEC, options_from
 from etcray.config.options import check_against_stored, check_options, merged
@@ -162,14 +162,14 @@ def test_snapshots_that_fail_end_in_a_gap(tmp_path, etcd, source, monkeypatch, f
 
 def test_a_copy_that_cannot_write_costs_the_source_nothing(tmp_path, etcd, source, backlogs, monkeypatch):
     """It takes one snapshot, and the changes since then wait at the copy."""
-    states, may_write, apply = {}, threading.Event(), MemberCopy.apply
+    states, may_write, apply = {}, threading.Event(), MemberTarget.apply
 
     def refusing(self, command):
         if command.changes and not may_write.is_set():
-            raise syncer.CopyUnavailableError("its disk is full")
+            raise syncer.TargetUnavailableError("its disk is full")
         return apply(self, command)
 
-    monkeypatch.setattr(MemberCopy, "apply", refusing)
+    monkeypatch.setattr(MemberTarget, "apply", refusing)
     choose = random.Random(9)
     write(source, choose, 20, states)
     with following(tmp_path, etcd.endpoints[0]) as served:

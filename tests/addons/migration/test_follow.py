@@ -10,8 +10,8 @@ from contextlib import contextmanager
 import msgspec
 import pytest
 
-from etcray.addons.following import MemberCopy
-from etcray.addons.mirror import plan, syncer
+from etcray.addons.source import plan, syncer
+from etcray.addons.source.thread import MemberTarget
 from etcray.client import Client, CompactedError, EtcrayError, Put, SqlError
 from etcray.config.option_table import BLANK_SPEC, LaunchOptions
 from etcray.config.options import check_against_stored, merged
@@ -32,7 +32,7 @@ STATE = "SELECT key, value, create_revision, mod_revision, version, lease FROM k
 def short_syncer_pauses(monkeypatch):
     for name in ("POLL_SECONDS", "RETRY_SECONDS", "COMPACTION_SECONDS"):
         monkeypatch.setattr(syncer, name, 0.05)
-    monkeypatch.setattr("etcray.addons.following.CALL_SECONDS", 3.0)
+    monkeypatch.setattr("etcray.addons.source.thread.CALL_SECONDS", 3.0)
 
 
 @pytest.fixture
@@ -96,16 +96,16 @@ def write(source, choose, count, states):
 def test_each_state_is_the_sources_or_a_gap(tmp_path, etcd, source, monkeypatch):
     monkeypatch.setattr(plan, "TXN_BYTES_MAX", 700)
     choose, states, missed = random.Random(3), {}, []
-    apply = MemberCopy.apply
+    apply = MemberTarget.apply
 
     def losing_answers(self, command):
         state = apply(self, command)
         if command.changes and losses.random() < 0.15:
-            raise syncer.CopyUnavailableError("the answer was lost")
+            raise syncer.TargetUnavailableError("the answer was lost")
         return state
 
     losses = random.Random(4)
-    monkeypatch.setattr(MemberCopy, "apply", losing_answers)
+    monkeypatch.setattr(MemberTarget, "apply", losing_answers)
 
     def miss_a_compaction(first):
         write(source, choose, 20, states)

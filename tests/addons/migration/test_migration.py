@@ -15,13 +15,13 @@ import pytest
 
 from etcray.addons.migration import writer
 from etcray.addons.migration.migrator import Migration, Status
-from etcray.addons.mirror import store
-from etcray.addons.mirror.plan import MARKER
+from etcray.addons.source import store
+from etcray.addons.source.plan import MARKER
 from etcray.cli.operations.migration import run
 from etcray.client import Client, CompactedError, Put
 from etcray.errors import CommandFailedError
 from etcray_bench.etcd import EtcdCluster
-from etcray_storage.limits import REQUEST_BYTES_MAX
+from etcray_storage.protocol.limits import REQUEST_BYTES_MAX
 from tests.addons.migration.support import (
     Proxy,
     assert_identical,

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from etcray.addons.mirror import plan
-from etcray.addons.mirror.plan import Change
-from etcray.addons.mirror.spool import sorted_by_revision
+from etcray.addons.source import plan
+from etcray.addons.source.plan import Change
+from etcray.addons.source.spool import sorted_by_revision
 from etcray.client import KeyValue
 
 State = dict[bytes, KeyValue]

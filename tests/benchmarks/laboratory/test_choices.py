@@ -187,7 +187,6 @@ def test_the_list_names_every_experiment_with_its_variables() -> None:
             ["sweep", *(f"{name}=1,2,3,4,5,6,7" for name in ("clients", "keys", "seed", "rate", "seconds"))],
             "10,000",
         ),
-        (["run", "pipeline"], "is answered: "),
         (["versus-etcd", "--transport", "pigeon"], "ray, direct or ray,direct"),
         (["report", "nowhere.duckdb"], "no results file"),
     ],

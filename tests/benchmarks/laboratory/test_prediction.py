@@ -21,7 +21,7 @@ from etcray_bench.prediction.simulation import simulate
 from etcray_bench.results.reading import read_runs
 from etcray_bench.results.records import Event, RoleUse, canonical
 from etcray_bench.results.store import ResultsWriter
-from etcray_storage.limits import GATEWAYS_MAX
+from etcray_storage.protocol.limits import GATEWAYS_MAX
 from tests.benchmarks.laboratory.synthetic import ENVIRONMENT, plan, point, sample
 
 

@@ -14,7 +14,7 @@ from etcray.protocol.spec import ClientTls, Timing
 from etcray.testing.gateway import LocalGateway
 from etcray.transport.link import AsyncLink, Links
 from etcray.transport.selection import transport_of
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 from tests.member.local_cluster import make_spec
 from tests.transport.stream_cluster import StreamCluster, address_of
 

@@ -13,7 +13,7 @@ import pytest
 from etcray.client import Client, FutureRevisionError
 from etcray.gateway.metrics.targets import list_targets
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 from tests.etcd_tools import require_etcdctl, run_etcdctl
 from tests.gateway.metrics.reading import Family, read_page
 from tests.gateway.metrics.served_cluster import ServedCluster

@@ -12,7 +12,7 @@ import pytest
 
 from etcray.client import Client, EtcrayError
 from etcray.protocol.spec import ClientTls
-from etcray_storage.limits import DISK_FREE_LOW_BYTES, KIB
+from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES, KIB
 from tests.examples.blocks import example
 from tests.gateway.metrics.monitoring import Prometheus
 from tests.gateway.metrics.served_cluster import ServedCluster

@@ -10,7 +10,7 @@ from etcray.protocol.goals import Goal, decode_goal, encode_forecast
 from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport, encode_status
 from etcray.supervisor.membership.forecast import forecast_for
 from etcray.supervisor.membership.reconciler import Facts, ObservedMember
-from etcray_storage.types import NOBODY
+from etcray_storage.protocol.types import NOBODY
 from tests.gateway.metrics.served_cluster import ServedCluster
 
 

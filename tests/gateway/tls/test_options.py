@@ -26,7 +26,7 @@ from etcray.protocol.spec import ClientTls, ClusterSpec, client_urls
 from etcray.runtime import ray_private, ray_protection
 from etcray.runtime.ray_connection import RaySession
 from etcray.support.quantities import with_fields
-from etcray_storage.types import ClusterId
+from etcray_storage.protocol.types import ClusterId
 from tests.cli.parsing import parse
 from tests.gateway.serving import ServingGateway
 from tests.gateway.tls.authority import Identity

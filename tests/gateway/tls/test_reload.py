@@ -17,7 +17,7 @@ from etcray.config.client_tls import notes
 from etcray.gateway.tls import reload, validity
 from etcray.gateway.tls.reload import ServerTls
 from etcray.protocol.spec import ClientTls, ClusterSpec
-from etcray_storage.types import ClusterId
+from etcray_storage.protocol.types import ClusterId
 from tests.gateway.local_member import MEMBER_ID
 from tests.gateway.serving import ServingGateway
 from tests.gateway.tls.authority import Authority, Identity, joined

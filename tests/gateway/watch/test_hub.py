@@ -7,9 +7,9 @@ import random
 from etcray.gateway.watch.hub import DUPLICATE_ID_TEXT, WatchHub
 from etcray.gateway.watch.stream import WatchStream
 from etcray.protocol.member import Outcome, WatchEvents
-from etcray_storage import wire
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest, WatchResponse
-from etcray_storage.types import MemberId, Term
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.types import MemberId, Term
 
 
 def events(key: bytes, revision: int) -> WatchEvents:

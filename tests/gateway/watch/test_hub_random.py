@@ -18,7 +18,7 @@ from etcray.gateway.watch.hub import WatchHub
 from etcray.gateway.watch.stream import WatchStream
 from etcray.protocol import member as api
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest, WatchResponse
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 from tests.gateway.watch.truth import TrueMember, TrueStore
 from tests.gateway.watch.validators import Recording, validate, validate_prev_kv_complete
 

@@ -7,9 +7,9 @@ import pytest
 from etcray.gateway.watch.responses import WATCH_RESPONSE_BYTES_MAX, Identity, Piece
 from etcray.gateway.watch.stream import Watcher, WatchStream
 from etcray.protocol.member import Outcome, WatchEvents
-from etcray_storage import wire
 from etcray_storage.proto.rpc_pb2 import WatchResponse
-from etcray_storage.types import MemberId, Term
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.types import MemberId, Term
 
 
 def piece(revisions: list[int], through: int, value_bytes: int) -> Piece:

@@ -10,7 +10,7 @@ from etcray.support.waiters import run
 from etcray_storage.mvcc.memory.change import Change, Changes, ChangeWriter
 from etcray_storage.mvcc.tables.events import in_range
 from etcray_storage.proto.kv_pb2 import Event, KeyValue
-from etcray_storage.types import MemberId, Term
+from etcray_storage.protocol.types import MemberId, Term
 
 
 def packed(changes: Iterable[Change]) -> Changes:

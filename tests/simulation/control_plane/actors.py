@@ -24,9 +24,6 @@ from etcray.protocol.logged_settings import copy_for_member, fixed_in, with_logg
 from etcray.protocol.spec import ClusterSpec, Hints, Overrides, Upkeep, decode_spec, encode_spec, peer_url
 from etcray.support.process_usage import ProcessUsage
 from etcray.support.release import VERSION
-from etcray_storage import commands, control, versions
-from etcray_storage.commands import BatchAnswer, CommandKind
-from etcray_storage.control import NO_LIMIT, Control
 from etcray_storage.errors import (
     NOT_CAPABLE,
     DataDirectoryError,
@@ -37,6 +34,9 @@ from etcray_storage.errors import (
 from etcray_storage.history.erasing import request_erasure
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.machine.members import ListedMember, Members
+from etcray_storage.protocol import commands, control, versions
+from etcray_storage.protocol.commands import BatchAnswer, CommandKind
+from etcray_storage.protocol.control import NO_LIMIT, Control
 
 if TYPE_CHECKING:
     from tests.simulation.control_plane.world import Host, World

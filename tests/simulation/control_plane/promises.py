@@ -8,7 +8,7 @@ from etcray.config.option_table import BLANK_SPEC, OPTIONS
 from etcray.config.settings import settings_of
 from etcray.protocol.logged_settings import shown_in
 from etcray.protocol.spec import Authority, ClusterSpec
-from etcray_storage.control import Control
+from etcray_storage.protocol.control import Control
 
 
 @dataclass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from etcray.config.option_types import SWITCH, Option
 from etcray.config.settings import SETTINGS
-from etcray_storage import versions
+from etcray_storage.protocol import versions
 
 _BY_TYPE = {
     "N": "3",

@@ -13,7 +13,7 @@ from etcray.protocol.logged_settings import decode
 from etcray.protocol.spec import DEFAULT_UPKEEP, ClusterSpec, Hints, Identity, Launch, Settings
 from etcray.supervisor.membership.controller import PendingGoal
 from etcray.supervisor.settings import REQUESTS_MAX, Request
-from etcray_storage import versions
+from etcray_storage.protocol import versions
 from tests.simulation.control_plane.actors import Actor, Gateway, Member
 from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.stored_options import STARTS

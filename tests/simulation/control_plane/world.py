@@ -18,8 +18,8 @@ from etcray.protocol.spec import ClusterSpec, Intent, MemberSpec
 from etcray.runtime.raylets import Contact
 from etcray.supervisor.calls import Method
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord
-from etcray_storage.commands import MemberAdd, MemberRemove
 from etcray_storage.errors import DataDirectoryError, OperatingError, QuarantinedError
+from etcray_storage.protocol.commands import MemberAdd, MemberRemove
 from tests.simulation.control_plane.actors import (
     Actor,
     Directory,

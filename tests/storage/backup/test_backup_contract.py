@@ -27,7 +27,6 @@ from etcray.history.maintenance.backup_schedule import Schedule
 from etcray.protocol.history import BackupStatus
 from etcray.protocol.spec import BackupPlan
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import object_store
 from etcray_storage.backup import Point, generations, inventory
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.generations import Generations
@@ -36,8 +35,9 @@ from etcray_storage.backup.manifests import Checker, name_of
 from etcray_storage.backup.receipts import Receipts
 from etcray_storage.backup.writing import Content, Origin, begin_generation
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
+from etcray_storage.files import object_store
+from etcray_storage.files.object_store import ObjectStore, ObjectStoreError
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.object_store import ObjectStore, ObjectStoreError
 from tests.history.model import Model
 from tests.storage.backup.locations import AnyLocation, RemoteLocation, on_object_stores, only_on
 from tests.storage.backup.proxy import Request, everything, nothing

@@ -21,11 +21,12 @@ from etcray.operations import reconfiguring
 from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import BackupPlan, HistorySpec, stored_history
 from etcray.runtime import state_file
-from etcray_storage import control, recover, versions
 from etcray_storage.backup.directories import Directory
 from etcray_storage.backup.heartbeat import Heartbeat, read_heartbeat
 from etcray_storage.backup.overview import overview_of
-from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind
+from etcray_storage.protocol import control, versions
+from etcray_storage.protocol.commands import INTERNAL_SESSION, Batch, CommandKind
+from etcray_storage.recovery import lost_quorum
 from tests.history.local_history import rows_from, serving_history
 from tests.launching.steps import LOCAL, after_silence
 from tests.member.local_cluster import LocalCluster
@@ -80,7 +81,7 @@ def test_a_disk_that_lacks_only_control_state_is_refused(recorded: Path) -> None
         facts = gathering.of_options(LaunchOptions(name="test"), recorded / disk)
         return after_silence(gathering.with_disks(facts, LOCAL)).action
 
-    assert not recover.stored_recency(recorded / "new/m1").lacks(
+    assert not lost_quorum.stored_recency(recorded / "new/m1").lacks(
         overview_of(str(recorded / "b")).newest.recency
     )
     assert start("new") is Action.REOPEN

@@ -22,7 +22,10 @@ from etcray_storage.backup.generations import Generations
 from etcray_storage.backup.manifests import read_backups
 from etcray_storage.backup.restoring import restore_backup
 from etcray_storage.backup.writing import Content, Origin, begin_generation
-from etcray_storage.commands import (
+from etcray_storage.errors import SUPERSEDED_CLUSTER
+from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.proto.auth_pb2 import Permission
+from etcray_storage.protocol.commands import (
     OWN,
     AuthEnable,
     Batch,
@@ -33,9 +36,6 @@ from etcray_storage.commands import (
     encode_auth,
     read_by,
 )
-from etcray_storage.errors import SUPERSEDED_CLUSTER
-from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.proto.auth_pb2 import Permission
 from tests.history.local_history import serving_history
 from tests.history.model import open_store
 from tests.member.local_cluster import LocalCluster

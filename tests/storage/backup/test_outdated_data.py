@@ -12,8 +12,8 @@ from etcray.errors import OptionsError
 from etcray.launching.rules.wording import notes_of
 from etcray.protocol.spec import BackupPlan, HistorySpec, MinimumState
 from etcray.runtime import identity
-from etcray_storage import recover
 from etcray_storage.files.data_directory import read_identity
+from etcray_storage.recovery import lost_quorum
 from tests.history.local_history import serving_history
 from tests.launching.steps import after_silence, with_stored
 from tests.member.local_cluster import LocalCluster
@@ -77,7 +77,7 @@ def test_old_disks_are_refused_with_both_positions_and_both_ways_out(recorded, i
 def test_one_current_disk_is_enough(recorded, monkeypatch, has_flushed: bool) -> None:
     """After a crash, only the log may have the last revisions."""
     if not has_flushed:
-        monkeypatch.setattr(recover, "stored_revision", lambda path: 1)
+        monkeypatch.setattr(lost_quorum, "stored_revision", lambda path: 1)
     assert start(recorded, "old", "new", None) == []
 
 

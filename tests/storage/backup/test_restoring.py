@@ -23,11 +23,11 @@ from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.manifests import Users
 from etcray_storage.backup.restoring import restore_history
-from etcray_storage.commands import OWN, ReadKind, decode_credentials, read_by
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import Compaction, Gap
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.proto.auth_pb2 import User
+from etcray_storage.protocol.commands import OWN, ReadKind, decode_credentials, read_by
 from tests.cluster.test_launch_checks import make_spec
 from tests.history.local_history import rows_from, serving_history
 from tests.history.model import Model, all_rows, expected_rows, open_store, states_of

@@ -15,8 +15,8 @@ from typing import Final
 import pytest
 
 from etcray_bench.etcd import free_ports
-from etcray_storage import object_store
-from etcray_storage.object_store import ObjectStore, ObjectStoreError, open_file_system, write_object
+from etcray_storage.files import object_store
+from etcray_storage.files.object_store import ObjectStore, ObjectStoreError, open_file_system, write_object
 
 RESET: Final = 0
 CODES: Final = {403: "AccessDenied", 404: "NoSuchBucket", 500: "InternalError"}

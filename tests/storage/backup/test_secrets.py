@@ -24,7 +24,7 @@ from etcray.maps import MapError
 from etcray.maps.folder import folders
 from etcray.protocol.spec import BackupPlan, ClusterSpec, HistorySpec
 from etcray_storage.files import urls
-from etcray_storage.object_store import ObjectStore, ObjectStoreError
+from etcray_storage.files.object_store import ObjectStore, ObjectStoreError
 from tests.storage.backup.locations import RemoteLocation, on_object_stores, only_on
 from tests.storage.backup.proxy import Request
 

@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from etcray_bench.etcd import free_ports
-from etcray_storage import object_store
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.limits import MIB
-from etcray_storage.object_store import ObjectStore, ObjectStoreError
+from etcray_storage.files import object_store
+from etcray_storage.files.object_store import ObjectStore, ObjectStoreError
+from etcray_storage.protocol.limits import MIB
 from tests.storage.backup.locations import AnyLocation, RemoteLocation, on_object_stores, only_on
 from tests.storage.backup.proxy import Request, everything, nothing
 from tests.waiting import wait_for

@@ -10,7 +10,7 @@ import pytest
 from etcray.errors import OptionsError
 from etcray.sql.export_files import DATABASE, STATE
 from etcray.support.job_paths import persistent_location, persistent_path, to_read
-from etcray_storage import object_store
+from etcray_storage.files import object_store
 from tests.history.test_export import History, history, pool  # noqa: F401
 from tests.storage.backup.locations import RemoteLocation, on_object_stores
 

@@ -11,12 +11,12 @@ from typing import Any, Final, NamedTuple, Protocol, Self
 import grpc
 from google.protobuf.message import Message
 
-from etcray_storage.commands import ReadKind
 from etcray_storage.errors import COMPACTED
-from etcray_storage.loading import load_machine
 from etcray_storage.machine.members import ListedMember
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.commands import ReadKind
+from etcray_storage.recovery.loading import load_machine
 
 Pair = tuple[bytes, int, int, int, bytes, int]
 SECONDS_MAX: Final = 60

@@ -18,7 +18,7 @@ from etcray_storage.bbolt.reader import Database
 from etcray_storage.bbolt.saving import SaveFailedError
 from etcray_storage.errors import StorageFullError
 from etcray_storage.files import disk_space
-from etcray_storage.limits import DISK_FREE_LOW_BYTES
+from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES
 from tests.member.local_cluster import LocalCluster, put_batch
 from tests.this_process import open_files_in
 from tests.waiting import wait_for

@@ -15,7 +15,12 @@ from etcray_storage.bbolt import buckets
 from etcray_storage.bbolt.restore import restore
 from etcray_storage.bbolt.save import write_database
 from etcray_storage.bbolt.writer import Writer
-from etcray_storage.commands import (
+from etcray_storage.errors import ForeignFileError
+from etcray_storage.machine.members import ListedMember
+from etcray_storage.proto import auth_pb2
+from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.proto.kv_pb2 import KeyValue
+from etcray_storage.protocol.commands import (
     OWN,
     SECRET_BYTES,
     Readable,
@@ -24,12 +29,7 @@ from etcray_storage.commands import (
     decode_readable,
     read_by,
 )
-from etcray_storage.errors import ForeignFileError
-from etcray_storage.machine.members import ListedMember
-from etcray_storage.proto import auth_pb2
-from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.proto.kv_pb2 import KeyValue
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 from tests.storage.bbolt.etcd_files import Tool, each_tool
 from tests.storage.bbolt.states import Endpoint, State, Stored, live, state_of
 

@@ -22,7 +22,7 @@ from etcray_storage.errors import (
 )
 from etcray_storage.files.data_directory import DataDirectory, read_identity
 from etcray_storage.files.disk_space import Ballast
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.types import ClusterId, MemberId
 from tests.this_thread import patch_in_this_thread
 
 CLUSTER, MEMBER = ClusterId(0xC1), MemberId(0xFFFF_FFFF_FFFF_FFFE)

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage.engine import STORAGE_VERSION, Engine
 from etcray_storage.errors import (
     DataDirectoryError,
     OperatingError,
@@ -20,6 +19,7 @@ from etcray_storage.errors import (
     StorageCorruptError,
     StorageFullError,
 )
+from etcray_storage.files.engine import STORAGE_VERSION, Engine
 from etcray_storage.files.file_errors import refusal
 from tests.storage.duckdb_files import (
     cut_in_half,

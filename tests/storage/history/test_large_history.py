@@ -27,7 +27,7 @@ import pyarrow
 from etcray_storage.history import merge, parts
 parts.HISTORY_ROW_GROUP_BYTES = 1 << 17
 merge.HISTORY_PIECE_BYTES = merge.HISTORY_MERGE_BYTES = 1 << 19
-from etcray_storage.engine import configure_arrow
+from etcray_storage.files.engine import configure_arrow
 configure_arrow()
 from etcray_storage.history.retention import Retention
 from tests.history.model import open_store

@@ -16,7 +16,6 @@ from pathlib import Path
 import duckdb
 import pytest
 
-from etcray_storage import limits
 from etcray_storage.errors import DataDirectoryError, StorageFatalError, StorageFullError
 from etcray_storage.files.syncing import sync_directory
 from etcray_storage.log import CompactedError, Log, Record
@@ -25,7 +24,8 @@ from etcray_storage.log.high_water_mark import HighWaterMarkFile
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.preallocation import PreallocatedFiles
 from etcray_storage.log.record import Checksum, Sequence
-from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
+from etcray_storage.protocol import limits
+from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.storage.log_workload import (
     ALL,
     all_entries,

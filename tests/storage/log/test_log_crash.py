@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageCorruptError
+from etcray_storage.files.engine import Engine
 from etcray_storage.log import log as log_module
 from etcray_storage.log import segment_writer
 from etcray_storage.log.high_water_mark import HighWaterMarkFile
-from etcray_storage.types import HardState, Index, MemberId, Term
+from etcray_storage.protocol.types import HardState, Index, MemberId, Term
 from tests.storage.log_workload import all_entries, convert_closed, entry, fill, log_files, record, small
 from tests.this_process import open_files_in
 

@@ -14,7 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, CompactedError, Log, Record
 from etcray_storage.log.columns import entry_row
-from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
+from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.storage.log_workload import all_rows, convert_closed
 
 _SEGMENT_BYTES = 400

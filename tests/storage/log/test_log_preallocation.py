@@ -10,7 +10,7 @@ import pytest
 
 from etcray_storage.log import Log, log
 from etcray_storage.log.preallocation import HEAD_BYTES, STEP_BYTES, PreallocatedFiles
-from etcray_storage.types import Index
+from etcray_storage.protocol.types import Index
 from tests.storage.log_workload import all_entries, convert_closed, fill
 
 SEGMENT_BYTES = 20_000

@@ -14,14 +14,14 @@ import duckdb
 import msgspec
 import pytest
 
-from etcray_storage.commands import Payload, encode_payload
 from etcray_storage.errors import StorageCorruptError, StorageFullError
-from etcray_storage.limits import KIB
 from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, Log, Record, segment_writer, table
 from etcray_storage.log import log as log_module
 from etcray_storage.log.columns import entry_row
 from etcray_storage.log.journal import Journal
-from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
+from etcray_storage.protocol.commands import Payload, encode_payload
+from etcray_storage.protocol.limits import KIB
+from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.storage.log_workload import (
     ALL,
     all_entries,

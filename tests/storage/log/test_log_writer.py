@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from etcray_storage.errors import StorageFatalError
 from etcray_storage.log import Log, LogWriter, Record
 from etcray_storage.log.record import merge
-from etcray_storage.types import Entry, HardState, Index, MemberId, Term
+from etcray_storage.protocol.types import Entry, HardState, Index, MemberId, Term
 from tests.storage.log_workload import all_entries, break_journal, entry, record, small
 
 

@@ -6,24 +6,6 @@ import pytest
 from google.protobuf.message import Message
 
 from etcray_storage import errors
-from etcray_storage.commands import (
-    OWN,
-    AuthEnable,
-    Batch,
-    ByUser,
-    CommandKind,
-    LeaseExpiry,
-    Level,
-    MemberAdd,
-    ReadKind,
-    Right,
-    SpaceReport,
-    decode_children,
-    encode_auth,
-    encode_lease_command,
-    encode_level,
-    encode_member_command,
-)
 from etcray_storage.errors import EtcdError
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from etcray_storage.proto.rpc_pb2 import (
@@ -51,7 +33,25 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from etcray_storage.types import EntryKind, MemberId
+from etcray_storage.protocol.commands import (
+    OWN,
+    AuthEnable,
+    Batch,
+    ByUser,
+    CommandKind,
+    LeaseExpiry,
+    Level,
+    MemberAdd,
+    ReadKind,
+    Right,
+    SpaceReport,
+    decode_children,
+    encode_auth,
+    encode_lease_command,
+    encode_level,
+    encode_member_command,
+)
+from etcray_storage.protocol.types import EntryKind, MemberId
 from tests.storage.auth_driver import READ, WRITE, AuthDriver
 from tests.storage.machine_driver import SESSION
 

@@ -6,7 +6,6 @@ import pytest
 from google.protobuf.message import Message
 
 from etcray_storage import errors
-from etcray_storage.commands import ReadKind, Right
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
     AuthUserAddRequest,
@@ -23,6 +22,7 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from etcray_storage.protocol.commands import ReadKind, Right
 from tests.storage.auth_driver import READWRITE, WRITE, AuthDriver
 
 pytestmark = pytest.mark.usefixtures("either_path")

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from etcray_storage import errors, versions
-from etcray_storage.commands import Batch, CommandKind, ReadKind
-from etcray_storage.limits import MIB
+from etcray_storage import errors
 from etcray_storage.machine import sessions
 from etcray_storage.machine.budget import DELETED_BYTES_MAX, KEY_BYTES, READ_BYTES_MAX, Budget
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import Batch, CommandKind, ReadKind
+from etcray_storage.protocol.limits import MIB
 from tests.storage.machine_driver import SESSION, MachineDriver
 
 pytestmark = pytest.mark.usefixtures("either_path")

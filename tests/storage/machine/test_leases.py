@@ -5,14 +5,6 @@ from __future__ import annotations
 import pytest
 
 from etcray_storage import errors
-from etcray_storage.commands import (
-    INTERNAL_SESSION,
-    Batch,
-    CommandKind,
-    LeaseCheckpoint,
-    LeaseExpiry,
-    encode_lease_command,
-)
 from etcray_storage.proto.rpc_pb2 import (
     CORRUPT,
     NOSPACE,
@@ -24,6 +16,14 @@ from etcray_storage.proto.rpc_pb2 import (
     RangeRequest,
     RequestOp,
     TxnRequest,
+)
+from etcray_storage.protocol.commands import (
+    INTERNAL_SESSION,
+    Batch,
+    CommandKind,
+    LeaseCheckpoint,
+    LeaseExpiry,
+    encode_lease_command,
 )
 from tests.storage.machine_driver import MachineDriver
 

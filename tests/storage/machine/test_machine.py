@@ -9,17 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from etcray_storage import errors, versions
-from etcray_storage.commands import (
-    Batch,
-    BatchAnswer,
-    ByUser,
-    CommandKind,
-    ReadKind,
-    encode_auth,
-    encode_batch,
-    encode_cluster_version,
-)
+from etcray_storage import errors
 from etcray_storage.machine import state_hash
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.rows import RevisionRow
@@ -32,7 +22,18 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from etcray_storage.types import Entry, EntryKind, Index, Term
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import (
+    Batch,
+    BatchAnswer,
+    ByUser,
+    CommandKind,
+    ReadKind,
+    encode_auth,
+    encode_batch,
+    encode_cluster_version,
+)
+from etcray_storage.protocol.types import Entry, EntryKind, Index, Term
 from tests.storage.machine_driver import MEMBERS, SESSION, MachineDriver, MemoryTables
 
 

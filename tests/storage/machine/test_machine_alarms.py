@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from etcray_storage import errors
-from etcray_storage.commands import ReadKind, SpaceReport
 from etcray_storage.machine.alarms import ALARMS_MAX
 from etcray_storage.proto.rpc_pb2 import (
     CORRUPT,
@@ -21,7 +20,8 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.commands import ReadKind, SpaceReport
+from etcray_storage.protocol.types import MemberId
 from tests.storage.machine_driver import MachineDriver
 
 pytestmark = pytest.mark.usefixtures("either_path")

@@ -10,7 +10,6 @@ import sys
 
 import pytest
 
-from etcray_storage.commands import Batch, LeaseCheckpoint, LeaseExpiry, encode_lease_command
 from etcray_storage.proto.rpc_pb2 import (
     CORRUPT,
     AlarmRequest,
@@ -23,6 +22,7 @@ from etcray_storage.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from etcray_storage.protocol.commands import Batch, LeaseCheckpoint, LeaseExpiry, encode_lease_command
 from tests.storage.machine_driver import MachineDriver, with_rows
 
 pytestmark = pytest.mark.slow

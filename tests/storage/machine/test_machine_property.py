@@ -7,7 +7,6 @@ from google.protobuf.message import Message
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from etcray_storage.commands import LeaseCheckpoint, LeaseExpiry, ReadKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.validate import is_read_only_txn
@@ -33,6 +32,7 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
+from etcray_storage.protocol.commands import LeaseCheckpoint, LeaseExpiry, ReadKind
 from tests.storage.machine_driver import MachineDriver, with_rows
 from tests.storage.model import Model
 

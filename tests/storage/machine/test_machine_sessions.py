@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from etcray_storage import versions
-from etcray_storage.commands import Batch, BatchAnswer
 from etcray_storage.errors import SESSION_EXPIRED
-from etcray_storage.limits import SESSION_ANSWERS_MAX
 from etcray_storage.machine.sessions import SESSIONS_MAX
 from etcray_storage.proto.rpc_pb2 import PutRequest, RangeRequest
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import Batch, BatchAnswer
+from etcray_storage.protocol.limits import SESSION_ANSWERS_MAX
 from tests.storage.machine_driver import SESSION, MachineDriver
 
 PUT = PutRequest(key=b"a", prev_kv=True).SerializeToString()

@@ -6,7 +6,9 @@ import msgspec
 import pytest
 
 from etcray_storage import errors
-from etcray_storage.commands import (
+from etcray_storage.mvcc.rows import StateItem
+from etcray_storage.proto.rpc_pb2 import RangeRequest
+from etcray_storage.protocol.commands import (
     INTERNAL_SESSION,
     Batch,
     CommandKind,
@@ -15,9 +17,7 @@ from etcray_storage.commands import (
     SourceState,
     decode_source_changes,
 )
-from etcray_storage.limits import LEASE_TTL_SECONDS_MAX
-from etcray_storage.mvcc.rows import StateItem
-from etcray_storage.proto.rpc_pb2 import RangeRequest
+from etcray_storage.protocol.limits import LEASE_TTL_SECONDS_MAX
 from tests.storage.machine_driver import MachineDriver
 
 PUT = SourceChange(900, b"k", b"v", 20, 7, 5)

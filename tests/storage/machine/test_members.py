@@ -7,7 +7,16 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from etcray_storage import errors
-from etcray_storage.commands import (
+from etcray_storage.machine import members
+from etcray_storage.proto.rpc_pb2 import Member as MemberMessage
+from etcray_storage.proto.rpc_pb2 import (
+    MemberAddResponse,
+    MemberListResponse,
+    MemberPromoteResponse,
+    MemberRemoveResponse,
+    PutRequest,
+)
+from etcray_storage.protocol.commands import (
     Batch,
     CommandKind,
     MemberAdd,
@@ -19,16 +28,7 @@ from etcray_storage.commands import (
     encode_batch,
     encode_member_command,
 )
-from etcray_storage.machine import members
-from etcray_storage.proto.rpc_pb2 import Member as MemberMessage
-from etcray_storage.proto.rpc_pb2 import (
-    MemberAddResponse,
-    MemberListResponse,
-    MemberPromoteResponse,
-    MemberRemoveResponse,
-    PutRequest,
-)
-from etcray_storage.types import EntryKind, MemberId, Membership
+from etcray_storage.protocol.types import EntryKind, MemberId, Membership
 from tests.storage.machine_driver import SESSION, MachineDriver
 
 ONE, TWO, THREE, FOUR = (MemberId(id_) for id_ in (11, 12, 13, 14))

@@ -12,16 +12,6 @@ import pytest
 
 from etcray.protocol.spec import TXN_OPS_MAX
 from etcray_storage import errors
-from etcray_storage.commands import (
-    INTERNAL_SESSION,
-    Batch,
-    ByUser,
-    CommandKind,
-    PrefixQuotas,
-    ReadKind,
-    encode_auth,
-    encode_prefix_quotas,
-)
 from etcray_storage.machine import plain, validate
 from etcray_storage.machine.needs import needed_ranges
 from etcray_storage.mvcc.memory.key_index import AHEAD
@@ -33,6 +23,16 @@ from etcray_storage.proto.rpc_pb2 import (
     RangeRequest,
     RequestOp,
     TxnRequest,
+)
+from etcray_storage.protocol.commands import (
+    INTERNAL_SESSION,
+    Batch,
+    ByUser,
+    CommandKind,
+    PrefixQuotas,
+    ReadKind,
+    encode_auth,
+    encode_prefix_quotas,
 )
 from tests.gateway.watch.truth import fields
 from tests.storage.auth_driver import READ, WRITE, AuthDriver

@@ -7,10 +7,16 @@ import random
 import pytest
 
 from etcray_storage import errors
-from etcray_storage.commands import INTERNAL_SESSION, Batch, CommandKind, PrefixQuotas, encode_prefix_quotas
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.quotas import PrefixUse
 from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
+from etcray_storage.protocol.commands import (
+    INTERNAL_SESSION,
+    Batch,
+    CommandKind,
+    PrefixQuotas,
+    encode_prefix_quotas,
+)
 from tests.storage.machine_driver import MachineDriver
 
 pytestmark = pytest.mark.usefixtures("either_path")

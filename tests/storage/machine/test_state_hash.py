@@ -12,8 +12,13 @@ from google.protobuf.message import Message
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from etcray_storage import wire
-from etcray_storage.commands import (
+from etcray_storage.machine import state_hash
+from etcray_storage.machine.machine import StateMachine
+from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
+from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, PutRequest
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import (
     INTERNAL_SESSION,
     Batch,
     CommandKind,
@@ -27,13 +32,8 @@ from etcray_storage.commands import (
     encode_batch,
     encode_payload,
 )
-from etcray_storage.loading import load_machine
-from etcray_storage.machine import state_hash
-from etcray_storage.machine.machine import StateMachine
-from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
-from etcray_storage.mvcc.tables.tables import Tables
-from etcray_storage.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, PutRequest
-from etcray_storage.types import Entry, EntryKind, MemberId
+from etcray_storage.protocol.types import Entry, EntryKind, MemberId
+from etcray_storage.recovery.loading import load_machine
 from tests.storage.machine.test_machine_property import decisions, writes
 from tests.storage.machine_driver import MEMBERS, SESSION, MachineDriver, MemberCommand, with_rows
 from tests.storage.tables_model import install_stream

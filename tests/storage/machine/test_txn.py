@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from etcray_storage import errors
-from etcray_storage.commands import ReadKind
 from etcray_storage.proto.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -15,6 +14,7 @@ from etcray_storage.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
+from etcray_storage.protocol.commands import ReadKind
 from tests.storage.machine_driver import MachineDriver
 
 pytestmark = pytest.mark.usefixtures("either_path")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from itertools import groupby
 from random import Random
 
-from etcray_storage import wire
-from etcray_storage.commands import Child, Children, Level
 from etcray_storage.mvcc.memory.children import SIZES_READ_MAX, find_children
 from etcray_storage.mvcc.memory.key_index import KeyIndex
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import Child, Children, Level
 
 
 def filled(pairs: dict[bytes, bytes]) -> KeyIndex:

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcray_storage import wire
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.columns import CHUNK_BYTES, CHUNK_ROWS, Rows, RowWriter
 from etcray_storage.mvcc.memory.change import (
@@ -21,6 +20,7 @@ from etcray_storage.mvcc.memory.change import (
 from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.mvcc.tables.staged import as_arrow
 from etcray_storage.proto.kv_pb2 import KeyValue
+from etcray_storage.protocol import wire
 from tests.gateway.watch.truth import fields, packed
 from tests.storage.tables_model import delete, put, rows_of
 

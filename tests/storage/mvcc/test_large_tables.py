@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 import pytest
 
-from etcray_storage import engine as engine_module
-from etcray_storage.engine import Engine
-from etcray_storage.limits import MIB
+from etcray_storage.files import engine as engine_module
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.mvcc.tables import schema
 from etcray_storage.mvcc.tables import tables as tables_module
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.protocol.limits import MIB
 from tests.storage.tables_model import (
     flush,
     install_stream,

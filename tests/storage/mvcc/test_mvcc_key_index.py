@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from etcray_storage import wire
 from etcray_storage.mvcc.memory.key_index import UNBOUNDED, KeyIndex
 from etcray_storage.mvcc.rows import RevisionRow
+from etcray_storage.protocol import wire
 from tests.storage.tables_model import loaded
 
 

@@ -10,11 +10,11 @@ import pytest
 
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.files import disk_space
-from etcray_storage.limits import MIB
 from etcray_storage.mvcc.tables.pieces import pieces
 from etcray_storage.mvcc.tables.snapshots import snapshot_stream
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Part, PartKind, StreamReceiver, parts_of
 from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.protocol.limits import MIB
 from tests.storage.tables_model import MEMBERSHIP, Model, install_stream, names, puts, read_history
 
 

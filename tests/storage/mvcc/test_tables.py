@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from etcray_storage import errors
-from etcray_storage.engine import Engine
 from etcray_storage.errors import DataDirectoryError, EtcdError, StorageCorruptError, StorageFullError
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.rows import Point, StateItem
 from etcray_storage.mvcc.tables import schema
 from etcray_storage.mvcc.tables.feed import STAGED_PIECE_BYTES, read_feed
 from etcray_storage.mvcc.tables.staged import SMALL_INSERT_ROWS
 from etcray_storage.mvcc.tables.tables import Tables
-from etcray_storage.types import MemberId, Membership
+from etcray_storage.protocol.types import MemberId, Membership
 from tests.storage.tables_model import (
     MEMBERSHIP,
     delete,

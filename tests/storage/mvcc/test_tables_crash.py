@@ -21,8 +21,8 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageFullError
+from etcray_storage.files.engine import Engine
 from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.mvcc.tables import generations, schema, table_file
 from etcray_storage.mvcc.tables import tables as tables_module

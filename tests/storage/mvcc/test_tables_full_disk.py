@@ -12,11 +12,11 @@ import pytest
 
 from etcray_storage.errors import StorageFullError
 from etcray_storage.files.disk_space import MAINTENANCE_FREE_BYTES_MIN
-from etcray_storage.limits import MIB
 from etcray_storage.mvcc.rows import Point
 from etcray_storage.mvcc.tables import generations, table_file
 from etcray_storage.mvcc.tables import tables as tables_module
 from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.protocol.limits import MIB
 from tests.storage.small_disk import fill, small_disk
 from tests.storage.tables_model import flush, names, put, puts, read_history
 

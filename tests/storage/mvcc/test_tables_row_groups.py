@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage.engine import ROW_GROUP_ROWS
-from etcray_storage.limits import FLUSH_ROWS
+from etcray_storage.files.engine import ROW_GROUP_ROWS
 from etcray_storage.mvcc.tables import table_file
 from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.protocol.limits import FLUSH_ROWS
 from tests.storage.tables_model import puts
 
 _IN_PLACE = "SELECT count(*) FROM revisions WHERE main = rowid + 2 AND value = encode(repeat(main::TEXT, 2))"

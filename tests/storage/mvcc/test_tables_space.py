@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage.control import NO_LIMIT, ErasureRecord
 from etcray_storage.errors import StorageFullError
 from etcray_storage.mvcc.rows import Point, StateItem
 from etcray_storage.mvcc.tables import space
@@ -16,6 +15,7 @@ from etcray_storage.mvcc.tables import tables as tables_module
 from etcray_storage.mvcc.tables.generations import wal_path
 from etcray_storage.mvcc.tables.rewrite import Rewrite
 from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.protocol.control import NO_LIMIT, ErasureRecord
 from tests.storage.tables_model import delete, flush, names, put, puts, read_history
 
 ALL_ERASED = (ErasureRecord(id=1, kind="redact", key=b"", is_prefix=True, before=NO_LIMIT, revision=1),)

@@ -6,8 +6,13 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from etcray_storage import errors, versions
-from etcray_storage.commands import (
+from etcray_storage import errors
+from etcray_storage.errors import StorageCorruptError, error_by_number
+from etcray_storage.mvcc.memory import references
+from etcray_storage.mvcc.memory.cache import ENTRY_BYTES
+from etcray_storage.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import (
     INTERNAL_SESSION,
     Batch,
     ByUser,
@@ -17,10 +22,6 @@ from etcray_storage.commands import (
     encode_auth,
     encode_prefix_quotas,
 )
-from etcray_storage.errors import StorageCorruptError, error_by_number
-from etcray_storage.mvcc.memory import references
-from etcray_storage.mvcc.memory.cache import ENTRY_BYTES
-from etcray_storage.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.storage.machine.test_machine_property import everything, ranges, writes
 from tests.storage.machine_driver import MachineDriver, with_rows
 

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage.engine import Engine
-from etcray_storage.limits import MIB
-from etcray_storage.loading import load_machine
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import Point, RevisionRow, TablesClosedError
 from etcray_storage.mvcc.tables import layout, table_file
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import parts_of
 from etcray_storage.mvcc.tables.tables import Tables
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.recovery.loading import load_machine
 from tests.storage.tables_model import flush, install_stream, open_compressing_all, pair_of, put, read_current
 
 COMPRESSIONS = """SELECT DISTINCT compression FROM pragma_storage_info('revisions')

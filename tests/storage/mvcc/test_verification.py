@@ -9,9 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from etcray_storage.commands import Batch
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.limits import VERIFY_STEP_BYTES, VERIFY_STEP_ROWS
 from etcray_storage.log import Log, Record, verification
 from etcray_storage.log.verification import Verifier as LogVerifier
 from etcray_storage.machine.machine import StateMachine
@@ -19,7 +17,9 @@ from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables import verification as tables_verification
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.mvcc.tables.verification import Verifier as TablesVerifier
-from etcray_storage.types import Entry, EntryKind, HardState, Index, MemberId, Term
+from etcray_storage.protocol.commands import Batch
+from etcray_storage.protocol.limits import VERIFY_STEP_BYTES, VERIFY_STEP_ROWS
+from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.storage.log_workload import convert_closed
 from tests.storage.machine_driver import MEMBERS, SESSION, MachineDriver
 from tests.storage.tables_model import delete, flush, put, puts, read_history, rows_of, write_as_it_is

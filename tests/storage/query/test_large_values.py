@@ -10,9 +10,9 @@ import pytest
 
 from etcray_storage.history import parts
 from etcray_storage.history.rows import HistoryBatch
-from etcray_storage.limits import KIB, MIB, REQUEST_BYTES_MAX
 from etcray_storage.lineage import DROPPED_VALUE
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
+from etcray_storage.protocol.limits import KIB, MIB, REQUEST_BYTES_MAX
 from etcray_storage.query.execution import instances, large_values
 from etcray_storage.query.limits import QueryLimits
 from etcray_storage.query.workers.pool import QueryPool

@@ -13,8 +13,8 @@ from etcray.config.option_table import options_from
 from etcray.config.options import in_force
 from etcray_storage.history import erasing
 from etcray_storage.history.rows import empty_sides
-from etcray_storage.limits import MIB
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
+from etcray_storage.protocol.limits import MIB
 from etcray_storage.query.execution import constants, gathering, instances, narrowing
 from etcray_storage.query.limits import QueryLimits
 from etcray_storage.query.messages import Query

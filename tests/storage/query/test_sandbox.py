@@ -16,7 +16,7 @@ import pytest
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.limits import NO_THREADS
+from etcray_storage.protocol.limits import NO_THREADS
 from etcray_storage.query.checking.allow_list import RefusedError, check
 from etcray_storage.query.engine import Failure, Parser, QueryEngine, QueryFailedError, failed
 from etcray_storage.query.messages import Query

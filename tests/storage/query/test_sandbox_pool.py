@@ -17,7 +17,7 @@ import pytest
 
 from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.limits import HISTORY_QUERIES_WAITING_MAX
+from etcray_storage.protocol.limits import HISTORY_QUERIES_WAITING_MAX
 from etcray_storage.query.messages import Query, QueryAnswer
 from etcray_storage.query.workers.pool import QueryPool
 from tests.history.endless import ENDLESS

@@ -18,7 +18,7 @@ Both sides are used through the etcd API only, so the target needs no special co
    temporary file, and are then written in the order of their revisions, each at its original revision.
    Revisions in between are filled with writes to a marker key, which the last transaction deletes.
 2. Follow. Each revision from a watch on the source becomes one transaction at the target. If the source has
-   compacted the next revision, or a new watch would be too far behind (see `etcray.addons.mirror`),
+   compacted the next revision, or a new watch would be too far behind (see `etcray.addons.source`),
    step 1 runs again.
 3. Verify: once at the start, then whenever the source has changed and become idle.
 
@@ -28,7 +28,7 @@ No state is kept between runs: a new run finds out by comparison where to contin
     leases     the target's leases: granted, renewed and revoked as at the source
     migrator   the three steps
 
-Reading, comparing and sorting are in `etcray.addons.mirror`.
+Reading, comparing and sorting are in `etcray.addons.source`.
 
 What it leaves out
 ------------------

@@ -7,12 +7,12 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from etcray.addons.mirror.store import Store
+from etcray.addons.source.store import Store
 from etcray.client import GrantedLease, PreconditionError
 from etcray.client.core import calls
 from etcray.errors import CommandFailedError
-from etcray_storage.limits import KEEP_ALIVE_LEASES_MAX, LEASE_TTL_SECONDS_MAX
 from etcray_storage.machine.leases import LEASE_TTL_SECONDS_MIN
+from etcray_storage.protocol.limits import KEEP_ALIVE_LEASES_MAX, LEASE_TTL_SECONDS_MAX
 
 TICK_SECONDS: Final = 0.2
 RENEWAL_SECONDS_MAX: Final = 2.0

@@ -11,10 +11,10 @@ from typing import Final, NamedTuple, Self
 from etcray.addons.migration import REVISION_GAP_MAX
 from etcray.addons.migration.leases import Leases
 from etcray.addons.migration.writer import OPERATIONS_MAX, CopyNeededError, Writer, is_too_large
-from etcray.addons.mirror import plan
-from etcray.addons.mirror.plan import Change, Pair
-from etcray.addons.mirror.spool import sorted_by_revision
-from etcray.addons.mirror.store import Events, Store, WatchEndedError, quoted
+from etcray.addons.source import plan
+from etcray.addons.source.plan import Change, Pair
+from etcray.addons.source.spool import sorted_by_revision
+from etcray.addons.source.store import Events, Store, WatchEndedError, quoted
 from etcray.client import Client, KeyValue
 from etcray.client.errors import (
     AccessDeniedError,
@@ -23,9 +23,9 @@ from etcray.client.errors import (
     InvalidRequestError,
 )
 from etcray.errors import CommandFailedError
-from etcray_storage.limits import REQUEST_BYTES_MAX
 from etcray_storage.lineage import DROPPED_VALUE
 from etcray_storage.proto.kv_pb2 import Event
+from etcray_storage.protocol.limits import REQUEST_BYTES_MAX
 
 POLL_SECONDS: Final = 1.0
 """The interval between checks of the source's revision and leases."""

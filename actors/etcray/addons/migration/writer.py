@@ -11,13 +11,13 @@ from contextlib import suppress
 from typing import Final
 
 from etcray.addons.migration.leases import Leases
-from etcray.addons.mirror.plan import MARKER, TXN_BYTES_MAX, Change
-from etcray.addons.mirror.store import ALL, Store, quoted
+from etcray.addons.source.plan import MARKER, TXN_BYTES_MAX, Change
+from etcray.addons.source.store import ALL, Store, quoted
 from etcray.client import CompactedError, Delete, ModRevision, Nested, NotFoundError, Put, Value
 from etcray.client.compare import Condition
 from etcray.client.core.requests import Operation, TxnParts, put_request
 from etcray.errors import CommandFailedError
-from etcray_storage.limits import MIB, REQUEST_BYTES_MAX
+from etcray_storage.protocol.limits import MIB, REQUEST_BYTES_MAX
 
 OPERATIONS_MAX: Final = 128
 NESTED_MAX: Final = OPERATIONS_MAX // 2

@@ -17,7 +17,7 @@ from etcray.addons.postgres.messages import (
     PostgresError,
 )
 from etcray.addons.postgres.settings import SETTINGS
-from etcray_storage.limits import HISTORY_QUERY_SQL_BYTES_MAX
+from etcray_storage.protocol.limits import HISTORY_QUERY_SQL_BYTES_MAX
 from etcray_storage.query.syntax.sql_tokens import QUOTED, STRING, WORD, Token, tokenize
 
 ALL_ROWS: Final = 1 << 62

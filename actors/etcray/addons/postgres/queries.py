@@ -18,9 +18,9 @@ from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.audit import Answered, Listener
 from etcray.protocol.history import QueryReply, QueryRequest
 from etcray_storage.addons.postgres.types import TEXT
-from etcray_storage.commands import By
 from etcray_storage.errors import INVALID_AUTH_TOKEN, USER_EMPTY, Code, EtcdError
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.commands import By
+from etcray_storage.protocol.limits import MIB
 
 HELD_BYTES_MAX: Final = 1_024 * MIB
 """The limit on results, parameters and prepared statements, across all sessions of a gateway."""

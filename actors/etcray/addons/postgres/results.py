@@ -27,7 +27,7 @@ from etcray.sql.json_answers import plain
 from etcray.sql.values import exact_values, sql_type, text_of
 from etcray_storage.addons.postgres import types
 from etcray_storage.addons.postgres.types import PostgresType, postgres_type
-from etcray_storage.limits import KIB
+from etcray_storage.protocol.limits import KIB
 from etcray_storage.query.result_types import PARAMETER_TYPES, POSTGRES_FUNCTION, WARNING
 
 PIECE_ROWS: Final = 2_048

@@ -29,8 +29,8 @@ from etcray.gateway.tls.reload import ServerTls
 from etcray.gateway.unauthenticated_limits import LOGIN_BYTES_MAX
 from etcray.protocol.spec import ListenAddress
 from etcray.support.listening import listen
-from etcray_storage.commands import By
 from etcray_storage.errors import Code, EtcdError, ListenError
+from etcray_storage.protocol.commands import By
 
 CONNECTIONS_MAX: Final = 1_024
 """The limit on a gateway's sessions. At twice as many connections, a new connection evicts the oldest

@@ -30,7 +30,7 @@ from etcray.addons.postgres.settings import SETTINGS, Settings
 from etcray.addons.postgres.stream import Stream
 from etcray.gateway.api.sql import SQL_BODY_BYTES_MAX
 from etcray_storage.addons.postgres.types import TEXT
-from etcray_storage.limits import KIB
+from etcray_storage.protocol.limits import KIB
 
 STATEMENTS_MAX: Final = 1_024
 PORTALS_MAX: Final = 64

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from etcray.addons.postgres.messages import INVALID_PARAMETER_VALUE, UNDEFINED_OBJECT, PostgresError
-from etcray_storage.limits import (
+from etcray_storage.protocol.limits import (
     HISTORY_QUERY_MILLISECONDS,
     HISTORY_QUERY_MILLISECONDS_MAX,
     HISTORY_RESULT_ROWS,

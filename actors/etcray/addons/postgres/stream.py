@@ -12,7 +12,7 @@ from etcray.addons.postgres.messages import INT32, PROTOCOL_VIOLATION, PostgresE
 from etcray.gateway.http import vanished
 from etcray.gateway.http.listener import Traffic
 from etcray.support.listening import peer_address
-from etcray_storage.limits import KIB
+from etcray_storage.protocol.limits import KIB
 
 BUFFER_BYTES: Final = 64 * KIB
 """Reading pauses above this, unless a longer message is awaited. Output is flushed at this size."""

@@ -21,8 +21,8 @@ from etcray.client.time_zone import local_time_zone
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
-from etcray_storage.limits import MIB
 from etcray_storage.lineage import ALL_REVISIONS, Lineage
+from etcray_storage.protocol.limits import MIB
 from etcray_storage.query.changes.field_changes import Field
 from etcray_storage.query.views.change_log import CATEGORIES
 

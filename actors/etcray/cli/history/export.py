@@ -17,7 +17,7 @@ from etcray.sql.export_files import DATABASE, ExportDirectory
 from etcray.support.job_paths import is_cached, is_object_url, local, persistent_path
 from etcray.support.terminal import say
 from etcray_storage.files import urls
-from etcray_storage.limits import HISTORY_RESULT_ROWS_MAX
+from etcray_storage.protocol.limits import HISTORY_RESULT_ROWS_MAX
 
 ROWS_PER_FILE_MAX: Final = 1_000_000
 

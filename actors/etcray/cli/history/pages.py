@@ -11,7 +11,7 @@ from typing import Any, Final
 from etcray.cli.history.sql import QueryOptions, ask
 from etcray.client import Client
 from etcray.support.terminal import say
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 from etcray_storage.query.result_types import timeline_in
 
 ROWS_MAX: Final = 1_000_000

@@ -11,7 +11,7 @@ import typer
 
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import Running, duration_option
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 if TYPE_CHECKING:
     from etcray.cluster import Cluster, Teller

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 import typer
 
 from etcray.addons.migration import REVISION_GAP_MAX
-from etcray.addons.mirror import BACKLOG_REVISIONS_MAX
+from etcray.addons.source import BACKLOG_REVISIONS_MAX
 from etcray.cli.client_options import SlowClientOptions, client_of, login_of
 
 

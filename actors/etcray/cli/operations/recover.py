@@ -13,7 +13,7 @@ from etcray.support.job_paths import persistent_path
 
 if TYPE_CHECKING:
     from etcray.operations.recovery import RecoveryPlan
-    from etcray_storage.recover import Survivor
+    from etcray_storage.recovery.lost_quorum import Survivor
 
 NOTHING_DONE: Final = "Nothing was changed. Run the same command with --yes to recover"
 

@@ -38,7 +38,7 @@ from etcray.client.objects.queue_items import QUEUES
 from etcray.client.sql import Parameters, SqlCall, SqlResult
 from etcray.client.values import Data, key_interval
 from etcray.client.watchers import WatchersCall
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 if TYPE_CHECKING:
     from etcray_storage.query.views.exported import Connection

@@ -22,7 +22,7 @@ from etcray.client.objects.codecs import Codec
 from etcray.client.objects.handles import MISSING, AsyncOperators
 from etcray.client.objects.updates import DictChange
 from etcray.client.results import KeyValue
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 V = TypeVar("V")
 

@@ -15,7 +15,7 @@ from etcray.client.core.forks import ProcessBound
 from etcray.client.core.leases import KeepAliveSchedule, OwnedLease
 from etcray.client.core.retry import EndpointRotation
 from etcray.client.errors import CallError
-from etcray_storage.limits import KEEP_ALIVE_LEASES_MAX
+from etcray_storage.protocol.limits import KEEP_ALIVE_LEASES_MAX
 
 
 class AsyncLeaseRenewer:

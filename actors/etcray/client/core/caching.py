@@ -38,8 +38,8 @@ from etcray.client.errors import (
 from etcray.client.results import KeyValue, RangeResult
 from etcray.client.values import FROM_KEY_END, key_interval
 from etcray_storage.errors import Code
-from etcray_storage.limits import MIB
 from etcray_storage.proto import counter_pb2, rpc_pb2
+from etcray_storage.protocol.limits import MIB
 
 WhenStale = Literal["read", "raise"]
 

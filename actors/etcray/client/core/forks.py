@@ -60,10 +60,6 @@ class ProcessBound:
         return self._generation != _generation
 
 
-Belonging: Final = ProcessBound
-"""Pickles of 7824fbb use this name for `ProcessBound`."""
-
-
 def _reset_state() -> None:
     global _generation
     _generation += 1

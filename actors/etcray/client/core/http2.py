@@ -21,7 +21,7 @@ from etcray.client.errors import CallError, Reach
 from etcray.protocol import http2_frames as frames
 from etcray.protocol.http2_frames import Fault
 from etcray_storage.errors import Code
-from etcray_storage.limits import KIB, MIB
+from etcray_storage.protocol.limits import KIB, MIB
 
 Metadata = tuple[tuple[str, str], ...]
 

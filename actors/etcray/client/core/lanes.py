@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, TypeVar
 
 from etcray.client.core.calls import KEEP_ALIVE_METHOD
-from etcray_storage.limits import KIB
+from etcray_storage.protocol.limits import KIB
 
 T = TypeVar("T")
 

@@ -31,7 +31,7 @@ from etcray.client.results import KeyValue, LeaseResult, OperationResult, RangeR
 from etcray.client.values import prefix_end
 from etcray_storage import errors as store
 from etcray_storage.errors import Code
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 T = TypeVar("T")
 AnOperation = TypeVar("AnOperation", bound=Operation)

@@ -44,8 +44,8 @@ from etcray.client.results import KeyValue, key_value
 from etcray.client.values import Data, key_interval
 from etcray_storage import errors as store
 from etcray_storage.errors import Code
-from etcray_storage.limits import MIB
 from etcray_storage.proto import kv_pb2, rpc_pb2
+from etcray_storage.protocol.limits import MIB
 
 WATCH_QUEUE_EVENTS_MAX: Final = 8_192
 """The most events that one watch queues for its consumer. Above this, the watch is paused at the server."""

@@ -23,7 +23,7 @@ from etcray.client.objects.handles import MISSING, Operators
 from etcray.client.objects.updates import DictChange
 from etcray.client.results import KeyValue
 from etcray.client.sync.watch import Watch
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 V = TypeVar("V")
 

@@ -53,7 +53,7 @@ def encode(value: Any, codec: Codec) -> bytes:
     return data
 
 
-def decode(data: bytes, codec: Codec, key: bytes, unpickle: Callable[[bytes], Any] = pickle.loads) -> Any:
+def decode(data: bytes, codec: Codec, key: bytes, unpickle: Callable[[bytes], Any] = pickling.loads) -> Any:
     """Raises CodecError, which names `key`. The pickle codec also reads JSON."""
     if is_pickle(data) and codec != "pickle":
         raise CodecError(

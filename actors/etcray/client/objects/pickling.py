@@ -23,6 +23,7 @@ from functools import cache, reduce
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
+from etcray.client.objects.former_names import present_name
 from etcray.runtime import ray_private
 
 
@@ -40,6 +41,10 @@ def dumps(value: Any, definitions: dict[str, bytes] | None = None) -> bytes:
     file = io.BytesIO()
     _pickler_class()(file, definitions).dump(value)
     return file.getvalue()
+
+
+def loads(data: bytes) -> Any:
+    return _Unpickler(io.BytesIO(data)).load()
 
 
 def round_trip(value: Any, definitions: dict[str, bytes]) -> tuple[bytes, Any]:
@@ -84,7 +89,12 @@ class Loader:
         return self._classes[reference]
 
 
-class _JobUnpickler(pickle.Unpickler):
+class _Unpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> Any:
+        return super().find_class(*present_name(module, name))
+
+
+class _JobUnpickler(_Unpickler):
     def __init__(self, data: bytes, find: Callable[..., type]) -> None:
         super().__init__(io.BytesIO(data))
         self._find = find
@@ -116,7 +126,7 @@ def load_class(fields: tuple[Any, ...], definition: bytes) -> type:
 
 
 def _defined_by(definition: bytes) -> type:
-    kind: type = pickle.loads(zlib.decompress(definition))
+    kind: type = loads(zlib.decompress(definition))
     return kind
 
 

@@ -34,7 +34,7 @@ from etcray.client.core.tls import WOULD_BLOCK, explain
 from etcray.client.errors import CallError, Reach
 from etcray.protocol.http2_frames import Fault
 from etcray_storage.errors import Code
-from etcray_storage.limits import KIB
+from etcray_storage.protocol.limits import KIB
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.threads import Background, wait_interruptibly
 from etcray.client.errors import CallError
 from etcray.client.sync.channels import Channels, Stream
-from etcray_storage.limits import KEEP_ALIVE_LEASES_MAX
+from etcray_storage.protocol.limits import KEEP_ALIVE_LEASES_MAX
 
 
 class LeaseRenewer:

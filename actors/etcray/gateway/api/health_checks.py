@@ -18,9 +18,9 @@ from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.services.context import CLUSTER_VERSION, SERVER_VERSION, STORAGE_VERSION, ServiceContext
 from etcray.health.alarms import alarm_name, report_alarms
 from etcray.protocol.conditions import Condition
-from etcray_storage.commands import ReadKind
 from etcray_storage.errors import EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.commands import ReadKind
 
 _HEALTH_KEY: Final = b"health"
 _ALARM_NAMES: Final = ("NOSPACE", "CORRUPT", "SUPERSEDED")

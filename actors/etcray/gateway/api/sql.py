@@ -22,8 +22,8 @@ from etcray.gateway.services.context import ANYBODY, ServiceContext
 from etcray.protocol.history import QueryReply, QueryRequest, decode_query_reply, encode
 from etcray.sql.parameters import from_json
 from etcray.support.documents import decode_json
-from etcray_storage.commands import By, ReadKind, decode_readable
-from etcray_storage.limits import KIB, MIB
+from etcray_storage.protocol.commands import By, ReadKind, decode_readable
+from etcray_storage.protocol.limits import KIB, MIB
 
 SQL_BODY_BYTES_MAX: Final = 2 * MIB
 """The largest request body, with parameters. A larger one gets status 413."""

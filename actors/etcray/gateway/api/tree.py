@@ -14,9 +14,9 @@ from etcray.gateway.audit import Answered, Listener
 from etcray.gateway.http.messages import JSON, HttpRequest, HttpResponse, error_response
 from etcray.gateway.services.context import ANYBODY, ServiceContext
 from etcray.support.documents import decode_json
-from etcray_storage.commands import By, Level, ReadKind, decode_children, encode_level
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.mvcc.memory.children import end_of_prefix
+from etcray_storage.protocol.commands import By, Level, ReadKind, decode_children, encode_level
 
 PATH: Final = "/tree"
 CHILDREN_MAX: Final = 1_000

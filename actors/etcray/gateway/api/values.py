@@ -12,9 +12,9 @@ from etcray.gateway.http.messages import JSON, HttpRequest, HttpResponse, error_
 from etcray.gateway.routes import HttpRoutes
 from etcray.gateway.services.context import ServiceContext
 from etcray.support.documents import decode_json
-from etcray_storage.commands import Right
 from etcray_storage.kubernetes import object_json
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.commands import Right
+from etcray_storage.protocol.limits import MIB
 from etcray_storage.query.changes.field_changes import side_by_side
 
 BODY_BYTES_MAX: Final = 3 * MIB

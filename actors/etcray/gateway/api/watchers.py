@@ -17,7 +17,7 @@ from etcray.gateway.http.messages import HttpRequest, HttpResponse, error_respon
 from etcray.gateway.services.context import ServiceContext
 from etcray.gateway.watch.hub import WatchHub
 from etcray.gateway.watch.stream import UNBOUNDED, Bucket
-from etcray_storage.commands import Right
+from etcray_storage.protocol.commands import Right
 
 DEPTH_MAX: Final = 16
 PREFIXES_MAX: Final = 10_000

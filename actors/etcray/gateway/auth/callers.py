@@ -26,8 +26,8 @@ from etcray.gateway.auth.token_uses import TokenUses
 from etcray.gateway.dispatch.dispatcher import OWN_PARTS, Dispatcher
 from etcray.gateway.dispatch.proposals import Reply
 from etcray.gateway.grpc.calls import Call
-from etcray_storage.commands import By, Credentials, ReadKind, decode_credentials
 from etcray_storage.errors import INVALID_AUTH_TOKEN, EtcdError
+from etcray_storage.protocol.commands import By, Credentials, ReadKind, decode_credentials
 
 TOKENS_MAX: Final = 100_000
 """The most verified tokens that one gateway caches. Evicted tokens have to be verified again."""

@@ -28,8 +28,8 @@ from typing import Final
 
 from etcray.gateway import unauthenticated_limits as limits
 from etcray.support.event_log import Note, nothing
-from etcray_storage.commands import Credentials
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, error_by_number
+from etcray_storage.protocol.commands import Credentials
 
 BYTES_MAX: Final = 72
 """bcrypt ignores the rest."""

@@ -17,7 +17,7 @@ from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import TIMEOUT, error_by_number
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 BATCH_SECONDS: Final = 0.02
 """Reports and questions are gathered for so long."""

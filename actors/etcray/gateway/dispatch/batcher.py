@@ -18,7 +18,7 @@ from etcray.gateway.dispatch.batch_policy import FURTHER_READS_MIN, BatchPolicy
 from etcray.gateway.dispatch.proposals import Result, is_never_over, timed_out
 from etcray.gateway.dispatch.routing import NEVER, SILENCE_SECONDS, BatchRouter, BatchType
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, error_by_number
-from etcray_storage.limits import PENDING_BYTES_MAX
+from etcray_storage.protocol.limits import PENDING_BYTES_MAX
 
 
 class BatchedRequest:

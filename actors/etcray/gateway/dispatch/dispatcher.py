@@ -38,9 +38,9 @@ from etcray.protocol.spec import DEFAULT_TIMING, Timing
 from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
 from etcray.support.tick_clock import TICK_SECONDS, TickClock
 from etcray.transport.link import AsyncLink, MemberUnreachableError
-from etcray_storage.commands import OWN, By, CommandKind, ReadKind, command_by, read_by
 from etcray_storage.errors import READ_ONLY, STOPPED, EtcdError, error_by_number
-from etcray_storage.types import NOBODY, MemberId, Term
+from etcray_storage.protocol.commands import OWN, By, CommandKind, ReadKind, command_by, read_by
+from etcray_storage.protocol.types import NOBODY, MemberId, Term
 
 OWN_PARTS: Final[By] = (OWN, 0, 0, 0)
 """The identity of the gateway's own requests."""

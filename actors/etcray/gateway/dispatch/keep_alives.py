@@ -13,9 +13,9 @@ from etcray.gateway.dispatch.batcher import BatchedRequest, RequestBatcher
 from etcray.gateway.dispatch.proposals import Result
 from etcray.gateway.dispatch.routing import BatchRouter, BatchType
 from etcray.protocol import member as api
-from etcray_storage import wire
-from etcray_storage.commands import By
 from etcray_storage.errors import error_by_number
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import By
 
 KEEP_ALIVES_PENDING_MAX: Final = 100_000
 """Renewals of one gateway that wait for their answer; above it: too many requests."""

@@ -31,12 +31,13 @@ from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.support.tick_clock import TickClock
 from etcray.transport.link import AsyncLink, MemberUnreachableError
-from etcray_storage import errors, wire
-from etcray_storage.commands import By, ReadKind, decode_by_user, encode_auth
+from etcray_storage import errors
 from etcray_storage.errors import Code, EtcdError, error_by_number
-from etcray_storage.limits import MIB
 from etcray_storage.proto.rpc_pb2 import RangeRequest
-from etcray_storage.types import MemberId
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import By, ReadKind, decode_by_user, encode_auth
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.types import MemberId
 
 STREAMED_BYTES_MAX: Final = 256 * MIB
 """Pieces of all responses that one gateway streams. Further responses wait."""

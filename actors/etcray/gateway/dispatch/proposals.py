@@ -30,8 +30,6 @@ from etcray.gateway.dispatch.routing import SILENCE_SECONDS, BatchRouter, BatchT
 from etcray.gateway.dispatch.slow_requests import OldestRequest
 from etcray.protocol.member import call_of_batch
 from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
-from etcray_storage import commands, limits
-from etcray_storage.commands import BatchAnswer, CommandKind, ReadKind
 from etcray_storage.errors import (
     REQUEST_TOO_MANY_REQUESTS,
     SESSION_EXPIRED,
@@ -39,7 +37,9 @@ from etcray_storage.errors import (
     EtcdError,
     error_by_number,
 )
-from etcray_storage.types import MemberId, Term
+from etcray_storage.protocol import commands, limits
+from etcray_storage.protocol.commands import BatchAnswer, CommandKind, ReadKind
+from etcray_storage.protocol.types import MemberId, Term
 
 QUICK_ROUND_SECONDS: Final = 0.2
 """Full batches overlap only while the last one was answered this quickly. Heartbeats travel behind

@@ -15,9 +15,9 @@ from etcray.gateway.dispatch.routing import BatchRouter, BatchType
 from etcray.gateway.dispatch.slow_requests import OldestRequest
 from etcray.protocol import member as api
 from etcray.protocol.tuning import DEFAULT_TUNING, Tuning
-from etcray_storage.commands import ReadKind, inner_kinds
 from etcray_storage.errors import error_by_number
-from etcray_storage.limits import READS_PENDING_MAX
+from etcray_storage.protocol.commands import ReadKind, inner_kinds
+from etcray_storage.protocol.limits import READS_PENDING_MAX
 
 ANSWER_BYTES: Final = 4 * 1024 * 1024
 """Batches are sized so that their answers total about this much, judging by the last one. An answer of 50 MB

@@ -23,7 +23,7 @@ from math import ceil, inf
 from typing import Final
 
 from etcray.protocol.member import LeaderLoad
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 GATEWAYS_PER_RELAY: Final = 64
 """One follower becomes a relay for every GATEWAYS_PER_RELAY gateways, until all followers are relays. A

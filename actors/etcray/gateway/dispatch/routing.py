@@ -50,7 +50,7 @@ from typing import Final, NamedTuple
 from etcray.gateway.dispatch.relays import Relays
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
-from etcray_storage.types import NOBODY, MemberId, Term
+from etcray_storage.protocol.types import NOBODY, MemberId, Term
 
 REQUEST_SECONDS: Final = 7.0
 """The timeout of a write, and of a read while no member works on reads: etcd's 5 s plus twice its election

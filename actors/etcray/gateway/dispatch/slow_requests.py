@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from etcray.protocol.rpcs import METHODS
-from etcray_storage.commands import OWN, CommandKind, ReadKind, decode_by_user
+from etcray_storage.protocol.commands import OWN, CommandKind, ReadKind, decode_by_user
 
 SLOW_REQUEST_SECONDS: Final = 0.3
 """A request that takes longer from arrival to answer is logged, as in etcd."""

@@ -19,10 +19,10 @@ from etcray.gateway.http.http2 import Application, Http2
 from etcray.gateway.http.http2_streams import Stream
 from etcray.gateway.http.messages import Headers
 from etcray.gateway.http.peer import Peer
-from etcray_storage import limits
-from etcray_storage.commands import By
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError, error_by_number
-from etcray_storage.limits import MIB
+from etcray_storage.protocol import limits
+from etcray_storage.protocol.commands import By
+from etcray_storage.protocol.limits import MIB
 
 REQUESTS_INCOMPLETE_BYTES_MAX: Final = 256 * MIB
 """The size of all partly received messages in one gateway. Above it calls fail with "too many requests"."""

@@ -22,8 +22,8 @@ from etcray.gateway.grpc.framing import HEADERS, Decompressor, whole_message
 from etcray.gateway.grpc.tally import OK
 from etcray.gateway.http.http2 import Http2
 from etcray.gateway.http.http2_streams import GRPC_SUCCESS
-from etcray_storage.commands import By
 from etcray_storage.errors import Code, EtcdError
+from etcray_storage.protocol.commands import By
 
 
 @final

@@ -19,7 +19,7 @@ from mypy_extensions import i64, mypyc_attr
 from etcray.gateway.http.header_compression import HeaderEncoder
 from etcray.gateway.http.messages import ConnectionWriter
 from etcray.protocol import http2_frames as frames
-from etcray_storage import limits
+from etcray_storage.protocol import limits
 
 Headers = list[tuple[str, str]]
 

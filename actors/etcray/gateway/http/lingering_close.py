@@ -8,7 +8,7 @@ until the client closes its half.
 from __future__ import annotations
 
 from etcray.gateway.http.messages import Socket
-from etcray_storage import limits
+from etcray_storage.protocol import limits
 
 
 class LingeringClose:

@@ -11,7 +11,7 @@ from etcray.gateway.http.http2_streams import Stream
 from etcray.gateway.http.messages import HttpRequest, fields_of
 from etcray.gateway.http.request_head import RequestHead
 from etcray.gateway.request_limits import LIMITS
-from etcray_storage import limits
+from etcray_storage.protocol import limits
 
 logger = logging.getLogger(__name__)
 

@@ -43,7 +43,7 @@ from etcray.gateway.http.messages import Exchange, Headers, HttpRequest, Socket
 from etcray.gateway.http.peer import Peer
 from etcray.gateway.http.request_head import HeaderFields
 from etcray.gateway.request_limits import LIMITS
-from etcray_storage import limits
+from etcray_storage.protocol import limits
 
 logger = logging.getLogger(__name__)
 

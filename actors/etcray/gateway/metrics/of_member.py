@@ -10,8 +10,8 @@ from etcray.health.alarms import alarm_name
 from etcray.protocol.counts import MemberCounts
 from etcray.protocol.member import MemberStatus
 from etcray.support.quantities import show_key
-from etcray_storage.limits import DISK_FREE_LOW_BYTES
-from etcray_storage.types import NOBODY
+from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES
+from etcray_storage.protocol.types import NOBODY
 
 
 def add_member(page: Page, status: MemberStatus, counts: MemberCounts) -> None:

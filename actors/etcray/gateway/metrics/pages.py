@@ -25,7 +25,7 @@ from etcray.protocol.history import decode_status
 from etcray.protocol.member import MemberStatus
 from etcray.support.process_usage import own_usage
 from etcray_storage.errors import EtcdError
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 PATH: Final = "/metrics"
 ANSWER_SECONDS_MAX: Final = 5.0

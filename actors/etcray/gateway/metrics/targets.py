@@ -7,7 +7,7 @@ from typing import Final, TypedDict
 
 from etcray.gateway.services.client_urls import deal
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 HISTORY_JOB: Final = "etcray-history"
 CONDITIONS_JOB: Final = "etcray-conditions"

@@ -14,7 +14,7 @@ from etcray.protocol.gateway import GatewayCounters
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.rpcs import METHODS
 from etcray.protocol.status import ClusterStatus, as_json
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 CALLS: Final = {path: method.rpc.shown_as for path, method in METHODS.items() if method.rpc.shown_as}
 """The calls whose latency is shown, with their display names."""

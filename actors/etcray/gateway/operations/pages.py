@@ -23,8 +23,8 @@ from etcray.gateway.operations.feed import FOLLOWERS_MAX, Feed, SupervisorUnreac
 from etcray.gateway.services.context import ServiceContext
 from etcray.protocol.goals import encode_goal
 from etcray.protocol.status import decode_status
-from etcray_storage.commands import By, Right
 from etcray_storage.errors import Code, EtcdError
+from etcray_storage.protocol.commands import By, Right
 
 BODY_BYTES_MAX: Final = 4096
 CHANGES_MAX: Final = 4

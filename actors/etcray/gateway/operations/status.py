@@ -22,8 +22,8 @@ from etcray.protocol.conditions import Condition
 from etcray.protocol.gateway_view import GatewayView
 from etcray.protocol.status import as_json
 from etcray.support.tick_clock import wall_ms
-from etcray_storage.commands import By, PermissionCheck, ReadKind, Right, encode_auth
 from etcray_storage.errors import Code, EtcdError
+from etcray_storage.protocol.commands import By, PermissionCheck, ReadKind, Right, encode_auth
 
 ANSWER_SECONDS: Final = 3.0
 """The timeout for the members and the history, which are asked at the same time."""
@@ -55,10 +55,10 @@ class StatusApi:
     async def handle_source(self, request: HttpRequest) -> HttpResponse:
         """GET /cluster/source: whether this is a copy of another cluster, and how far behind it is."""
         await self._is_root(await self._context.caller_of(request))
-        is_copy = self._context.dispatcher.is_read_only
-        seen = await self._history() if is_copy else None
+        has_source = self._context.dispatcher.is_read_only
+        seen = await self._history() if has_source else None
         follow = seen.follow if isinstance(seen, history.HistoryStatus) else None
-        return json_response(200, {"is_copy": is_copy, "follow": follow})
+        return json_response(200, {"is_copy": has_source, "follow": follow})
 
     async def conditions(self) -> Sequence[Condition]:
         """The supervisor's conditions, or else this gateway's. Anybody may cause this call, so concurrent

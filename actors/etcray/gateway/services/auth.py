@@ -18,7 +18,6 @@ from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.unary_call import UnaryHandler
 from etcray.gateway.services.context import ServiceContext, check_size
 from etcray.gateway.unauthenticated_limits import LOGIN_BYTES_MAX
-from etcray_storage.commands import AuthEnable, CommandKind, ReadKind, Right, encode_auth
 from etcray_storage.errors import (
     AUTH_FAILED,
     AUTH_NOT_ENABLED,
@@ -28,6 +27,7 @@ from etcray_storage.errors import (
     error_by_number,
 )
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.commands import AuthEnable, CommandKind, ReadKind, Right, encode_auth
 
 SECRET_BYTES: Final = 32
 _COMMANDS: Final[dict[str, tuple[CommandKind, Any]]] = {

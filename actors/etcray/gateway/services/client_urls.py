@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 
 def deal(members: Iterable[tuple[str, MemberId]], gateways: int) -> list[list[MemberId]]:

@@ -20,7 +20,9 @@ from etcray.gateway.grpc.router import Router
 from etcray.gateway.member_ports import MemberPorts
 from etcray.gateway.services.client_urls import deal, front_of
 from etcray.gateway.services.context import ServiceContext, check_size
-from etcray_storage.commands import (
+from etcray_storage.errors import MEMBER_BAD_URLS, error_by_number
+from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.commands import (
     By,
     CommandKind,
     MemberAdd,
@@ -30,9 +32,7 @@ from etcray_storage.commands import (
     ReadKind,
     encode_member_command,
 )
-from etcray_storage.errors import MEMBER_BAD_URLS, error_by_number
-from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.types import ClusterId, MemberId
 
 
 class ClusterService:

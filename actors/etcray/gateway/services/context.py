@@ -15,11 +15,11 @@ from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.unary_call import Responder
 from etcray.gateway.http.messages import HttpRequest
 from etcray.gateway.request_limits import LIMITS
-from etcray_storage import wire
-from etcray_storage.commands import By, PermissionCheck, ReadKind, Right, encode_auth
 from etcray_storage.errors import NO_LEADER, REQUEST_TOO_LARGE, EtcdError, error_by_number
-from etcray_storage.types import NOBODY as NO_MEMBER
-from etcray_storage.types import ClusterId, MemberId, Term
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import By, PermissionCheck, ReadKind, Right, encode_auth
+from etcray_storage.protocol.types import NOBODY as NO_MEMBER
+from etcray_storage.protocol.types import ClusterId, MemberId, Term
 
 SERVER_VERSION = "3.7.1"
 """The etcd version whose API is served. Clients use it to decide which features are available."""

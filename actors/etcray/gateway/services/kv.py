@@ -14,11 +14,11 @@ from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.unary_call import Responder, awaited
 from etcray.gateway.request_limits import LIMITS
 from etcray.gateway.services.context import ResponseTicket, ServiceContext, check_size
-from etcray_storage import wire
-from etcray_storage.commands import CommandKind, ReadKind
 from etcray_storage.machine import counters, plain, validate
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.counter_pb2 import AddRequest
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import CommandKind, ReadKind
 
 # A member of an enum is looked up anew each time, even if compiled.
 _KEY: Final = ReadKind.KEY

@@ -22,11 +22,11 @@ from etcray.gateway.grpc.direct_stream import Responses, StreamSession
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.services.context import ServiceContext
-from etcray_storage import limits
-from etcray_storage.commands import By, CommandKind, ReadKind
 from etcray_storage.errors import LEASE_TTL_TOO_LARGE, EtcdError, error_by_number
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.wire import plain_lease
+from etcray_storage.protocol import limits
+from etcray_storage.protocol.commands import By, CommandKind, ReadKind
+from etcray_storage.protocol.wire import plain_lease
 
 KEEP_ALIVES_PER_STREAM_MAX: Final = 1_024
 """Renewals of one stream that wait for their answer; above it the stream is not read from."""

@@ -32,7 +32,6 @@ from etcray.health.alarms import alarm_name
 from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.transport.link import AsyncLink, MemberUnreachableError
-from etcray_storage.commands import CommandKind, ReadKind, Right
 from etcray_storage.errors import (
     NO_LEADER,
     REQUEST_TOO_MANY_REQUESTS,
@@ -43,7 +42,8 @@ from etcray_storage.errors import (
     error_by_number,
 )
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.commands import CommandKind, ReadKind, Right
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 RETRY_SECONDS: Final = 0.05
 """The pause between attempts to move the leader, and between polls of a member that is catching up."""

@@ -8,11 +8,11 @@ from etcray.gateway.grpc.calls import Call
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.services.context import ServiceContext
-from etcray_storage import limits
-from etcray_storage.commands import By, ReadKind
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.machine import validate
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol import limits
+from etcray_storage.protocol.commands import By, ReadKind
 
 PAGE_KEYS_FIRST = 10
 

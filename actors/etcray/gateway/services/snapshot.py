@@ -20,8 +20,8 @@ from etcray.protocol.methods import Kind
 from etcray.transport.link import AsyncLink, MemberUnreachableError
 from etcray_storage.bbolt import buckets
 from etcray_storage.errors import REQUEST_TOO_MANY_REQUESTS, UNHEALTHY, Code, EtcdError, error_by_number
-from etcray_storage.limits import KIB
 from etcray_storage.proto import rpc_pb2 as rpc
+from etcray_storage.protocol.limits import KIB
 
 BLOB_BYTES: Final = 32 * KIB
 """The file's bytes in one message, as in etcd."""

@@ -28,11 +28,11 @@ from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.streaming_call import in_a_task
 from etcray.gateway.services.context import ANYBODY, ServiceContext
 from etcray.gateway.watch.feed import WatchFeed
-from etcray_storage import limits
-from etcray_storage.commands import By, Right
 from etcray_storage.errors import Code, EtcdError
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.wire import plain_watch
+from etcray_storage.protocol import limits
+from etcray_storage.protocol.commands import By, Right
+from etcray_storage.protocol.wire import plain_watch
 
 REVIEWED_AT_ONCE: Final = 256
 """Watchers whose permissions are checked concurrently after an auth change."""

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 from etcray.gateway.watch.responses import Identity, Piece, Variants
 from etcray.gateway.watch.stream import Bucket, Watcher
 from etcray.protocol.member import HistoryReply, HistoryRequest, Outcome
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 WATCH_CATCH_UPS_MAX: Final = 4
 """The most concurrent reads of past events in one gateway."""

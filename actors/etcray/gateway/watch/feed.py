@@ -36,8 +36,8 @@ from etcray.protocol import member as api
 from etcray.protocol.methods import Kind
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import STOPPED, error_by_number
-from etcray_storage.limits import WATCH_POLL_SECONDS
-from etcray_storage.types import NOBODY, ClusterId, MemberId
+from etcray_storage.protocol.limits import WATCH_POLL_SECONDS
+from etcray_storage.protocol.types import NOBODY, ClusterId, MemberId
 
 POLL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 1.0
 FIRST_POLL_TIMEOUT_SECONDS: Final = WATCH_POLL_SECONDS + 0.5

@@ -48,8 +48,8 @@ from etcray_storage.errors import (
     REQUEST_TOO_MANY_REQUESTS,
     EtcdError,
 )
-from etcray_storage.limits import MIB, WATCH_POLL_SECONDS
 from etcray_storage.proto.rpc_pb2 import WatchCreateRequest
+from etcray_storage.protocol.limits import MIB, WATCH_POLL_SECONDS
 
 WATCH_POLL_BYTES: Final = 1 * MIB
 """The approximate size of the events in one poll's answer. A larger revision is sent alone."""

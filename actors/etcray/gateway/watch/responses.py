@@ -20,9 +20,9 @@ from librt.strings import BytesWriter
 
 from etcray.gateway.watch.stream import Watcher
 from etcray.protocol.member import HistoryReply, WatchEvents
-from etcray_storage import wire
-from etcray_storage.gil import yield_gil
-from etcray_storage.limits import MIB
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.support.gil import yield_gil
 
 WATCH_RESPONSE_BYTES_MAX: Final = 1 * MIB
 """Events of several revisions are put into one response up to this size. Only a single revision makes a

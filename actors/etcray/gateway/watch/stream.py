@@ -9,7 +9,7 @@ from typing import Final, final
 from mypy_extensions import mypyc_attr
 
 from etcray_storage.errors import EtcdError
-from etcray_storage.limits import WATCH_STREAM_BYTES_MAX, WATCH_STREAM_RESPONSES_MAX
+from etcray_storage.protocol.limits import WATCH_STREAM_BYTES_MAX, WATCH_STREAM_RESPONSES_MAX
 
 UNBOUNDED: Final = b"\0"
 """This range end selects every key from the start key on."""

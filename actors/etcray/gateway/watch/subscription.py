@@ -20,7 +20,7 @@ from typing import Final
 from etcray.gateway.watch.index import WatchIndex
 from etcray.gateway.watch.stream import Watcher, WatchStream
 from etcray.protocol import key_ranges
-from etcray_storage.limits import KIB
+from etcray_storage.protocol.limits import KIB
 
 RANGES_MAX: Final = 256
 """The most ranges in a poll. Above this, they are replaced by one range that encloses them."""

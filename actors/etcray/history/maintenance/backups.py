@@ -41,7 +41,6 @@ from etcray_storage.backup.location import TAKE_OVER_EFFECT, Location, LostError
 from etcray_storage.backup.manifests import Checker, Lease
 from etcray_storage.backup.receipts import Receipts, key_of
 from etcray_storage.backup.writing import Content, Origin, Written
-from etcray_storage.control import Control
 from etcray_storage.errors import (
     COMPACTED,
     DataDirectoryError,
@@ -53,6 +52,7 @@ from etcray_storage.errors import (
 from etcray_storage.files import urls
 from etcray_storage.history.store import HistoryStore, Snapshot
 from etcray_storage.machine.alarms import SUPERSEDED
+from etcray_storage.protocol.control import Control
 
 FRESH_SECONDS: Final = 30.0
 """How long the history may take to catch up."""

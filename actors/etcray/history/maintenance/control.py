@@ -1,4 +1,4 @@
-"""Keeps a copy of the history in step with the control records in the Raft log (`etcray_storage.control`).
+"""Keeps a copy of the history in step with the control records in the Raft log (`protocol.control`).
 
 A copy *confirms* the records by a linearizable read: every few seconds, before each backup and each query
 that is not stale, and before it stores rows that are newer than the records it knows. It records the log's
@@ -22,15 +22,15 @@ from etcray.protocol.erasing import CONFIRMED_SECONDS
 from etcray.protocol.logged_settings import with_logged
 from etcray.protocol.spec import ClusterSpec, stored_history
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import control
-from etcray_storage.commands import CommandKind, ReadKind
-from etcray_storage.control import AddRemovals, Control, ErasureRecord
 from etcray_storage.errors import NOT_CAPABLE, EtcdError, StorageFullError
 from etcray_storage.history.erasing import adopt
 from etcray_storage.history.erasures import unlogged
 from etcray_storage.history.pruning import missed_prunings, read_prunings
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.protocol import control
+from etcray_storage.protocol.commands import CommandKind, ReadKind
+from etcray_storage.protocol.control import AddRemovals, Control, ErasureRecord
 
 CONFIRM_SECONDS: Final = 3.0
 """How long a confirmation may take, unless its caller has a deadline."""

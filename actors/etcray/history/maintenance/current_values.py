@@ -11,10 +11,10 @@ import pyarrow as pa
 from etcray.history.cluster_reads import ClusterReads
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.rows import ROWS_SCHEMA
-from etcray_storage.limits import MIB
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.proto.kv_pb2 import KeyValue
 from etcray_storage.proto.rpc_pb2 import RangeRequest
+from etcray_storage.protocol.limits import MIB
 
 PAGE_SECONDS: Final = 30.0
 PAGE_BYTES: Final = 2 * MIB

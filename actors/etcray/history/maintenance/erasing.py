@@ -22,7 +22,6 @@ from etcray.protocol.history import SyncReply
 from etcray.protocol.spec import HISTORY_NAME
 from etcray.runtime.state_file import ASIDE
 from etcray.support.tick_clock import wall_ms
-from etcray_storage.control import NO_LIMIT
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history.erasing import (
     UnknownTimeError,
@@ -34,6 +33,7 @@ from etcray_storage.history.erasing import (
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.protocol.control import NO_LIMIT
 from etcray_storage.query.views.change_log import no_revision
 
 FRESH_SECONDS: Final = 30.0

@@ -12,12 +12,12 @@ import msgspec
 from etcray.history.fetcher import Fetcher
 from etcray.protocol.history import PruneReply
 from etcray.support.tick_clock import wall_ms
-from etcray_storage.control import Pruning
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.files.disk_space import directory_bytes, free_bytes
 from etcray_storage.history.pruning import make_reserve, prune, read_prunings, record_pruning
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.protocol.control import Pruning
 
 
 def prune_store(

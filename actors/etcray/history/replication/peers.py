@@ -10,10 +10,10 @@ import msgspec
 
 from etcray.protocol.history import RequestsNote
 from etcray_storage.backup.receipts import Receipt
-from etcray_storage.control import Pruning
 from etcray_storage.history.copying import Offer
 from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import Part
+from etcray_storage.protocol.control import Pruning
 from etcray_storage.revisions.extents import Extent
 
 CALL_SECONDS: Final = 10.0

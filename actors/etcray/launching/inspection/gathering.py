@@ -32,10 +32,10 @@ from etcray.runtime.inventory import HERE, Nodes
 from etcray.support.job_paths import is_object_url, location_to_read, persistent_location, to_read
 from etcray.support.quantities import OFF
 from etcray.support.tick_clock import wall_ms
-from etcray_storage import versions
 from etcray_storage.errors import DataDirectoryError
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.types import MemberId
 from etcray_storage.recency import Recency, furthest
-from etcray_storage.types import MemberId
 
 READ_SECONDS: Final = 600.0
 """How long the other machines may take to read their members' directories."""
@@ -263,11 +263,11 @@ def _read_machine(
     spec: ClusterSpec, paths: list[Path], enough: Recency, is_dry_run: bool = False
 ) -> tuple[dict[MemberId, Recency], int]:
     from etcray.member.recovery import founders_of
-    from etcray_storage import recover
     from etcray_storage.backup.heartbeat import last_sent_ms
+    from etcray_storage.recovery import lost_quorum
 
     least = {member.id: member.minimum.incarnation for member in spec.members}
-    reached = recover.recency_in(
+    reached = lost_quorum.recency_in(
         paths, spec.cluster_id, least, founders_of(spec), enough, is_read_only=is_dry_run
     )
     return reached, last_sent_ms(paths)

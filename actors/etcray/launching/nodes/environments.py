@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from etcray.config.option_table import LaunchOptions
 from etcray.errors import NodeError, OptionsError
+from etcray.own_release import ARCHIVE
 from etcray.protocol.spec import Placement
 from etcray.runtime import ray_runtime
 from etcray.supervisor.placement.matching import pin_of, suited
@@ -187,12 +188,13 @@ def _ship(cluster: str, added: Environment, survey: _Survey) -> Environment:
 
 
 def _files() -> Iterator[tuple[str, Path]]:
-    """The files of this process's etcray, each with its name in the package."""
+    """The files of this process's etcray, each with its name in the package. A shipped package is never
+    replaced, so it needs no archive, from which a node would take the compiled modules that were left out."""
     for package in PACKAGES:
         directory = Path(import_module(package).__path__[0])
         # mypyc puts the shared libraries of the compiled modules next to the packages.
         for path in (*directory.rglob("*"), *directory.parent.glob("etcray*__mypyc.*.so")):
-            if path.is_file() and "__pycache__" not in path.parts:
+            if path.is_file() and "__pycache__" not in path.parts and path.name != ARCHIVE:
                 yield str(path.relative_to(directory.parent)), path
 
 

@@ -114,7 +114,7 @@ def check_source(
 
 def _check_snapshot(location: str, options: LaunchOptions) -> None:
     from etcray_storage.bbolt import restore as storage  # imports DuckDB and Arrow
-    from etcray_storage.object_store import ObjectStore
+    from etcray_storage.files.object_store import ObjectStore
 
     with _reading(location):
         if not is_object_url(location):
@@ -221,7 +221,7 @@ def _fill_from_snapshot(
 def _snapshot_file(location: str, downloads: Path) -> Path:
     if not is_object_url(location):
         return to_read(location)
-    from etcray_storage.object_store import ObjectStore
+    from etcray_storage.files.object_store import ObjectStore
 
     downloads.mkdir(mode=0o700, exist_ok=True)
     try:

@@ -32,7 +32,7 @@ from etcray.maps.records import FILES_FORMAT, Definition
 from etcray.maps.tables import columns
 from etcray.maps.tables.columns import Rows
 from etcray.maps.tables.schemas import Type
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 ROW_GROUP_BYTES: Final = 4 * MIB
 WINDOW_BYTES: Final = 128 * MIB

@@ -78,7 +78,7 @@ def check_storage(folder: str) -> None:
 def _opened(folder: str) -> tuple[Any, str]:
     from pyarrow import fs
 
-    from etcray_storage.object_store import open_file_system
+    from etcray_storage.files.object_store import open_file_system
 
     return open_file_system(folder) if "://" in folder else (fs.LocalFileSystem(), folder)
 
@@ -133,7 +133,7 @@ def _sync(*paths: str) -> None:
 
 def write(folder: str, name: str, data: Any) -> None:
     """Write a new, durable file. In an object store, an interruption may leave it empty or truncated."""
-    from etcray_storage.object_store import write_object
+    from etcray_storage.files.object_store import write_object
 
     with _using(folder, "write to ", name) as (system, path):
         if system.type_name != "local":
@@ -158,7 +158,7 @@ def parsed(folder: str, name: str, parse: Callable[[Any], T], *, is_whole: bool 
     """Call `parse` with the file, open for random access. Raises LostFileError if it does not exist."""
     import pyarrow as pa
 
-    from etcray_storage.object_store import retried_read
+    from etcray_storage.files.object_store import retried_read
 
     def attempt() -> T:
         # Arrow's random access to GCS sends requests while it holds the GIL.

@@ -32,7 +32,7 @@ from etcray.maps.folder.folders import LostFileError
 from etcray.maps.records import Definition
 from etcray.maps.tables import columns, schemas
 from etcray.maps.tables.columns import Rows
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 FILE_BYTES: Final = 32 * MIB
 """A file with less data than this counts as small. Small files are merged once their total reaches this

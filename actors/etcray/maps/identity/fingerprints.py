@@ -29,7 +29,7 @@ from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleTy
 from typing import Any, Final
 
 from etcray.maps.identity import sources
-from etcray.moved import former_name
+from etcray.maps.identity.hashed_names import hashed_name
 from etcray.runtime import ray_private
 
 ITEM_DIGEST_BYTES: Final = 8
@@ -205,7 +205,7 @@ class Hasher:
             and is_exported(function)
             and not sources.is_users(sys.modules.get(function.__module__))
         ):
-            return self._all(former_name(function.__module__), function.__qualname__)
+            return self._all(hashed_name(function.__module__), function.__qualname__)
         if is_installed:  # made by a library, for example by a decorator around the user's function
             parts = self._all(module, code.co_qualname, function.__defaults__, function.__kwdefaults__)
         else:
@@ -235,7 +235,7 @@ class Hasher:
 
     def _class(self, kind: type) -> list[bytes]:
         if not is_users_class(kind):
-            return self._all(former_name(kind.__module__), kind.__qualname__)
+            return self._all(hashed_name(kind.__module__), kind.__qualname__)
         self.users_code[id(kind)] = kind
         if self._named_classes is not None:  # the hash of an item lacks the declarations
             self._named_classes.add(kind)

@@ -17,8 +17,8 @@ from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, Modul
 from typing import Any, Final
 
 from etcray.maps.identity.fingerprints import hash_of
+from etcray.maps.identity.hashed_names import hashed_name
 from etcray.maps.identity.sources import nested_codes
-from etcray.moved import former_name
 
 _HANDLE_PACKAGES: Final = ("ray", "etcray")
 
@@ -86,7 +86,7 @@ class _Hasher:
         if isinstance(thing, FunctionType | type) and _is_installed(thing.__module__):
             # A decorator of a library may wrap the user's function.
             return self._all(
-                former_name(thing.__module__), thing.__qualname__, vars(thing).get("__wrapped__")
+                hashed_name(thing.__module__), thing.__qualname__, vars(thing).get("__wrapped__")
             )
         if isinstance(thing, FunctionType):
             return self._function(thing)

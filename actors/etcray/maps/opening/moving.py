@@ -28,7 +28,7 @@ from etcray.maps.records import Definition, FileRecord, Job
 from etcray.maps.tables import columns, values
 from etcray.maps.tables.columns import Rows
 from etcray.maps.tables.schemas import Type
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 MOVED_BYTES_MAX: Final = 8 * MIB
 """The results in memory at once."""

@@ -29,7 +29,7 @@ from etcray.maps.opening.opened import OpenJob
 from etcray.maps.records import FileRecord, Timing
 from etcray.maps.tables import columns, schemas
 from etcray.maps.workers.task import COMMIT_SECONDS, Outcome
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 TASK_BYTES_MAX: Final = 8 * MIB
 """A task whose results have so many bytes starts no further call."""

@@ -22,7 +22,7 @@ from etcray.maps.tables import json_cells, schemas, values
 from etcray.maps.tables.json_cells import Encoded
 from etcray.maps.tables.schemas import ENCODED, NULL, Type
 from etcray_storage.errors import Code
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 INDEX_COLUMN: Final = "item_index"
 KEY_COLUMN: Final = "item_key"

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from etcray.support.waiters import Waiter
-from etcray_storage.limits import KIB, MIB
+from etcray_storage.protocol.limits import KIB, MIB
 
 LARGE_BYTES: Final = 128 * KIB
 """A smaller batch needs no admission."""

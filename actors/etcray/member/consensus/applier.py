@@ -32,12 +32,12 @@ from etcray.member.reads.values import FetchedRows, Values
 from etcray.member.work import Activity, Work
 from etcray.support import timers
 from etcray.support.waiters import Waiter
-from etcray_storage.commands import Answer, BatchAnswer
 from etcray_storage.machine.machine import INLINE_BYTES, StateMachine
 from etcray_storage.mvcc.memory.range import Selection
 from etcray_storage.mvcc.memory.store import WHOLE
 from etcray_storage.mvcc.rows import RowsNeededError
-from etcray_storage.types import Entry, EntryKind, Index, Membership
+from etcray_storage.protocol.commands import Answer, BatchAnswer
+from etcray_storage.protocol.types import Entry, EntryKind, Index, Membership
 
 UNAWAITED_PAUSE_SECONDS: Final = 0.01
 UNAWAITED_BYTES: Final = 8 * 1024

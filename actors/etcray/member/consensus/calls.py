@@ -60,7 +60,7 @@ from etcray.raft.ready import Role
 from etcray.support import timers
 from etcray.support.waiters import ReadWaiter, Steps, Wait, other_thread
 from etcray_storage import errors
-from etcray_storage.commands import (
+from etcray_storage.protocol.commands import (
     Answer,
     Batch,
     BatchAnswer,
@@ -76,7 +76,7 @@ from etcray_storage.commands import (
     is_reconfiguration,
     read_by,
 )
-from etcray_storage.types import NOBODY, EntryKind, Index, MemberId, Term
+from etcray_storage.protocol.types import NOBODY, EntryKind, Index, MemberId, Term
 
 TRANSFER_BEFORE_STOP_SECONDS: Final = 1.0
 """How long a stopping leader waits for a successor."""

@@ -1,5 +1,5 @@
 # etcray: pure
-"""The leader's knowledge of which cluster version (`etcray_storage.versions`) all members support."""
+"""The leader's knowledge of which cluster version all members support."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from etcray.raft.config import beyond_heartbeats
-from etcray_storage import versions
-from etcray_storage.types import MemberId
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.types import MemberId
 
 REPORT_SECONDS: Final = 2.0
 """How long a member's reported version stays valid: a silent member may have been downgraded."""

@@ -52,7 +52,7 @@ from etcray.raft.ready import Cause, Ready, ReadyRecord, Role, SnapshotWanted, S
 from etcray.support import timers
 from etcray.support.waiters import ReadWaiter, Waiter
 from etcray_storage.log import Record
-from etcray_storage.types import (
+from etcray_storage.protocol.types import (
     NOBODY,
     EntryKind,
     HardState,

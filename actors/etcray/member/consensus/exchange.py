@@ -18,7 +18,7 @@ from etcray.member.consensus.peers import Peers
 from etcray.protocol.envelope import Envelope, decode_envelope
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray.raft.ready import Role
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 WRITE_SECONDS_MAX: Final = 0.02
 """A follower's receiving thread writes the log while a write takes no longer than this: the peer's next

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from etcray.protocol.envelope import Envelope, StreamChunk, encode
 from etcray.raft.messages import Message
-from etcray_storage import versions
-from etcray_storage.types import ClusterId, Incarnation, Index, MemberId
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.types import ClusterId, Incarnation, Index, MemberId
 
 
 class SelfReport(NamedTuple):

@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from etcray.member.consensus.merging import GatewayCall, Merged, MergeQueue
 from etcray.support.waiters import Steps, Wait, Waiter
-from etcray_storage.limits import KIB
+from etcray_storage.protocol.limits import KIB
 
 LOADED_REQUESTS_MIN: Final = 2
 SHARED_GAP_SECONDS: Final = 0.05

@@ -11,7 +11,7 @@ from typing import Final
 from etcray.member.consensus.driver import Driver
 from etcray.raft.errors import NotLeaderError, ProposalDroppedError
 from etcray.raft.ready import Role
-from etcray_storage.commands import (
+from etcray_storage.protocol.commands import (
     INTERNAL_SESSION,
     Batch,
     CommandKind,

@@ -19,7 +19,7 @@ from typing import Final
 
 from etcray.raft.ready import Role, SoftState
 from etcray.support.event_log import EventFile, Value, described
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 FILE_NAME: Final = "leader.log"
 

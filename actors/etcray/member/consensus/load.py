@@ -9,7 +9,7 @@ from typing import Final
 from etcray.protocol.member import LeaderLoad
 from etcray.raft.progress import ProgressState
 from etcray.raft.ready import Role, Status
-from etcray_storage.types import Index
+from etcray_storage.protocol.types import Index
 
 LAG_SECONDS_MAX: Final = 0.3
 """A follower can be a relay while it has all entries older than this."""

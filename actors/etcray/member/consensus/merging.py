@@ -13,7 +13,7 @@ from math import inf
 from typing import Any, Final
 
 from etcray.support.waiters import Waiter
-from etcray_storage.limits import GATEWAYS_MAX, KIB
+from etcray_storage.protocol.limits import GATEWAYS_MAX, KIB
 
 WAITING_CALLS_MAX: Final = 4 * GATEWAYS_MAX
 """Calls of one kind that wait to be sent. Further ones are answered BUSY."""

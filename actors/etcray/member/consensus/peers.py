@@ -36,9 +36,9 @@ from etcray.protocol.methods import Kind
 from etcray.raft.messages import AppendRequest, Message, PreVoteRequest, TimeoutNow, VoteRequest
 from etcray.support import timers
 from etcray.transport.link import Address, MemberUnreachableError, PeerTransport
-from etcray_storage.limits import OUTBOX_MESSAGES_MAX, STREAM_REQUEST_BYTES_MAX
+from etcray_storage.protocol.limits import OUTBOX_MESSAGES_MAX, STREAM_REQUEST_BYTES_MAX
+from etcray_storage.protocol.types import NOBODY, MemberId
 from etcray_storage.support.histogram import Histogram
-from etcray_storage.types import NOBODY, MemberId
 
 PEERS_MAX: Final = 64
 """The most peers with an outbox, including announced ones that are not members yet."""

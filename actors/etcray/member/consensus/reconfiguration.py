@@ -26,7 +26,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from etcray_storage import errors
-from etcray_storage.commands import (
+from etcray_storage.errors import EtcdError
+from etcray_storage.machine.members import ListedMember
+from etcray_storage.protocol.commands import (
     INTERNAL_SESSION,
     OWN,
     Batch,
@@ -41,9 +43,7 @@ from etcray_storage.commands import (
     decode_member_remove,
     encode_auth,
 )
-from etcray_storage.errors import EtcdError
-from etcray_storage.machine.members import ListedMember
-from etcray_storage.types import Index, MemberId
+from etcray_storage.protocol.types import Index, MemberId
 
 PROMOTE_MATCH_PERCENT: Final = 90
 """How much of the leader's log a learner must hold before it may be made a voter."""

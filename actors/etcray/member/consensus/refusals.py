@@ -12,9 +12,9 @@ from typing import Final
 
 import msgspec
 
-from etcray_storage import versions
-from etcray_storage.commands import RECONFIGURATIONS, Batch, BatchAnswer, CommandKind, decode_by_user
 from etcray_storage.errors import MALFORMED_REQUEST, NOT_CAPABLE, SUPERSEDED_CLUSTER
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import RECONFIGURATIONS, Batch, BatchAnswer, CommandKind, decode_by_user
 
 NO_COMMAND: Final = 0
 """A kind that every release answers as malformed, without any effect."""

@@ -25,10 +25,10 @@ from mypy_extensions import i64
 
 from etcray.protocol import key_ranges
 from etcray.support.waiters import Steps, Wait, Waiter
-from etcray_storage import wire
-from etcray_storage.limits import MIB
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.change import Change, Changes
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.limits import MIB
 
 EVENT_RING_BYTES: Final = 32 * MIB
 EVENT_RING_REVISIONS: Final = 50_000

@@ -22,9 +22,7 @@ from typing import Final, NamedTuple, Protocol
 from etcray.member.feeds.event_ring import NO_EVENTS, Columns
 from etcray.member.reads.range_reader import SLICE_KEYS
 from etcray.protocol.member import HistoryRequest
-from etcray_storage import wire
 from etcray_storage.errors import COMPACTED, EtcdError
-from etcray_storage.limits import MIB
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.flush import Flush
@@ -32,6 +30,8 @@ from etcray_storage.mvcc.memory.key_index import record_of
 from etcray_storage.mvcc.memory.store import point_of
 from etcray_storage.mvcc.rows import Point, RevisionRow, TablesClosedError
 from etcray_storage.mvcc.tables.events import EventRows
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.limits import MIB
 
 HELD_EVENTS_BYTES: Final = 4 * MIB
 """Larger results are held, and fetched in pieces."""

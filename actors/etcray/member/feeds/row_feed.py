@@ -31,11 +31,11 @@ from etcray.protocol.active_lease import ActiveClaim, Rank, Verdict
 from etcray.protocol.member import HistoryRowsReply, HistoryRowsRequest, Outcome, decode_history_rows_request
 from etcray.raft.errors import NotLeaderError
 from etcray.support.waiters import run
-from etcray_storage.limits import HISTORY_FEED_BYTES, HISTORY_UNREAD_SECONDS_MAX
 from etcray_storage.mvcc.tables.feed import FeedRows
 from etcray_storage.mvcc.tables.schema import REVISIONS_ARROW
 from etcray_storage.mvcc.tables.space import NOTHING_UNREAD
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.limits import HISTORY_FEED_BYTES, HISTORY_UNREAD_SECONDS_MAX
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 HISTORY_FEEDS_MAX: Final = 8
 """The most row requests that a member serves at once, including those of copies that have just died."""

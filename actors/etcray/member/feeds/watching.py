@@ -25,8 +25,8 @@ from etcray.protocol.member import (
     decode_watch_poll,
 )
 from etcray.support.waiters import Steps
-from etcray_storage.limits import WATCH_POLL_SECONDS
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.limits import WATCH_POLL_SECONDS
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 LEADER_WATCH_POLLS_MAX: Final = 16
 """The most gateways that poll a leader which has followers. Further ones are sent to another member."""

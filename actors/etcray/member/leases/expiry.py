@@ -39,7 +39,9 @@ from etcray.raft.errors import NotLeaderError, ProposalDroppedError
 from etcray.raft.ready import Role
 from etcray.support import timers
 from etcray.support.waiters import Steps, Wait, Waiter, other_thread
-from etcray_storage.commands import (
+from etcray_storage.machine.machine import StateMachine
+from etcray_storage.proto.rpc_pb2 import LeaseTimeToLiveResponse
+from etcray_storage.protocol.commands import (
     INTERNAL_SESSION,
     Answer,
     Batch,
@@ -53,9 +55,7 @@ from etcray_storage.commands import (
     encode_lease_command,
     encode_payload,
 )
-from etcray_storage.machine.machine import StateMachine
-from etcray_storage.proto.rpc_pb2 import LeaseTimeToLiveResponse
-from etcray_storage.types import Entry, Index, Term
+from etcray_storage.protocol.types import Entry, Index, Term
 
 LEASE_ROUND_SECONDS: Final = 0.25
 """How often the leader checks for leases that have expired or need a checkpoint."""

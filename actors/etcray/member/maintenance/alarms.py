@@ -25,10 +25,10 @@ from etcray.member.consensus.internal_commands import InternalCommands
 from etcray.member.maintenance.reports import PeerReports
 from etcray.protocol.member import QUOTA_ENOUGH_PERCENT
 from etcray.raft.config import beyond_heartbeats
-from etcray_storage.commands import CommandKind, SpaceReport, encode_member_command
-from etcray_storage.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.commands import CommandKind, SpaceReport, encode_member_command
+from etcray_storage.protocol.limits import DISK_FREE_ENOUGH_BYTES, DISK_FREE_LOW_BYTES
+from etcray_storage.protocol.types import MemberId
 
 REPORT_VALID_SECONDS: Final = 5.0
 """How long a member's report of its free space stays valid."""

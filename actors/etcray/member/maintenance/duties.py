@@ -12,10 +12,15 @@ from etcray.member.maintenance.alarms import AlarmMonitor
 from etcray.member.maintenance.compactor import Compactor
 from etcray.protocol.logged_settings import decode
 from etcray.protocol.spec import ClusterSpec, Overrides
-from etcray_storage.commands import CommandKind, PrefixQuotas, encode_cluster_version, encode_prefix_quotas
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.proto.rpc_pb2 import CompactionRequest
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.commands import (
+    CommandKind,
+    PrefixQuotas,
+    encode_cluster_version,
+    encode_prefix_quotas,
+)
+from etcray_storage.protocol.types import MemberId
 
 
 class LeaderDuties:

@@ -20,7 +20,7 @@ from typing import Final
 
 from etcray.member.work import Activity, Work
 from etcray.support import timers
-from etcray_storage.limits import FLUSH_INTERVAL_SECONDS
+from etcray_storage.protocol.limits import FLUSH_INTERVAL_SECONDS
 
 LOG_MAINTAIN_SECONDS: Final = 0.1
 """How often `Log.maintain` should be called: the high-water mark lags by at most this long."""

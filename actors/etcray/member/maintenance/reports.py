@@ -28,7 +28,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from etcray.protocol.envelope import NO_HASH
-from etcray_storage.types import NOBODY, Index, MemberId
+from etcray_storage.protocol.types import NOBODY, Index, MemberId
 
 STATE_HASHES_MAX: Final = 4_096
 """How many recent state hashes a member keeps, to compare with its peers' reports."""

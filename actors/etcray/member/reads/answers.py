@@ -20,15 +20,16 @@ from etcray.member.reads.range_reader import RangeReader, reader_of
 from etcray.member.reads.values import BRIEF_BYTES_MAX
 from etcray.protocol.member import PIECE_BYTES, Outcome, PieceReply, PieceRequest, ReadRequest
 from etcray.support.waiters import Steps
-from etcray_storage import errors, wire
-from etcray_storage.commands import Answer, Batch, BatchAnswer, ReadKind, inner_kinds
+from etcray_storage import errors
 from etcray_storage.errors import STORAGE_FAILURES
-from etcray_storage.limits import KIB, MIB
 from etcray_storage.mvcc.memory import references
 from etcray_storage.mvcc.memory.listing import total_size
 from etcray_storage.mvcc.memory.range import Selection, arrange
 from etcray_storage.mvcc.rows import TablesClosedError
 from etcray_storage.proto.rpc_pb2 import RangeRequest
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import Answer, Batch, BatchAnswer, ReadKind, inner_kinds
+from etcray_storage.protocol.limits import KIB, MIB
 
 REPLY_BYTES: Final = 4 * MIB
 REPLY_SECONDS: Final = 0.1

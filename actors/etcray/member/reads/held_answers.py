@@ -27,9 +27,9 @@ from etcray.protocol.member import (
     encode,
 )
 from etcray_storage.errors import EtcdError
-from etcray_storage.limits import MIB
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.listing import Listing
+from etcray_storage.protocol.limits import MIB
 
 HELD_BYTES_MAX: Final = 128 * MIB
 """Memory of all answers that one member holds. Further ranges wait, but one range is always admitted."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from etcray.protocol.member import Outcome, ReadReply, ReadRequest, encode
-from etcray_storage.commands import OWN, ReadKind, read_by
 from etcray_storage.proto.rpc_pb2 import RangeRequest, RangeResponse
+from etcray_storage.protocol.commands import OWN, ReadKind, read_by
 
 
 def unmatched(prefixes: Sequence[str], read: Callable[[bytes], ReadReply]) -> list[str] | None:

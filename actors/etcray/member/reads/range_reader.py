@@ -10,14 +10,14 @@ from google.protobuf.message import DecodeError
 
 from etcray.member.consensus.applier import Applier
 from etcray.protocol.member import PIECE_BYTES
-from etcray_storage import wire
-from etcray_storage.commands import ByUser, ReadKind, decode_by_user, encode_auth
 from etcray_storage.errors import EtcdError
 from etcray_storage.machine.validate import check_range
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.listing import Listing, total_size
 from etcray_storage.mvcc.memory.range import Selection, arrange, fetch_limit
 from etcray_storage.proto.rpc_pb2 import RangeRequest
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.commands import ByUser, ReadKind, decode_by_user, encode_auth
 
 SLICE_KEYS: Final = 8_192
 """The keys that are read under the state lock at once, which takes a few milliseconds."""

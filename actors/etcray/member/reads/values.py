@@ -15,9 +15,7 @@ from typing import Final, TypeVar
 from etcray.member.work import Activity, Work
 from etcray.support.waiters import Steps, other_thread
 from etcray_storage import errors
-from etcray_storage.commands import Batch
 from etcray_storage.errors import STORAGE_FAILURES, EtcdError, error_by_number
-from etcray_storage.limits import MIB
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory import references
@@ -25,6 +23,8 @@ from etcray_storage.mvcc.memory.key_index import record_of
 from etcray_storage.mvcc.memory.store import checked, missing_rows, point_of
 from etcray_storage.mvcc.rows import Point, RevisionRow, RowsNeededError, TablesClosedError, ValueReader
 from etcray_storage.mvcc.tables.space import NOTHING_UNREAD
+from etcray_storage.protocol.commands import Batch
+from etcray_storage.protocol.limits import MIB
 
 T = TypeVar("T")
 

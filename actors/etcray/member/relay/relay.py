@@ -23,7 +23,7 @@ from etcray.support import timers
 from etcray.support.waiters import ReadWaiter, Steps, Wait, Waiter, run
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import SESSION_EXPIRED
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 WAIT_SECONDS_MIN: Final = 2.0
 WAIT_ELECTION_TIMEOUTS: Final = 3.0

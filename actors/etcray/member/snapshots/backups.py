@@ -28,9 +28,9 @@ from etcray.protocol.member import BackupPiece, Outcome, decode_backup_request
 from etcray_storage.bbolt.saving import DATABASE, SaveFailedError, Saving
 from etcray_storage.errors import StorageFatalError, StorageFullError
 from etcray_storage.files.disk_space import check_free_space
-from etcray_storage.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES, MIB
+from etcray_storage.protocol.types import MemberId
 
 BACKUPS_MAX: Final = 2
 """The most files that are held at once. Further requests get BUSY."""

@@ -26,9 +26,9 @@ from etcray.protocol.envelope import (
 )
 from etcray.raft.messages import InstallSnapshotRequest, Message
 from etcray_storage.errors import StorageCorruptError, StorageFullError
-from etcray_storage.limits import MIB
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Part, PartKind, StreamReceiver
-from etcray_storage.types import SnapshotMeta
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.types import SnapshotMeta
 
 ABANDONED_SECONDS: Final = 300.0
 """A received snapshot is discarded if neither a chunk nor the install request follows within this time."""

@@ -39,10 +39,10 @@ from etcray.raft.messages import InstallSnapshotRequest
 from etcray.raft.ready import SnapshotWanted
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import StorageFullError
-from etcray_storage.limits import MIB
 from etcray_storage.mvcc.tables.pieces import read_ahead
 from etcray_storage.mvcc.tables.snapshots.snapshot_stream import Part, parts_of
-from etcray_storage.types import Index, MemberId, SnapshotMeta
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.types import Index, MemberId, SnapshotMeta
 
 STREAM_CHUNK_BYTES: Final = 2 * MIB
 """Through Ray, chunks of 1 MiB cost 50 % more per byte, and larger ones cost no less."""

@@ -37,10 +37,11 @@ from etcray.supervisor.records import MemberRecord, members_of
 from etcray.supervisor.report import find_leader, newest_status
 from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
-from etcray_storage import errors, versions
-from etcray_storage.commands import encode_member_command
+from etcray_storage import errors
 from etcray_storage.errors import error_by_number
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol import versions
+from etcray_storage.protocol.commands import encode_member_command
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 CHANGE_SECONDS: Final = 15.0
 """A change without an answer for this long is planned again, from the current member list."""

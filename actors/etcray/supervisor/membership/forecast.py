@@ -13,7 +13,13 @@ from etcray.protocol.goals import Change, Forecast, Goal, HandOver, Propose, Rec
 from etcray.supervisor.facts import Facts, ObservedMember
 from etcray.supervisor.membership.reconciler import plan
 from etcray.supervisor.placement.spread import node_for
-from etcray_storage.commands import MemberAdd, MemberPromote, MemberPublish, MemberRemove, MemberUpdate
+from etcray_storage.protocol.commands import (
+    MemberAdd,
+    MemberPromote,
+    MemberPublish,
+    MemberRemove,
+    MemberUpdate,
+)
 
 PLANS_MAX: Final = 100
 """Growing from one member to seven takes 37 plans."""

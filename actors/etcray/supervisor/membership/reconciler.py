@@ -48,7 +48,8 @@ from etcray.protocol.goals import (
 from etcray.protocol.spec import Intent, derive_member_id, peer_url
 from etcray.supervisor.facts import Facts, ObservedMember
 from etcray.supervisor.placement import spread
-from etcray_storage.commands import (
+from etcray_storage.errors import BAD_LEADER_TRANSFEREE
+from etcray_storage.protocol.commands import (
     CommandKind,
     MemberAdd,
     MemberPromote,
@@ -56,8 +57,7 @@ from etcray_storage.commands import (
     MemberRemove,
     MemberUpdate,
 )
-from etcray_storage.errors import BAD_LEADER_TRANSFEREE
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 INTENTS_MAX: Final = 16
 """The most earlier intents that are kept. Only one change runs at a time, so nearly all of them are

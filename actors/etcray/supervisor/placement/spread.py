@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 
 from etcray.protocol.goals import Replace, Resize
 from etcray.supervisor.facts import Facts, Node, ObservedMember
-from etcray_storage.types import NOBODY, MemberId
+from etcray_storage.protocol.types import NOBODY, MemberId
 
 Crowding = tuple[list[int], list[int]]
 """Voters per zone and per node, largest first. Less is better."""

@@ -26,13 +26,13 @@ from etcray.transport.direct.handshake import (
 from etcray.transport.direct.sockets import DialFailure, is_here, prepare
 from etcray.transport.direct.tls import context_of
 from etcray.transport.link import MemberUnreachableError, failed_call
-from etcray_storage.limits import (
+from etcray_storage.protocol.limits import (
     STREAM_ANSWER_BYTES_MAX,
     STREAM_CALLS_MAX,
     STREAM_CONNECT_SECONDS,
     STREAM_HANDSHAKE_BYTES_MAX,
 )
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 ROLE: Final = "gateway"
 

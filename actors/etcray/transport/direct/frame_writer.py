@@ -20,7 +20,7 @@ from etcray.protocol.methods import Kind
 from etcray.support.tick_clock import TickClock
 from etcray.transport.direct.frames import header
 from etcray.transport.direct.tls import TlsSocket, Wire, raw_of
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 STREAM_BACKLOG_BYTES_MAX: Final = 64 * MIB
 """Queued bytes above which the connection is closed. A single larger frame may be queued alone."""

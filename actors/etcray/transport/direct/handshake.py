@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from etcray.protocol.spec import Authority, ClusterSpec
-from etcray_storage.types import ClusterId, MemberId
+from etcray_storage.protocol.types import ClusterId, MemberId
 
 NONCE_BYTES: Final = 32
 _GREETING: Final = b"etcray stream 1\n"

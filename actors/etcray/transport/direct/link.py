@@ -22,8 +22,8 @@ from etcray.transport.direct.member_calls import MemberCalls
 from etcray.transport.direct.sockets import DialFailure, dial, is_here
 from etcray.transport.direct.tls import raw_of
 from etcray.transport.link import MemberUnreachableError, Observer
-from etcray_storage.limits import STREAM_REQUEST_BYTES_MAX
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.limits import STREAM_REQUEST_BYTES_MAX
+from etcray_storage.protocol.types import MemberId
 
 RETRY_PAUSE_SECONDS: Final = 0.05
 """The pause between two attempts to reach a peer."""

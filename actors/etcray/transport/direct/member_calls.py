@@ -19,8 +19,8 @@ from etcray.transport.direct.handshake import Credentials
 from etcray.transport.direct.sockets import dial
 from etcray.transport.direct.tls import Wire
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.limits import STREAM_ANSWER_BYTES_MAX
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.limits import STREAM_ANSWER_BYTES_MAX
+from etcray_storage.protocol.types import MemberId
 
 IDLE_MAX: Final = 2
 """Idle connections kept for each member."""

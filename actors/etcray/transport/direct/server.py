@@ -40,8 +40,8 @@ from etcray.transport.direct.sockets import listen_tcp, listen_unix, prepare, re
 from etcray.transport.direct.tls import TlsSocket, Wire, context_of
 from etcray.transport.link import Service, encoded
 from etcray_storage.errors import DataDirectoryError
-from etcray_storage.limits import GATEWAYS_MAX, STREAM_CALLS_MAX, STREAM_REQUEST_BYTES_MAX
-from etcray_storage.types import NOBODY
+from etcray_storage.protocol.limits import GATEWAYS_MAX, STREAM_CALLS_MAX, STREAM_REQUEST_BYTES_MAX
+from etcray_storage.protocol.types import NOBODY
 
 STREAM_HANDSHAKE_SECONDS: Final = 2.0
 """How long a caller may take to prove that it belongs to the cluster."""

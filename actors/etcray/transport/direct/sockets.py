@@ -34,8 +34,8 @@ from etcray.transport.direct.handshake import (
 from etcray.transport.direct.tls import TlsSocket, Wire
 from etcray.transport.link import MemberUnreachableError
 from etcray_storage.errors import DataDirectoryError, ListenError
-from etcray_storage.limits import GATEWAYS_MAX, STREAM_CONNECT_SECONDS, STREAM_HANDSHAKE_BYTES_MAX
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.limits import GATEWAYS_MAX, STREAM_CONNECT_SECONDS, STREAM_HANDSHAKE_BYTES_MAX
+from etcray_storage.protocol.types import MemberId
 
 UNIX_PATH_BYTES_MAX: Final = 107
 """The kernel's limit, without the terminating NUL."""

@@ -12,7 +12,7 @@ from etcray.transport.direct.link import DirectLink
 from etcray.transport.direct.server import StreamServer
 from etcray.transport.direct.sockets import socket_path
 from etcray.transport.link import Observer, Service
-from etcray_storage.types import MemberId
+from etcray_storage.protocol.types import MemberId
 
 
 class DirectTransport:

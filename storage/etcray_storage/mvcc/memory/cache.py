@@ -14,9 +14,9 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from etcray_storage.limits import KIB
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.key_index import KeyIndex
+from etcray_storage.protocol.limits import KIB
 
 ENTRY_BYTES: Final = 48
 """The cache's approximate overhead for each key."""

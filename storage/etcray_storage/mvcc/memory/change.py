@@ -16,9 +16,9 @@ from typing import Final, final
 from librt.strings import BytesWriter, read_i32_le, read_i64_le, write_i32_le, write_i64_le
 from mypy_extensions import i32, i64, mypyc_attr
 
-from etcray_storage import wire
-from etcray_storage.limits import MIB
 from etcray_storage.mvcc import pair as pairs
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.limits import MIB
 
 COPIED_BYTES_MAX: Final = 1_024
 """A previous pair up to this size is copied if a put replaces it. All others are kept by reference: a delete

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from etcray_storage.commands import Child, Children, Level
-from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.key_index import KeyIndex
+from etcray_storage.protocol.commands import Child, Children, Level
+from etcray_storage.support.gil import EVERY, yield_gil
 
 SIZES_READ_MAX: Final = 4_096
 """The most keys whose sizes are read for one answer, shared among its children."""

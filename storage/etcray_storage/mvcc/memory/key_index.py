@@ -23,10 +23,10 @@ from librt.vecs import append, vec
 from mypy_extensions import i64, mypyc_attr
 from sortedcontainers import SortedList
 
-from etcray_storage import wire
-from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows, RevisionRow
+from etcray_storage.protocol import wire
+from etcray_storage.support.gil import EVERY, yield_gil
 
 UNBOUNDED: Final = b"\x00"
 """This range end means every key from the range's start on. It is never a real end, because only the empty

@@ -12,10 +12,10 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from etcray_storage import wire
-from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory import references
+from etcray_storage.protocol import wire
+from etcray_storage.support.gil import EVERY, yield_gil
 
 KEPT_PAIR_BYTES_MAX: Final = 1_024
 """A larger pair is kept as a reference, so that a listing does not keep values that the cache has dropped."""

@@ -16,10 +16,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from etcray_storage import wire
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import RangeRequest
+from etcray_storage.protocol import wire
 
 _INT64_MAX: Final = (1 << 63) - 1
 

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 from mypy_extensions import i64
 
-from etcray_storage import wire
-from etcray_storage.gil import EVERY, yield_gil
 from etcray_storage.mvcc import pair as pairs
+from etcray_storage.protocol import wire
+from etcray_storage.support.gil import EVERY, yield_gil
 
 RANGE: Final = 1
 PUT: Final = 2

@@ -17,10 +17,8 @@ from typing import Final
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-from etcray_storage import errors, wire
+from etcray_storage import errors
 from etcray_storage.errors import EtcdError, StorageCorruptError, error_by_number
-from etcray_storage.gil import EVERY, yield_gil
-from etcray_storage.limits import CACHE_BYTES, MIB
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.columns import Rows, RowWriter
 from etcray_storage.mvcc.memory import references
@@ -28,6 +26,9 @@ from etcray_storage.mvcc.memory.cache import ValueCache
 from etcray_storage.mvcc.memory.change import Changes, ChangeWriter, RecentChanges
 from etcray_storage.mvcc.memory.key_index import AHEAD, KeyIndex, KeyRecord, record_of, reference_of
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, SUPERSEDED, LoadedRows, Point, RevisionRow, ValueReader
+from etcray_storage.protocol import wire
+from etcray_storage.protocol.limits import CACHE_BYTES, MIB
+from etcray_storage.support.gil import EVERY, yield_gil
 
 FIRST_REVISION: Final = 1
 NEVER_COMPACTED: Final = -1

@@ -16,8 +16,8 @@ from contextlib import contextmanager
 from threading import Condition
 from typing import Final, TypeVar
 
-from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageFullError
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.rows import TablesClosedError
 from etcray_storage.mvcc.tables.table_file import TableFile
 

@@ -11,13 +11,13 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from etcray_storage.engine import Engine
-from etcray_storage.limits import MIB
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.columns import CHUNK_ROWS, Rows
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.tables.layout import revision_after
 from etcray_storage.mvcc.tables.schema import REVISIONS, REVISIONS_ARROW
 from etcray_storage.mvcc.tables.staged import as_arrow
+from etcray_storage.protocol.limits import MIB
 
 STAGED_PIECE_BYTES: Final = 1 * MIB
 """The size of a piece from the staged flushes. A piece is copied four times while it is sent. The copies of a

@@ -23,8 +23,8 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray_storage.engine import Engine, translated
 from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.files.engine import Engine, translated
 from etcray_storage.files.syncing import Writeback, sync_directory, sync_file
 from etcray_storage.mvcc.tables.layout import choose_compression, insert_revisions, large_bytes
 from etcray_storage.mvcc.tables.pieces import pieces

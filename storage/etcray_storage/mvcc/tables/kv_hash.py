@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 from zlib_ng import zlib_ng as zlib
 
 from etcray_storage import errors
-from etcray_storage.engine import Engine
 from etcray_storage.errors import error_by_number
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR
 from etcray_storage.mvcc.tables.layout import row_ranges
 from etcray_storage.mvcc.tables.schema import needed_revisions, read_meta

@@ -24,11 +24,11 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray_storage.engine import Engine
-from etcray_storage.limits import KIB, MIB
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.columns import CHUNK_ROWS, ROW_BYTES
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables.schema import CREATE_SIZES, REVISIONS
+from etcray_storage.protocol.limits import KIB, MIB
 
 LARGE_ROW_BYTES: Final = 1 * KIB
 LARGE_BYTES_MIN: Final = 2 * MIB

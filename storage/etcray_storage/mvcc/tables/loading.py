@@ -15,14 +15,14 @@ import pyarrow as pa
 from librt.strings import BytesWriter, read_i32_le, read_i64_le
 from mypy_extensions import i64
 
-from etcray_storage import wire
-from etcray_storage.engine import Engine
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.columns import CHUNK_ROWS
 from etcray_storage.mvcc.memory.cache import ENTRY_BYTES
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows
 from etcray_storage.mvcc.tables.layout import row_ranges
 from etcray_storage.mvcc.tables.schema import is_newest
+from etcray_storage.protocol import wire
 
 _GROUP_ROWS: Final = 16
 """The cache is filled in groups of so many rows."""

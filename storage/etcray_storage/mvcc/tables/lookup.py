@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from librt.strings import BytesWriter
 
-from etcray_storage.engine import Engine
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.rows import Point, RevisionRow
 from etcray_storage.mvcc.tables.schema import REVISIONS

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 import pyarrow as pa
 
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 T = TypeVar("T")
 

@@ -22,11 +22,11 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray_storage.engine import Engine
-from etcray_storage.limits import MIB
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.tables.generations import Builder
 from etcray_storage.mvcc.tables.layout import first_row_from, scan
 from etcray_storage.mvcc.tables.schema import Meta, current_items, insert_meta, is_needed, read_meta
+from etcray_storage.protocol.limits import MIB
 
 _BATCH_ROWS: Final = 2_048
 

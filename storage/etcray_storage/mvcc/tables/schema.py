@@ -24,11 +24,11 @@ from typing import Final, NamedTuple
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.engine import Engine
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError
-from etcray_storage.limits import MIB
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.rows import RevisionRow, StateItem
-from etcray_storage.types import Index, Membership, Term
+from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.types import Index, Membership, Term
 
 FORMAT_VERSION: Final = 2
 """2: `items` may hold members and the state hash, and `meta` has the membership as of its applied index.

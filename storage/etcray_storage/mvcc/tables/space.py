@@ -21,13 +21,13 @@ from collections.abc import Iterable, Sequence
 from threading import Lock
 from typing import Final
 
-from etcray_storage.control import ErasureRecord
-from etcray_storage.engine import Engine
-from etcray_storage.limits import HISTORY_UNREAD_BYTES_MAX, MIB
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.columns import ROW_BYTES
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.tables.schema import SIZED, Meta, current_items, is_needed
-from etcray_storage.types import Index
+from etcray_storage.protocol.control import ErasureRecord
+from etcray_storage.protocol.limits import HISTORY_UNREAD_BYTES_MAX, MIB
+from etcray_storage.protocol.types import Index
 
 TABLES_GARBAGE_BYTES_MIN: Final = 32 * MIB
 """A rewrite needs at least this much garbage, and at least half of the tables' size."""

@@ -7,13 +7,13 @@ from typing import Final
 
 import pyarrow as pa
 
-from etcray_storage.engine import Engine
-from etcray_storage.limits import MIB
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.columns import Chunk, Rows
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables.layout import LARGE_ROW_BYTES, append_revisions, insert_revisions
 from etcray_storage.mvcc.tables.schema import REVISIONS_ARROW
+from etcray_storage.protocol.limits import MIB
 
 SMALL_INSERT_ROWS: Final = 128
 SMALL_INSERT_BYTES: Final = 1 * MIB

@@ -6,11 +6,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import OperatingError
 from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.files.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.files.syncing import sync_directory
-from etcray_storage.limits import FLUSH_ROWS
 from etcray_storage.mvcc.tables.generations import generation_path, wal_path
 from etcray_storage.mvcc.tables.layout import (
     LARGE_BYTES_MIN,
@@ -22,6 +21,7 @@ from etcray_storage.mvcc.tables.layout import (
     has_sizes,
     large_values_bytes,
 )
+from etcray_storage.protocol.limits import FLUSH_ROWS
 
 
 class TableFile:

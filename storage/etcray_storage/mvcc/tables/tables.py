@@ -29,13 +29,11 @@ from threading import Lock
 from typing import Final, TypeVar
 
 from etcray_storage import errors
-from etcray_storage.control import ErasureRecord
-from etcray_storage.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.errors import OperatingError, StorageCorruptError, StorageFatalError, StorageFullError
 from etcray_storage.files import atomic
 from etcray_storage.files.disk_space import check_free_space, free_bytes
+from etcray_storage.files.engine import MEMORY_LIMIT_MIB, Engine
 from etcray_storage.files.syncing import sync_directory
-from etcray_storage.limits import CACHE_BYTES, DISK_FREE_LOW_BYTES, KIB, MIB
 from etcray_storage.mvcc.columns import CHUNK_ROWS
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.memory.key_index import reference_of
@@ -62,7 +60,9 @@ from etcray_storage.mvcc.tables.space import NOTHING_UNREAD, Space, quota_needs_
 from etcray_storage.mvcc.tables.staged import first_of, insert_staged, large_bytes_of, rows_between
 from etcray_storage.mvcc.tables.table_file import TableFile
 from etcray_storage.mvcc.tables.verification import FindDifference, Verifier
-from etcray_storage.types import Index, Membership, Term
+from etcray_storage.protocol.control import ErasureRecord
+from etcray_storage.protocol.limits import CACHE_BYTES, DISK_FREE_LOW_BYTES, KIB, MIB
+from etcray_storage.protocol.types import Index, Membership, Term
 
 TABLES_WAL_BYTES: Final = 32 * MIB
 """The tables are checkpointed once their WAL has this size, and before it would become larger: about 0.2 s of

@@ -14,12 +14,12 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Final, Protocol
 
-from etcray_storage.engine import Engine
 from etcray_storage.errors import StorageCorruptError
-from etcray_storage.limits import VERIFY_STEP_BYTES, VERIFY_STEP_ROWS
+from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables.layout import revision_after
 from etcray_storage.mvcc.tables.schema import EVENTS, current_items, read_meta
+from etcray_storage.protocol.limits import VERIFY_STEP_BYTES, VERIFY_STEP_ROWS
 
 _BATCH_ROWS: Final = 64
 _NO_END: Final = 2**63 - 1

@@ -15,7 +15,7 @@ import pyarrow.compute as compute
 
 from etcray_storage.history.merge import spans
 from etcray_storage.kubernetes.digest import decode_identity, is_namespace
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 from etcray_storage.query.changes.pieces import managers_of, mapped, pair_sizes, paired, pieces, rows_in
 from etcray_storage.query.changes.sources import Sources, numbers
 from etcray_storage.query.views.kubernetes_view import NAME

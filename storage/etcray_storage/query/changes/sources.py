@@ -17,8 +17,8 @@ from etcray_storage.history.digests import DIGEST_FORMAT, DIGEST_SCHEMA, digest_
 from etcray_storage.history.merge import row_sizes, spans
 from etcray_storage.history.parts import HISTORY_ROW_GROUP_BYTES
 from etcray_storage.history.rows import ROWS_SCHEMA
-from etcray_storage.limits import HISTORY_ROW_GROUP_ROWS
 from etcray_storage.lineage import DROPPED_VALUE, IMPORT_MARKER, NO_TIME_MS
+from etcray_storage.protocol.limits import HISTORY_ROW_GROUP_ROWS
 from etcray_storage.query.messages import Run
 
 GROUPS_READ_MAX: Final = 32

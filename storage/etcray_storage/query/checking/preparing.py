@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from etcray_storage.limits import HISTORY_QUERY_SQL_BYTES_MAX
+from etcray_storage.protocol.limits import HISTORY_QUERY_SQL_BYTES_MAX
 from etcray_storage.query.checking.allow_list import Allowed, RefusedError, check
 from etcray_storage.query.checking.dialect import Describe, Dialect, require_one
 from etcray_storage.query.engine import Parser, QueryEngine, QueryParameters

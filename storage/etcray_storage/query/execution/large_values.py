@@ -19,8 +19,8 @@ import pyarrow.parquet as parquet
 from etcray_storage.history.merge import row_sizes, spans
 from etcray_storage.history.parts import HISTORY_ROW_GROUP_BYTES
 from etcray_storage.history.rows import ROWS_SCHEMA
-from etcray_storage.limits import HISTORY_ROW_GROUP_ROWS, MIB
 from etcray_storage.lineage import DROPPED_VALUE
+from etcray_storage.protocol.limits import HISTORY_ROW_GROUP_ROWS, MIB
 from etcray_storage.query.changes.sources import Sources
 from etcray_storage.query.messages import Run
 from etcray_storage.query.views.value_lookup import VECTOR_ROWS

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import msgspec
 import pyarrow as pa
 
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 from etcray_storage.query.engine import Failure, QueryFailedError
 from etcray_storage.query.messages import Query, Run
 from etcray_storage.query.result_types import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 from etcray_storage.query.checking.dialect import Dialect
 from etcray_storage.query.engine import Failure, QueryFailedError
 from etcray_storage.query.messages import CANCELLED, INVALID, OUT_OF_MEMORY, REFUSED, RETENTION, TIMEOUT, Run

@@ -27,7 +27,7 @@ from ctypes import byref, c_int, c_long, c_uint32, c_uint64
 from pathlib import Path
 from typing import Final
 
-from etcray_storage.limits import MIB
+from etcray_storage.protocol.limits import MIB
 
 HISTORY_QUERY_FILES_MAX: Final = 256
 """Files that a worker may have open at once."""

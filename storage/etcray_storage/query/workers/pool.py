@@ -23,7 +23,7 @@ import msgspec
 from etcray_storage.history.rows import SideTables
 from etcray_storage.history.spill import make_spill_directory
 from etcray_storage.history.store import Snapshot
-from etcray_storage.limits import (
+from etcray_storage.protocol.limits import (
     HISTORY_QUERIES_WAITING_MAX,
     HISTORY_QUERY_WORKERS,
     HISTORY_RESULT_BYTES_MAX,

@@ -20,7 +20,7 @@ from etcray_storage.history.rows import COMPACTIONS_SCHEMA, ROWS_SCHEMA, SideTab
 from etcray_storage.history.spill import remove_spill_files, spill_allowance
 from etcray_storage.history.store import Snapshot
 from etcray_storage.history.tail import above
-from etcray_storage.limits import (
+from etcray_storage.protocol.limits import (
     MIB,
 )
 from etcray_storage.query.execution.raft_log import LOG_ROWS_SCHEMA

@@ -15,13 +15,13 @@ from etcray.history.maintenance.backups import Backups
 from etcray.history.opened import receipts_of
 from etcray.history.threads import Threads
 from etcray.protocol.spec import ClusterSpec
-from etcray_storage import versions
 from etcray_storage.backup.manifests import Users
 from etcray_storage.backup.writing import Origin
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import ROWS_SCHEMA, HistoryBatch, empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.machine.clock import Clock
+from etcray_storage.protocol import versions
 
 
 class Time:

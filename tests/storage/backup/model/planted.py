@@ -12,8 +12,8 @@ from etcray.launching.rules import deciding
 from etcray_storage.backup.divergence import Comparer
 from etcray_storage.backup.location import Location
 from etcray_storage.backup.writing import Content
+from etcray_storage.files.object_store import ObjectStore
 from etcray_storage.machine.clock import Clock
-from etcray_storage.object_store import ObjectStore
 from etcray_storage.recency import Recency
 
 

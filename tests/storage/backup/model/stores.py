@@ -14,9 +14,9 @@ from unittest import mock
 import pyarrow as pa
 from pyarrow import fs
 
-from etcray_storage import object_store
 from etcray_storage.backup.directories import Directory
 from etcray_storage.errors import DataDirectoryError
+from etcray_storage.files import object_store
 
 
 class _Upload(io.BytesIO):

@@ -9,8 +9,8 @@ from typing import BinaryIO, Final
 
 import pyarrow as pa
 
-from etcray_storage.engine import Engine, translated
 from etcray_storage.files.disk_space import check_free_space
+from etcray_storage.files.engine import Engine, translated
 from etcray_storage.files.syncing import Writeback
 from etcray_storage.mvcc.tables.layout import scan
 from etcray_storage.mvcc.tables.pieces import pieces, read_ahead

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 import msgspec
 
-from etcray_storage.types import Index, Membership, SnapshotMeta, Term
+from etcray_storage.protocol.types import Index, Membership, SnapshotMeta, Term
 
 if TYPE_CHECKING:
     import pyarrow as pa

@@ -34,7 +34,7 @@ from etcray_storage.mvcc.tables.snapshots.export import items_at, manifest_of, r
 from etcray_storage.mvcc.tables.snapshots.snapshot import Manifest
 from etcray_storage.mvcc.tables.space import quota_needs_compression
 from etcray_storage.mvcc.tables.tables import Tables
-from etcray_storage.types import SnapshotMeta
+from etcray_storage.protocol.types import SnapshotMeta
 
 T = TypeVar("T")
 

@@ -1,3 +1,0 @@
-"""The public import path of `etcray.protocol.spec`."""
-
-from etcray.protocol.spec import *  # noqa: F403

@@ -1,6 +1,0 @@
-"""This released command now runs `etcray experiment run kubernetes-decoding`."""
-
-from etcray_bench.released_commands import run
-
-if __name__ == "__main__":
-    run("kubernetes_decoding")

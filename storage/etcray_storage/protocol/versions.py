@@ -1,0 +1,55 @@
+# etcray: pure
+"""Cluster versions: which commands and file formats all members of a cluster know.
+
+The cluster version is replicated state, and only rises. A command or a format that came with version N is not
+used before the cluster is at N. So members of two releases apply the same log alike during a rolling upgrade,
+and the older release can still open every directory.
+
+    1   commit 7824fbb and earlier
+    2   the command CLUSTER_VERSION; log segments with columns
+    3   answers to commands hold references in place of values, in sessions and in the state hash
+    4   snapshots for lagging members are streams; only e5b45ba8 and earlier send files below it
+    5   commands are refused beyond `machine.budget`; sessions do not keep very large responses
+    6   the command SOURCE_CHANGES, and the state that it leaves
+    7   four times as many sessions are remembered
+    8   the replicated clock can go back; backups of format 4
+    9   the command CONTROL, and the records that it leaves
+    10  the command ADD
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cache
+from typing import Final
+
+from etcray_storage.protocol.commands import CommandKind
+
+FIRST: Final = 1
+LOG_COLUMNS: Final = 2
+ANSWER_REFERENCES: Final = 3
+COMMAND_BUDGET: Final = 5
+SOURCE_CHANGES: Final = 6
+MANY_GATEWAYS: Final = 7
+CLOCK_STEPS: Final = 8
+"""The replicated clock follows a leader's clock that was set back."""
+INLINE_BACKUPS: Final = 8
+"""Backups of format 4, whose manifests may contain small parts."""
+CONTROL_RECORDS: Final = 9
+ADDITIONS: Final = 10
+NEWEST: Final = 10
+"""The highest that this release supports."""
+
+COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {
+    CommandKind.CLUSTER_VERSION: 2,
+    CommandKind.SOURCE_CHANGES: SOURCE_CHANGES,
+    CommandKind.CONTROL: CONTROL_RECORDS,
+    CommandKind.ADD: ADDITIONS,
+}
+"""A new command needs a row here, with a new version; all others are in FIRST. `tests/upgrade` checks it."""
+
+
+@cache
+def commands_of(version: int) -> bytes:
+    """The kinds of commands that a cluster at this version may put into its log."""
+    return bytes(kind for kind in CommandKind if COMMANDS_SINCE.get(kind, FIRST) <= version)
