@@ -7,17 +7,20 @@ from msgspec.structs import replace
 
 from etcray.maps.opening import deciding, wording
 from etcray.maps.opening.deciding import Begin, Refuse, Restart, Resume
-from etcray.maps.opening.facts import Facts, OtherItem, OtherItems
-from etcray.maps.records import Definition
+from etcray.maps.opening.facts import Facts, OtherItem
+from etcray.maps.records import HASH_FORMAT, Definition
 
-WANTED = Definition(format=2, id="new", function="f", function_hash="a", declarations_hash="b", codec="json")
-EDITS = [{}, {"function_hash": "x"}, {"declarations_hash": "x"}, {"codec": "pickle"}, {"has_keys": True}]
+WANTED = Definition(
+    format=2, id="new", function="f", function_hash="a", hash_format=HASH_FORMAT, codec="json"
+)
+EDITS = [{}, {"function_hash": "x"}, {"codec": "pickle"}, {"has_keys": True}]
+EDITS += [edit | {"hash_format": 2} for edit in EDITS]
 CHOICES = {
     "on_change": ["error", "keep", "restart"],
     "reported_results": [0, 3],
     "has_files_elsewhere": [False, True],
     "count": [3, 4],
-    "difference": [None, OtherItem(1, "x"), OtherItems(3, 3)],
+    "difference": [None, OtherItem(1, "x")],
 }
 
 
@@ -25,6 +28,7 @@ def situations():
     for edit, values in itertools.product(EDITS, itertools.product(*CHOICES.values())):
         earlier = replace(WANTED, id="old", **edit)
         in_store = [None, "garbage", earlier, *(replace(earlier, format=n, folder="/a/j") for n in (4, 99))]
+        in_store.append(replace(earlier, format=1, id=""))
         in_folder = [None, replace(earlier, format=5), replace(earlier, format=5, id="other")]
         for stored, found in itertools.product(in_store, in_folder):
             store = {"is_in_store": stored is not None, "stored": None if stored == "garbage" else stored}
@@ -41,8 +45,11 @@ def test_results_are_discarded_only_on_request_and_kept_only_if_they_fit():
                 assert (facts.is_in_store, facts.in_folder) == (False, None)
             case Restart():
                 assert (facts.on_change, bool(is_same)) == ("restart", False)
+                assert facts.earlier is None or facts.earlier.hash_format == HASH_FORMAT
+                assert facts.earlier is None or facts.earlier.format > 1
             case Resume(definition):
                 assert (definition.id, facts.difference) == (facts.earlier.id, None)
+                assert (definition.hash_format, facts.earlier.format > 1) == (HASH_FORMAT, True)
                 assert is_same or (facts.on_change == "keep" and not edit.keys() & {"codec", "has_keys"})
                 has_files = facts.in_folder or facts.has_files_elsewhere or not facts.stored.folder
                 assert has_files or not facts.reported_results or facts.on_change != "error"

@@ -500,6 +500,63 @@ def test_a_job_of_format_5_resumes(jobs, local, tmp_path):
     assert described(found) == described(recorded.OF_NO_COMMON_TYPE)
 
 
+@pytest.fixture
+def older_job(jobs, tmp_path, monkeypatch):
+    """Six results in the folder `old`, of a job whose hash has an older format."""
+    with monkeypatch.context() as patch:
+        patch.setattr(records, "HASH_FORMAT", 2)
+        jobs.map(lambda n: n + 0.5, range(6), name="j", storage=tmp_path / "old")
+    return [n + 0.5 for n in range(6)]
+
+
+@pytest.mark.parametrize("count", [6, 8])
+@pytest.mark.parametrize("event", ["none", "new store", "moved", "other storage"])
+def test_a_folder_with_an_older_hash_resumes_only_with_keep(jobs, local, tmp_path, older_job, event, count):
+    storage = tmp_path / ("old" if event in ("none", "new store") else "new")
+    if event == "new store":
+        local.delete("/etcray/maps/", prefix=True)
+    elif event == "moved":
+        (tmp_path / "old").rename(storage)
+    before, options = on_disk(tmp_path), {"name": "j", "storage": storage}
+    for on_change in ("error", "restart"):
+        with pytest.raises(MapError, match=r'earlier release.*on_change="keep".*delete_map'):
+            jobs.map(float, range(count), on_change=on_change, **options)
+    with pytest.raises(MapChangedError, match="item 0 differs"):
+        jobs.map(float, range(1, 7), on_change="keep", **options)
+    assert on_disk(tmp_path) == before
+    expected = [*older_job, *range(6, count)]
+    with pytest.warns(RuntimeWarning, match="were copied") if event == "other storage" else nullcontext():
+        assert jobs.map(float, range(count), on_change="keep", **options) == expected
+    local.delete("/etcray/maps/", prefix=True)
+    assert jobs.map(float, range(count), **options) == expected
+    with pytest.raises(MapChangedError, match="has changed"):
+        jobs.map(int, range(count), **options)
+
+
+def test_the_advised_deletion_discards_a_folder_with_an_older_hash(jobs, local, tmp_path, older_job):
+    local.delete("/etcray/maps/", prefix=True)
+    with pytest.raises(MapError, match=r"delete_map\('j'\), with the job's storage="):
+        jobs.map(float, range(6), name="j", storage=tmp_path / "old")
+    jobs.delete_map("j", storage=tmp_path / "old")
+    assert jobs.map(float, range(6), name="j", storage=tmp_path / "old") == list(range(6))
+
+
+def test_an_interrupted_copy_of_a_job_with_an_older_hash_goes_on(jobs, tmp_path, older_job, monkeypatch):
+    def interrupted(source, target):
+        target.commit([source.rows(0, [0])])
+        raise MapError("interrupted")
+
+    options = {"name": "j", "storage": tmp_path / "new"}
+    with monkeypatch.context() as patch:
+        patch.setattr(moving, "from_other_folder", interrupted)
+        with pytest.raises(MapError, match="interrupted"):
+            jobs.map(float, range(6), on_change="keep", **options)
+    with pytest.raises(MapError, match="earlier release"):
+        jobs.map(float, range(6), **options)
+    with pytest.warns(RuntimeWarning, match="5 results .* were copied"):
+        assert jobs.map(float, range(6), on_change="keep", **options) == older_job
+
+
 def test_a_file_of_a_newer_format_stops_the_job(jobs, tmp_path, monkeypatch):
     jobs.map(abs, [1], name="j", storage=tmp_path)
     before = on_disk(tmp_path)

@@ -14,7 +14,6 @@ import ray
 
 from etcray import client
 from etcray.maps.identity import fingerprints as hashing
-from etcray.maps.identity import format1, format2
 from etcray.maps.identity.code import of_code
 
 pytestmark = pytest.mark.slow
@@ -316,18 +315,14 @@ def test_a_module_that_is_imported_inside_the_function_counts_with_its_imports(t
 
 
 @pytest.mark.parametrize(
-    ("name", "former_module", "released_hash"),
+    ("name", "hashed_module"),
     [
-        ("Client", "etcray.client.blocking", "ac962419a87e59044e9406ff2d51367c"),
-        ("Put", "etcray.client.requests", "6b6fcb53fd760d58f076d8c823d3762b"),
-        ("Lock", "etcray.client.blocking_lock", "5f8cebf33405e5fc79b69e263d0fc141"),
+        ("Client", "etcray.client.blocking"),
+        ("Put", "etcray.client.requests"),
+        ("Lock", "etcray.client.blocking_lock"),
     ],
 )
-def test_a_class_of_etcray_keeps_its_hash_when_its_module_moves(name, former_module, released_hash):
-    """Otherwise a stored job whose function uses the class would count as changed after an upgrade."""
-    kind = getattr(client, name)
-    assert format1.fingerprint(kind) == released_hash
-    assert (
-        format2.of_code(kind, has_declarations=False)[0]
-        == hashing.hash_of(hashing.Hasher()._all(former_module, name)).hex()
-    )
+def test_a_class_of_etcray_keeps_its_hash_when_its_module_moves(name, hashed_module):
+    """Otherwise a stored job whose items hold the class would count as changed after an upgrade."""
+    hasher = hashing.Hasher()
+    assert hasher.digest(getattr(client, name)) == hashing.hash_of(hasher._all(hashed_module, name))

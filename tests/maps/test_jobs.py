@@ -31,7 +31,6 @@ from etcray.config.option_table import LaunchOptions
 from etcray.launching.inspection.claiming import claim_name
 from etcray.launching.launch import first_facts
 from etcray.maps import MapChangedError, MapError, space
-from etcray.maps.identity import format1, format2
 from etcray.maps.running import draining, driver
 from etcray.runtime import run_file
 from tests.client.objects.inline import InlinePool, InlinePrograms
@@ -134,7 +133,7 @@ def test_an_error_names_the_code_that_changed_and_a_version_replaces_the_hash(jo
 
 
 @pytest.mark.parametrize("place", ["function", "instance in the items", "class in the items"])
-def test_a_changed_prompt_is_noticed_also_in_a_job_of_an_earlier_release(jobs, local, place):
+def test_a_changed_prompt_is_noticed(jobs, place):
     def program(prompt):
         kind = type("Answer", (), {"__doc__": prompt})
         if place == "function":
@@ -144,12 +143,7 @@ def test_a_changed_prompt_is_noticed_also_in_a_job_of_an_earlier_release(jobs, l
     def ask(prompt):
         return jobs.map(*program(prompt), name="j")
 
-    assert ask("persons") == ["persons"]
-    older = json.loads(local.get("/etcray/maps/j/job").value) | {"item_classes": {}}
-    older["function_hash"] = format2.of_code(program("persons")[0], has_declarations=False)[0]
-    del older["hash_format"]
-    local.put("/etcray/maps/j/job", json.dumps(older))
-    assert ask("persons") == ["persons"]
+    assert ask("persons") == ask("persons") == ["persons"]
     with pytest.raises(MapChangedError, match=r"docstring.* Answer|the items' class Answer"):
         ask("places")
 
@@ -437,22 +431,21 @@ def test_bad_options_are_refused_and_lose_nothing(jobs, options, error, text):
     assert list(jobs.map_results("j")) == [(0, 1), (1, 2)]
 
 
-def test_a_job_of_format_1_resumes_and_can_grow(jobs, local):
-    double = Recorded()
-    old = {"function": "f", "function_hash": format1.fingerprint(double), "codec": "json"}
-    old |= {"items": 150, "items_hash": format1.fingerprint(list(range(150)))}
-    for name in ("same", "longer"):
-        local.put(f"/etcray/maps/{name}/job", json.dumps(old))
-        local.put(f"/etcray/maps/{name}/results/0000000120", '"old"')
-    assert list(jobs.map_results("same")) == [(120, "old")]
-    for function, items in [(abs, range(150)), (double, range(1, 151)), (double, range(151))]:
-        with pytest.raises(MapChangedError):
-            jobs.map(function, items, name="same")
-    assert dict(jobs.imap(double, iter(range(150)), name="same"))[120] == "old"
-    assert jobs.map(double, range(151), name="longer", on_change="keep")[120] == "old"
-    assert len(double.take()) == 149 + 150
-    with pytest.raises(MapChangedError, match="item 120 differs"):
-        jobs.map(double, [*range(120), *range(30)], name="same")
+def test_a_job_of_format_1_is_only_read_and_deleted(jobs, local, tmp_path):
+    old = {"function": "f", "function_hash": "a", "items": 150, "items_hash": "b", "codec": "json"}
+    local.put("/etcray/maps/j/job", json.dumps(old))
+    local.put("/etcray/maps/j/results/0000000120", '"old"')
+    before = local.get_prefix("/etcray/maps/").kvs
+    for on_change in ("error", "keep", "restart"):
+        for options in ({}, {"version": 1}, {"key": int}, {"storage": tmp_path}):
+            with pytest.raises(MapError, match=r"earlier release.*map_results\('j'\).*delete_map\('j'\)"):
+                jobs.map(abs, range(150), name="j", on_change=on_change, **options)
+    assert (local.get_prefix("/etcray/maps/").kvs, [*tmp_path.iterdir()]) == (before, [])
+    assert list(jobs.map_results("j")) == [(120, "old")]
+    listed = CliRunner().invoke(app, ["map", "ls", "--endpoints", local.endpoints[0]]).stdout
+    assert listed.splitlines()[1].split()[:3] == ["j", "stopped", "1/150"]
+    jobs.delete_map("j")
+    assert jobs.map(abs, range(150), name="j") == list(range(150))
 
 
 FORMAT_2_ITEMS = [1, -2.5, "ü", b"x", None, (1, [2]), {"b": {3, 4}, "a": range(2)}, numpy.eye(2, dtype="<f4")]
@@ -462,7 +455,15 @@ def test_jobs_of_format_2_resume(jobs, local):
     """The fixture has finished jobs whose results no call below would give."""
     for key, value in json.loads(FORMAT_2.read_text()).items():
         local.put(key, base64.b64decode(value))
-    assert jobs.map(repr, FORMAT_2_ITEMS, name="hashed") == ["stored"] * len(FORMAT_2_ITEMS)
+    for options in ({}, {"on_change": "restart"}, {"on_change": "restart", "version": 1}):
+        with pytest.raises(MapError, match=r'earlier release.*on_change="keep".*delete_map\(.hashed.\):'):
+            jobs.map(repr, FORMAT_2_ITEMS, name="hashed", **options)
+    for on_change in ("error", "keep", "restart"):
+        with pytest.raises(MapChangedError, match=r"(?s)item 0 differs.*earlier release.*delete_map"):
+            jobs.map(repr, FORMAT_2_ITEMS[::-1], name="hashed", on_change=on_change)
+    for on_change in ("keep", "error"):
+        found = jobs.map(repr, FORMAT_2_ITEMS, name="hashed", on_change=on_change)
+        assert found == ["stored"] * len(FORMAT_2_ITEMS)
     assert jobs.map(str, "cab", name="named", key=str, version="v1") == ["c", "A", "B"]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("__main__.Label", Label, raising=False)

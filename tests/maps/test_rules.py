@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from etcray.maps import MapChangedError, MapError
-from etcray.maps.identity import format2, imported
+from etcray.maps.identity import imported
 from etcray.maps.identity.code import of_code
 from tests.maps.test_fingerprints import fingerprints
 from tests.maps.test_jobs import jobs
@@ -472,31 +472,18 @@ RECORDED = json.loads((HERE / "maps_hashes.json").read_text())
     ids=lambda job: job["by"],
 )
 def test_a_stored_job_resumes_unless_it_is_edited(jobs, local, load, job):
-    def run(text):
+    def run(text, **options):
         module = load(text)
-        return jobs.map(module.work, [module.Item()], name="j", key=lambda _: "a", progress=False)
+        return jobs.map(module.work, [module.Item()], name="j", key=lambda _: "a", progress=False, **options)
 
     local.put("/etcray/maps/j/job", json.dumps(job["definition"]))
     local.put("/etcray/maps/j/results/a", '"stored"')
+    if job["by"] != "format 3":
+        with pytest.raises(MapError, match="from an earlier release"):
+            run(job["program"])
+        assert run(job["program"], on_change="keep") == ["stored"]
     with_docstrings = job["program"].replace("PROMPT", "EDITED", 1), job["program"].replace("NOTE", "EDITED")
-    for knows_docstrings in (job["by"] != "6bae7a63", True):
-        for text in (*edits_of(job["program"]), *(with_docstrings if knows_docstrings else ())):
-            with pytest.raises(MapChangedError):
-                run(text)
-        assert run(job["program"]) == ["stored"]
-
-
-def test_a_job_of_an_earlier_release_with_a_type_adapter_resumes(jobs, local, load):
-    text = (
-        "import pydantic\nclass Entity(pydantic.BaseModel):\n 'WORD'\n text: str = 'WORD'\n"
-        "PARSER = pydantic.TypeAdapter(list[Entity])\ndef work(item): return PARSER and 'WORD'"
-    )
-    hashes = format2.of_code(load(text).work, has_declarations=True)
-    older = dict(zip(("function_hash", "declarations_hash", "parts"), hashes, strict=True))
-    older |= {"format": 2, "id": "a", "function": "work", "codec": "json", "has_keys": True}
-    local.put("/etcray/maps/j/job", json.dumps(older))
-    local.put("/etcray/maps/j/results/a", '"stored"')
-    for edited in edits_of(text):
+    for text in (*edits_of(job["program"]), *with_docstrings):
         with pytest.raises(MapChangedError):
-            jobs.map(load(edited).work, "a", name="j", key=str)
-    assert jobs.map(load(text).work, "a", name="j", key=str) == ["stored"]
+            run(text)
+    assert run(job["program"]) == ["stored"]

@@ -6,8 +6,8 @@ from tests.mutants.mutant import Edit, Mutant
 
 _RULES = "tests/maps/test_rules.py::"
 _JOBS = "tests/maps/test_jobs.py::"
+_FILES = "tests/maps/test_files.py::"
 _TABLES = "tests/maps/test_tables.py::"
-_STORED = _RULES + "test_a_stored_job_resumes_unless_it_is_edited"
 _ANY_LIBRARY = _RULES + "test_of_any_library_only_what_the_user_wrote_counts"
 _OTHER_VALUE = _RULES + "test_a_worker_with_another_value_names_it"
 
@@ -25,10 +25,16 @@ MUTANTS = (
         (_ANY_LIBRARY,),
     ),
     Mutant(
-        "a job of an earlier release is compared by the new hash",
+        "a job with a version is refused for its older hash",
         "J1",
-        (Edit("opening.deciding._change", "facts.wanted_as_earlier or wanted", "wanted"),),
-        (_STORED,),
+        (Edit("deciding._has_older_hash", " and definition.version is None", ""),),
+        (_JOBS + "test_jobs_of_format_2_resume",),
+    ),
+    Mutant(
+        "an interrupted copy of a job with an older hash does not go on",
+        "J1",
+        (Edit("deciding.accepts_code_of", 'facts.on_change == "keep"', "False"),),
+        (_FILES + "test_an_interrupted_copy_of_a_job_with_an_older_hash_goes_on",),
     ),
     Mutant(
         "a cache is compared with the worker's",
@@ -37,10 +43,10 @@ MUTANTS = (
         (_RULES + "test_caches_and_the_place_of_the_program_may_differ_in_a_worker",),
     ),
     Mutant(
-        "the docstrings in a job of an earlier release do not count",
+        "a job of format 1 resumes with items that were not compared",
         "J2",
-        (Edit("deciding.is_same_code", '("", now.declarations_hash)', "(before.declarations_hash,)"),),
-        (_STORED,),
+        (Edit("opening.deciding._obstacle", "stored.format < STORE_FORMAT", "False"),),
+        (_JOBS + "test_a_job_of_format_1_is_only_read_and_deleted",),
     ),
     Mutant(
         "the user's code in a library's object is not hashed",
@@ -77,6 +83,12 @@ MUTANTS = (
         "J3",
         (Edit("gathering._in_store", "if needs_count else", "if folder else"),),
         (_JOBS + "test_a_restart_says_how_many_results_it_discards_and_why",),
+    ),
+    Mutant(
+        "a job with an older hash counts as changed, and is discarded",
+        "J3",
+        (Edit("opening.deciding.decide", "if _needs_older_hash(facts):", "if False:"),),
+        (_JOBS + "test_jobs_of_format_2_resume",),
     ),
     Mutant(
         "a changed job restarts unasked",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import json
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -211,23 +212,45 @@ def _check_queues(kv: Client) -> None:
 
 
 def _check_maps(cluster: Cluster, kv: Client, recorded: dict[str, Any]) -> None:
-    """Nothing is computed again, and an edited function is still noticed."""
+    """No result is discarded or computed again, and an edited function is noticed."""
     script, done = recorded["script"], recorded["results"]
-    # To the release, another Python's bytecode was another function.
-    options = {} if tuple(recorded["python"]) == sys.version_info[:2] else {"on_change": "keep"}
-    with pytest.raises(MapChangedError):
-        _map(cluster, kv, script.replace("SCALE = 3", "SCALE = 4"), "interrupted")
-    assert _map(cluster, kv, script, "finished", **options) == [[3 * item, True] for item in ITEMS]
-    assert _map(cluster, kv, script, "pickled", **options) == [({3 * item}, True) for item in ITEMS]
     assert 0 < done < len(ITEMS)
-    assert _map(cluster, kv, script, "interrupted", **options) == [[3 * item, item < done] for item in ITEMS]
+    expected: dict[str, list[Any]] = {
+        "finished": [[3 * item, True] for item in ITEMS],
+        "pickled": [({3 * item}, True) for item in ITEMS],
+        "interrupted": [[3 * item, item < done] for item in ITEMS],
+    }
+    for name, results in expected.items():
+        stored = results[:done] if name == "interrupted" else results
+        definition = json.loads(kv.get_prefix(f"/etcray/maps/{name}/job").kvs[0].value)
+        is_read_only, has_older_hash = "format" not in definition, "hash_format" not in definition
+        assert has_older_hash != recorded.get("has_further", False)
+        if has_older_hash:
+            for on_change in ("error", "restart", "keep") if is_read_only else ("error", "restart"):
+                with pytest.raises(MapError, match="from an earlier release"):
+                    _map(cluster, kv, script, name, on_change=on_change)
+        assert list(cluster.map_results(name, codec=definition["codec"], client=kv)) == [*enumerate(stored)]
+        if is_read_only:
+            cluster.delete_map(name, client=kv)
+            assert not kv.get_prefix(f"/etcray/maps/{name}/").kvs
+            continue
+        if has_older_hash or _has_other_python(recorded):
+            assert _map(cluster, kv, script, name, on_change="keep") == results
+        with pytest.raises(MapChangedError):
+            _map(cluster, kv, script.replace("SCALE = 3", "SCALE = 4"), name)
+        assert _map(cluster, kv, script, name) == results
+
+
+def _has_other_python(recorded: dict[str, Any]) -> bool:
+    """Another Python's bytecode is another function."""
+    return tuple(recorded["python"]) != sys.version_info[:2]
 
 
 def _check_further(cluster: Cluster, kv: Client, directory: Path, recorded: dict[str, Any]) -> None:
     assert kv.queue("crawled").put_new(["a", "b", "c"]) == 1
     assert repr(kv.dict("/pickled/", codec="pickle")["client"]) == repr(_client_with_password())
     script, done = recorded["script"], recorded["results"]
-    options = {} if tuple(recorded["python"]) == sys.version_info[:2] else {"on_change": "keep"}
+    options = {"on_change": "keep"} if _has_other_python(recorded) else {}
     resumed = [[3 * item, item < done] for item in ITEMS]
     assert _map(cluster, kv, script, "with_handles", **options) == resumed
     rows = _map(cluster, kv, script, "in_files", storage=directory / "results", **options)

@@ -8,6 +8,7 @@ What it promises
 - The function runs at least once per item: a crash loses the results of the last second or two.
 - A run with another function or other items is refused, unless the caller says what to do. Tasks of an
   earlier run can commit nothing once a new one has begun.
+- A job whose stored hash has an older format is never taken for changed, so no run discards it.
 - Each call gets what `f.remote(item)` would give it when the item is read.
 - A result is committed only if it reads back, with no conversion but those of `json_values.exact`, `values`
   and `batches`.

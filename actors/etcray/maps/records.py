@@ -1,7 +1,7 @@
 # etcray: pure
 """The keys of a job, below /etcray/maps/NAME/. A job of format 2 has its results in the store. One of format
-4 or 5 has them in a folder, and its keys only show its progress. Format 1 had only the first three keys, and
-in format 3 the keys `files/` said which files count.
+4 or 5 has them in a folder, and its keys only show its progress. In format 3 the keys `files/` say which
+files count. A job of format 1 has only the first three keys, and can only be read and deleted.
 
 job          the `Definition`. Each run writes it, and its mod revision fences the tasks of earlier runs
 results/ID   one result, never overwritten. ID is the item's key, or its index with ten digits
@@ -64,18 +64,15 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     function: str
     function_hash: str = ""
     """The hash is empty if the job has a version."""
-    declarations_hash: str = ""
-    """Only release 3668e8d9 stored this."""
     hash_format: int = 2
-    """The rules by which the code was hashed. A job of format 1 has rules of its own."""
+    """The rules by which the code was hashed. Only hashes of HASH_FORMAT can be compared."""
     version: str | None = None
     codec: str
     has_keys: bool = False
     parts: dict[str, str] = {}
     item_classes: dict[str, str] = {}
     items: int = 0
-    items_hash: str = ""
-    """Only format 1 uses this and `items`."""
+    """Only format 1 uses this."""
     folder: str = ""
     """From format 3 on. A file does not name its own folder, so that it can move."""
 

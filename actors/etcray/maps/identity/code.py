@@ -64,6 +64,8 @@ def of_code(thing: Any) -> Code:
 class CodeHasher(fingerprints.Hasher):
     def __init__(self) -> None:
         super().__init__()
+        self._named_parts: dict[str, bytes] = {}
+        self._functions: dict[int, FunctionType] = {}
         self._definitions: list[Any] = []
         self._references: dict[int, tuple[str, int]] = {}
         self._namesakes: Counter[str] = Counter()
@@ -94,10 +96,10 @@ class CodeHasher(fingerprints.Hasher):
             digests.append(hash_of(parts))
         return Code(
             hash_of([digests[0], *sorted(digests[1:])]).hex(),
-            {name: part[:4].hex() for name, part in self.parts.items()},
+            {name: part[:4].hex() for name, part in self._named_parts.items()},
             sorted({*self._left_out, *self._left_out_globals}) + sorted(self._by_name_only),
             self._imported,
-            [one for one in self.users_code.values() if isinstance(one, FunctionType)],
+            list(self._functions.values()),
         )
 
     def _root(self, thing: Any) -> bytes:
@@ -146,7 +148,7 @@ class CodeHasher(fingerprints.Hasher):
         if type(thing) is not FunctionType and not issubclass(
             type(thing), type
         ):  # those have their own parts
-            self.parts.setdefault(name, digest)
+            self._named_parts.setdefault(name, digest)
         return digest
 
     def _parts(self, thing: Any) -> list[Any]:
@@ -222,7 +224,7 @@ class CodeHasher(fingerprints.Hasher):
     def _function(self, function: FunctionType) -> list[bytes]:
         if not owners.is_users(function):
             return self._library_function(function)
-        self.users_code[id(function)] = function
+        self._functions[id(function)] = function
         parts = self._body(function)
         for name, value in self._variables(function).items():
             self._mention(value)

@@ -6,7 +6,7 @@ file names and line numbers, and it holds only the name of an imported function.
 The user's own functions and classes count by their bytecode and by all that they refer to. What an installed
 module exports counts by name. Arrays count by type, shape and values, handles by their name, and other
 objects by what pickle would store. The hashes are stored, so a change of these rules is a new format.
-Format 2 hashed a job's function in the same way. `code` refines these rules for that.
+`code` refines them for a job's function.
 """
 
 from __future__ import annotations
@@ -106,8 +106,6 @@ class Hasher:
 
     def __init__(self, named_classes: set[type] | None = None) -> None:
         self.cost = 0
-        self.parts: dict[str, bytes] = {}
-        self.users_code: dict[int, FunctionType | type] = {}
         self._named_classes = named_classes
         self._is_in_code = named_classes is None
         self._known: dict[int, tuple[Any, bytes]] = {}
@@ -158,10 +156,8 @@ class Hasher:
         return list(map(self.digest, things))
 
     def _named(self, name: str, thing: Any) -> bytes:
-        digest = self.digest(thing)
-        if not isinstance(thing, FunctionType | type):  # those have parts of their own
-            self.parts.setdefault(name, digest)
-        return digest
+        """Hash a part of code. A subclass may note its name."""
+        return self.digest(thing)
 
     def _parts(self, thing: Any) -> list[Any]:
         kind = type(thing)
@@ -209,25 +205,23 @@ class Hasher:
         if is_installed:  # made by a library, for example by a decorator around the user's function
             parts = self._all(module, code.co_qualname, function.__defaults__, function.__kwdefaults__)
         else:
-            self.users_code[id(function)] = function
-            own = (code, function.__defaults__, function.__kwdefaults__)
-            parts = [self._named(f"function {code.co_qualname}", own)]
-        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+            parts = [self.digest((code, function.__defaults__, function.__kwdefaults__))]
+        for cell in function.__closure__ or ():
             try:
                 value = cell.cell_contents
             except ValueError:  # not assigned yet
                 value = None
-            parts.append(self._named(name, value))
+            parts.append(self.digest(value))
         parts.append(self.digest(vars(function)))
         if is_installed:
             return parts
         chains, imports = references(code)
         for first, *attributes in chains:
             if first in function.__globals__:
-                name, value = first, function.__globals__[first]
+                value = function.__globals__[first]
                 while attributes and sources.is_users(value) and attributes[0] in vars(value):
-                    name, value = f"{name}.{attributes[0]}", vars(value)[attributes.pop(0)]
-                parts.append(self._named(name, value))
+                    value = vars(value)[attributes.pop(0)]
+                parts.append(self.digest(value))
         for name in imports:
             with suppress(ImportError):
                 parts += self._module(resolve_name(name, function.__globals__.get("__package__")))
@@ -236,7 +230,6 @@ class Hasher:
     def _class(self, kind: type) -> list[bytes]:
         if not is_users_class(kind):
             return self._all(hashed_name(kind.__module__), kind.__qualname__)
-        self.users_code[id(kind)] = kind
         if self._named_classes is not None:  # the hash of an item lacks the declarations
             self._named_classes.add(kind)
         parts = self._all(kind.__name__, kind.__bases__, list(vars(kind).get("__annotations__", ())))
@@ -245,7 +238,7 @@ class Hasher:
             is_reserved = is_special(name) and not name.endswith("fields__")
             if name in ("__dict__", "__weakref__", "_abc_impl") or (is_reserved and not _is_method(member)):
                 continue
-            parts += self.digest(name), self._named(f"{kind.__name__}.{name}", member)
+            parts += self._all(name, member)
         return parts
 
     # --- values -----------------------------------------------------------------------------------

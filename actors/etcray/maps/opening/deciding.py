@@ -4,6 +4,8 @@
 1. Results are discarded only with `on_change="restart"`, and only if something has changed.
 2. Results of other items are never kept. Results of other code are kept only with `on_change="keep"`.
 3. Results that may only be out of reach are not computed again without being asked for.
+4. A hash of an older format says nothing about the code. Only `on_change="keep"` resumes such a job, and no
+   run discards it. In format 1 that is also true of the hash of the items, so no run resumes it either.
 """
 
 from __future__ import annotations
@@ -13,9 +15,9 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
-from etcray.maps.opening.facts import Facts, OtherItem, OtherItems
+from etcray.maps.opening.facts import Facts, OtherItem
 from etcray.maps.options import OnChange
-from etcray.maps.records import FILES_FORMAT, FOLDER_FORMAT, Definition
+from etcray.maps.records import FILES_FORMAT, FOLDER_FORMAT, HASH_FORMAT, STORE_FORMAT, Definition
 
 # --- reasons ------------------------------------------------------------------------------------
 
@@ -49,12 +51,24 @@ class OtherCode:
     now: Definition
 
 
-Change = NoDefinition | OtherKeys | OtherCodec | OtherItem | OtherItems | OtherCount | OtherCode
+Change = NoDefinition | OtherKeys | OtherCodec | OtherItem | OtherCount | OtherCode
 
 
 @dataclass(frozen=True, slots=True)
 class NewerFormat:
     format: int
+
+
+@dataclass(frozen=True, slots=True)
+class ReadOnlyFormat:
+    codec: str
+
+
+@dataclass(frozen=True, slots=True)
+class OlderHash:
+    change: Change | None
+    """A difference that `on_change="keep"` does not accept either."""
+    is_in_folder: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +85,7 @@ class MissingFiles:
     results: int
 
 
-Reason = Change | NewerFormat | TwoJobs | MissingFiles
+Reason = Change | NewerFormat | ReadOnlyFormat | OlderHash | TwoJobs | MissingFiles
 
 # --- outcomes -----------------------------------------------------------------------------------
 
@@ -116,7 +130,11 @@ def decide(facts: Facts) -> Decision:
         return Refuse(obstacle)
     if not facts.is_in_store and facts.in_folder is None:
         return Begin()
-    if (change := _change(facts)) is not None:
+    if _needs_older_hash(facts):
+        change = _change(facts, "keep")
+        if change is not None or facts.on_change != "keep":
+            return Refuse(OlderHash(change, facts.in_folder is not None))
+    if (change := _change(facts, facts.on_change)) is not None:
         return Restart(change) if facts.on_change == "restart" else Refuse(change)
     assert facts.earlier is not None, "a missing definition is a change"
     if _are_all_files_missing(facts) and facts.on_change == "error":
@@ -124,7 +142,7 @@ def decide(facts: Facts) -> Decision:
     return Resume(_continued(facts.earlier, facts.wanted), _source(facts))
 
 
-def _obstacle(facts: Facts) -> NewerFormat | TwoJobs | None:
+def _obstacle(facts: Facts) -> NewerFormat | TwoJobs | ReadOnlyFormat | None:
     stored, in_folder = facts.stored, facts.in_folder
     if stored is None:
         return None
@@ -133,12 +151,24 @@ def _obstacle(facts: Facts) -> NewerFormat | TwoJobs | None:
     needs_store = stored.format < FOLDER_FORMAT and facts.reported_results > 0
     if needs_store and in_folder is not None and in_folder.id != stored.id:
         return TwoJobs(facts.folder, facts.reported_results)
+    if stored.format < STORE_FORMAT and in_folder is None:
+        return ReadOnlyFormat(stored.codec)
     return None
 
 
-def _change(facts: Facts) -> Change | None:
+def _has_older_hash(definition: Definition | None) -> bool:
+    return definition is not None and definition.version is None and definition.hash_format < HASH_FORMAT
+
+
+def _needs_older_hash(facts: Facts) -> bool:
+    """An interrupted copy has the present hash in the new folder, and other results still in the old one."""
+    is_copying = _source(facts) is Source.OTHER_FOLDER
+    return _has_older_hash(facts.earlier) or (is_copying and _has_older_hash(facts.stored))
+
+
+def _change(facts: Facts, on_change: OnChange) -> Change | None:
     """The first difference from the earlier run that `on_change` does not accept."""
-    earlier, wanted, keeps = facts.earlier, facts.wanted, facts.on_change == "keep"
+    earlier, wanted, keeps = facts.earlier, facts.wanted, on_change == "keep"
     if earlier is None:
         return NoDefinition()
     if earlier.has_keys != wanted.has_keys:
@@ -147,11 +177,10 @@ def _change(facts: Facts) -> Change | None:
     if earlier.codec != wanted.codec and not (reads_any_codec and keeps):
         return OtherCodec(earlier.codec, reads_any_codec)
     if not wanted.has_keys:
-        count = count_change(facts.count, facts.items_read, facts.on_change, may_grow=facts.has_more_items)
+        count = count_change(facts.count, facts.items_read, on_change, may_grow=facts.has_more_items)
         if (items := facts.difference or count) is not None:
             return items
-    wanted = facts.wanted_as_earlier or wanted
-    if keeps or facts.has_function_of_format_1 or is_same_code(earlier, wanted):
+    if keeps or _is_same_code(earlier, wanted):
         return None
     return OtherCode(earlier, wanted)
 
@@ -162,12 +191,14 @@ def count_change(before: int | None, now: int, on_change: OnChange, *, may_grow:
     return OtherCount(before, now, may_grow)
 
 
-def is_same_code(before: Definition, now: Definition) -> bool:
-    return (
-        (before.version, before.function_hash) == (now.version, now.function_hash)
-        and before.declarations_hash in ("", now.declarations_hash)
-        and not changed_names(before.item_classes, now.item_classes)
-    )
+def accepts_code_of(stored: Definition, facts: Facts) -> bool:
+    """Whether a resumed run may add the results that the store names to those in its folder."""
+    return facts.on_change == "keep" if _has_older_hash(stored) else _is_same_code(stored, facts.wanted)
+
+
+def _is_same_code(before: Definition, now: Definition) -> bool:
+    is_same_function = (before.version, before.function_hash) == (now.version, now.function_hash)
+    return is_same_function and not changed_names(before.item_classes, now.item_classes)
 
 
 def changed_names(before: dict[str, str], now: dict[str, str]) -> list[str]:
@@ -182,8 +213,6 @@ def _are_all_files_missing(facts: Facts) -> bool:
 
 
 def _continued(earlier: Definition, wanted: Definition) -> Definition:
-    if earlier.format == 1:  # it has no id
-        return wanted
     comparable = earlier.item_classes if earlier.hash_format == wanted.hash_format else {}
     classes = comparable | wanted.item_classes
     return replace(wanted, format=earlier.format, id=earlier.id, folder=earlier.folder, item_classes=classes)

@@ -15,14 +15,6 @@ class OtherItem:
     shown: str
 
 
-@dataclass(frozen=True, slots=True)
-class OtherItems:
-    """Format 1 has one hash of all items, so the index of the difference is not known."""
-
-    count_before: int
-    count_now: int
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
     # The call.
@@ -48,11 +40,7 @@ class Facts:
     # The earlier run, compared with this one.
     count: int | None = None
     """Its number of items, if that is known."""
-    difference: OtherItem | OtherItems | None = None
-    wanted_as_earlier: Definition | None = None
-    """`wanted`, with its code hashed by the rules of the earlier run."""
-    has_function_of_format_1: bool = False
-    """Whether the job has format 1, and the function has the hash that it stored."""
+    difference: OtherItem | None = None
 
     @property
     def earlier(self) -> Definition | None:

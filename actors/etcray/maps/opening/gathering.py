@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from types import FunctionType
 from typing import Any, Final
 
 import msgspec
@@ -19,9 +18,9 @@ from etcray.maps import records
 from etcray.maps.folder import files, folders
 from etcray.maps.folder.files import Catalog
 from etcray.maps.folder.writer import Writer
-from etcray.maps.identity import code, format1, format2, imported
+from etcray.maps.identity import code, imported
 from etcray.maps.opening import admitting
-from etcray.maps.opening.facts import Facts, OtherItems
+from etcray.maps.opening.facts import Facts
 from etcray.maps.opening.inputs import Inputs, Piece
 from etcray.maps.options import Options
 from etcray.maps.records import FILES_FORMAT, FOLDER_FORMAT, Definition, Job
@@ -90,29 +89,6 @@ def _with_hashes(call: Call) -> Call:
     return replace(call, definition=definition, left_out=left_out, values=imported.values_of(codes))
 
 
-def hashed_like(earlier: Definition, call: Call) -> Definition:
-    """The call's definition, with hashes that can be compared with the earlier ones."""
-    if earlier.hash_format >= call.definition.hash_format or earlier.version is not None:
-        return call.definition
-    of_code = partial(format2.of_code, has_declarations=bool(earlier.declarations_hash))
-    digest, declarations, parts = of_code(call.function)
-    # Format 2 gave a TypeAdapter another hash in every process. Then only the other parts can be compared.
-    changed = {f"{name} (pydantic.TypeAdapter)" for name, _ in parts.items() ^ earlier.parts.items()}
-    if changed and changed.issubset(call.left_out) and isinstance(call.function, FunctionType | type):
-        digest = earlier.function_hash
-    classes: list[tuple[str, str]] = []
-    for kind in call.inputs.classes:
-        names = kind.__qualname__, f"{kind.__qualname__} (its docstrings or annotations)"
-        classes += zip(names, of_code(kind)[:2], strict=True)
-    return msgspec.structs.replace(
-        call.definition,
-        function_hash=digest,
-        declarations_hash=declarations,
-        parts=parts,
-        item_classes=dict(sorted(classes)),
-    )
-
-
 def gather(client: Client, call: Call) -> Found:
     """The store is read first. A file is written before it is reported, so none seems to be missing then."""
     found = _in_store(client, call)
@@ -121,10 +97,7 @@ def gather(client: Client, call: Call) -> Found:
         return found
     if found.facts.folder:
         found = _with_files(found)
-    facts = _compared(client, call, found)
-    if facts.earlier is not None and facts.on_change != "keep":
-        facts = replace(facts, wanted_as_earlier=hashed_like(facts.earlier, call))
-    return replace(found, facts=facts)
+    return replace(found, facts=_compared(client, call, found))
 
 
 def _in_store(client: Client, call: Call) -> Found:
@@ -167,17 +140,6 @@ def _compared(client: Client, call: Call, found: Found) -> Facts:
     facts, earlier = found.facts, found.facts.earlier
     if earlier is None or earlier.has_keys or call.definition.has_keys:
         return facts
-    if earlier.format == 1:
-        items = call.inputs.peek_all(call.first)
-        are_same = format1.fingerprint(items[: earlier.items]) == earlier.items_hash
-        return replace(
-            facts,
-            count=earlier.items,
-            items_read=len(items),
-            has_more_items=False,
-            difference=None if are_same else OtherItems(earlier.items, len(items)),
-            has_function_of_format_1=format1.fingerprint(call.function) == earlier.function_hash,
-        )
     if found.catalog is not None:
         return replace(facts, difference=admitting.difference_from_files(call.first, found.catalog))
     digests = run(client, records.read_digests(client._objects, found.job, 0, call.first.end))

@@ -105,12 +105,6 @@ class Inputs:
         """Whether an item with this id has been read."""
         return int(item_id) < self._position if self._key is None else hash(item_id) in self._key_hashes
 
-    def peek_all(self, first: Piece) -> list[Any]:
-        """All items, given the first piece. Later reads are not affected."""
-        rest = list(self._items)
-        self._items = iter(rest)
-        return first.items + rest
-
     def _checked(self, key: Any) -> bytes:
         if isinstance(key, tuple):
             name = json.dumps(list(map(_key_part, key)), ensure_ascii=False, separators=(",", ":")).encode()

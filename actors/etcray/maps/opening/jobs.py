@@ -12,14 +12,13 @@ from etcray.maps.errors import MapError, warn
 from etcray.maps.folder import files
 from etcray.maps.folder.files import Catalog
 from etcray.maps.folder.writer import Writer
-from etcray.maps.identity import fingerprints
 from etcray.maps.notes import tell
 from etcray.maps.opening import deciding, gathering, moving, wording
 from etcray.maps.opening.deciding import Begin, Refuse, Restart, Resume, Source
 from etcray.maps.opening.facts import Facts
 from etcray.maps.opening.gathering import Call, Found
 from etcray.maps.opening.opened import OpenJob
-from etcray.maps.records import FILES_FORMAT, FOLDER_FORMAT, OLDER_FILES_FORMAT, STORE_FORMAT, Definition
+from etcray.maps.records import FILES_FORMAT, FOLDER_FORMAT, OLDER_FILES_FORMAT, Definition
 from etcray_storage.files import urls
 
 
@@ -58,15 +57,13 @@ def _resume(client: Client, call: Call, found: Found, decision: Resume) -> OpenJ
     opened = OpenJob(
         client, call.options, found.job, decision.definition, writer, is_new=False, count=facts.count
     )
-    if facts.earlier is not None and facts.earlier.format == 1:
-        _hash_items_of_format_1(opened, call)
     if writer is not None:
         writer.take_over(opened.definition, opened.count, discards=False)
         match decision.source:
             case Source.IN_PLACE:
                 _report_lost(opened, facts.reported_results - len(writer.catalog))
             case Source.OTHER_FOLDER:
-                _copy_from_other_folder(opened, writer, found, call)
+                _copy_from_other_folder(opened, writer, found)
             case Source.OLDER_FORMAT:
                 _move_from_older_format(opened, writer, facts)
     _record(opened, facts.stored, discards=decision.source is Source.FOLDER_ALONE)
@@ -91,19 +88,11 @@ def _record(opened: OpenJob, before: Definition | None, *, discards: bool) -> No
         space.reclaim(client, name, compact=None)
 
 
-def _hash_items_of_format_1(opened: OpenJob, call: Call) -> None:
-    """This precedes the new definition, so that no result is left without the hash of its item."""
-    digests = b"".join(map(fingerprints.Items(is_stream=False).digest, call.inputs.peek_all(call.first)))
-    opened.run(records.write, Delete(opened.job.prefix + b"items/", prefix=True))
-    opened.run(records.write_digests, 0, digests, 0)
-    opened.count = None
-
-
-def _copy_from_other_folder(opened: OpenJob, writer: Writer, found: Found, call: Call) -> None:
+def _copy_from_other_folder(opened: OpenJob, writer: Writer, found: Found) -> None:
     stored, source = found.facts.stored, Catalog([]) if writer.files else found.catalog
     assert stored is not None
     assert source is not None
-    if writer.files and deciding.is_same_code(stored, gathering.hashed_like(stored, call)):
+    if writer.files and deciding.accepts_code_of(stored, found.facts):
         with suppress(MapError):  # an interrupted copy goes on, if its source is in reach
             source = files.catalog_in(stored.folder, stored.id)
     if copied := moving.from_other_folder(source, writer):
@@ -119,7 +108,7 @@ def _move_from_older_format(opened: OpenJob, writer: Writer, facts: Facts) -> No
     """Only the move itself shows whether files of an older format are missing. It keeps its source then."""
     stored = facts.stored
     assert stored is not None
-    older = replace(opened.definition, format=max(stored.format, STORE_FORMAT), folder=stored.folder)
+    older = replace(opened.definition, format=stored.format, folder=stored.folder)
     opened.job = opened.run(records.define, older, discards=False)  # first stop the tasks of earlier runs
     without_hash = moving.from_older_format(opened.client, opened.job, older, writer)
     writer.settle()

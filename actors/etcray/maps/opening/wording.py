@@ -9,7 +9,7 @@ from typing import Final
 from etcray.maps import records
 from etcray.maps.errors import MapChangedError, MapError
 from etcray.maps.opening import deciding
-from etcray.maps.opening.facts import OtherItem, OtherItems
+from etcray.maps.opening.facts import OtherItem
 from etcray.maps.records import Definition
 from etcray_storage.files import urls
 
@@ -24,6 +24,16 @@ def error_for(name: str, reason: deciding.Reason) -> MapError:
     match reason:
         case deciding.NewerFormat(found):
             return MapError(f"the job {name!r} has format {found}, which needs a newer etcray")
+        case deciding.ReadOnlyFormat(codec):
+            arguments = repr(name) if codec == "json" else f'{name!r}, codec="{codec}"'
+            return MapError(
+                f"the job {name!r} is from an earlier release of etcray, and cannot resume because its items "
+                f"cannot be compared with these. map_results({arguments}) yields each result with the index "
+                "of its item: run the other items under another name. To discard the results, call "
+                f"delete_map({name!r})"
+            )
+        case deciding.OlderHash():
+            return _older_hash(name, reason)
         case deciding.TwoJobs(folder, results):
             return MapError(
                 f"{urls.shown(folder)} has a job {name!r}, and the store has another one with {results:,} "
@@ -38,6 +48,22 @@ def error_for(name: str, reason: deciding.Reason) -> MapError:
     problem, advice = _change(name, reason)
     advice = f"{advice}. Or {_DISCARD}" if advice else _DISCARD.capitalize()
     return MapChangedError(f"{problem}. {advice}")
+
+
+def _older_hash(name: str, reason: deciding.OlderHash) -> MapError:
+    storage = ", with the job's storage=" if reason.is_in_folder else ""
+    discard = (
+        f'To discard its results, call delete_map({name!r}){storage}: on_change="restart" does not do that'
+    )
+    if reason.change is not None:
+        return MapChangedError(
+            f"{_change(name, reason.change)[0]}. The job is from an earlier release of etcray: repeat its "
+            f'original call with on_change="keep" to resume it, or use another name. {discard}'
+        )
+    return MapError(
+        f"the job {name!r} is from an earlier release of etcray, so map cannot tell whether its code has "
+        f'changed. Pass on_change="keep" once, to resume it with the present code. {discard}'
+    )
 
 
 def discarding(name: str, results: int, change: deciding.Change) -> str:
@@ -66,8 +92,6 @@ def _change(name: str, change: deciding.Change) -> tuple[str, str]:
             return f'{started} with codec="{codec}"', advice if can_keep else ""
         case OtherItem(index, shown):
             return f"{started} with other items (item {index} differs: {shown})", _USE_KEYS
-        case OtherItems(then, now):
-            return f"{started} with other items ({then:,} then, {now:,} now)", _USE_KEYS
         case deciding.OtherCount(then, now, may_grow):
             return (
                 f"{started} with other items ({then:,} then, {'at least ' if may_grow else ''}{now:,} now)",

@@ -33,8 +33,8 @@ class Program:
     parts: Any
     """A Ray reference to the user's function and to the factory of the task handler."""
     forwards_output: bool
-    values: Any = None
-    """A Ray reference to `imported.Values`. What a driver of an earlier release sends lacks the attribute."""
+    values: Any
+    """A Ray reference to `imported.Values`, or None if there are none to compare."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,8 +70,7 @@ def execute(program: Program, work: Any) -> Any:
 def _execute(program: Program, work: Any) -> Any:
     if program.run_id not in _loaded:
         _evict()
-        reference = getattr(program, "values", None)
-        values = imported.Values() if reference is None else ray.get(reference)
+        values = imported.Values() if program.values is None else ray.get(program.values)
         were_outdated = sources.drop_outdated() or _drop_changed(program, values)
         _loaded[program.run_id] = _Loaded(_load(program, values), time.monotonic())
         if were_outdated:  # Ray has unpickled `work` with the old modules
