@@ -20,6 +20,7 @@ ETCRAY_COMPILE_BENCH=1 is set.
 
 from __future__ import annotations
 
+import marshal
 import os
 import shlex
 import shutil
@@ -27,13 +28,15 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-import zipfile
+import zlib
 from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SOURCE_ROOTS = ("actors", "storage", "benchmarks")
+MARSHAL_VERSION = 2
+"""Every Python reads it, and its bytes depend on nothing but the value."""
 
 # Modules of all libraries call each other without Python in between. Each library compiles its own copy of
 # mypyc's runtime, so there are only enough to keep a few cores busy. Most of this code spends its time in
@@ -158,9 +161,8 @@ def archive_release(packages: list[Path], libraries: dict[str, Path], path: Path
         for source in package.rglob("*.py")
     }
     files |= {name: file for name, file in libraries.items() if not name.startswith("etcray_bench")}
-    with zipfile.ZipFile(path, "w") as archive:
-        for name, file in sorted(files.items()):
-            archive.writestr(zipfile.ZipInfo(name), file.read_bytes(), zipfile.ZIP_DEFLATED)
+    members = {name: zlib.compress(file.read_bytes()) for name, file in sorted(files.items())}
+    path.write_bytes(marshal.dumps(members, MARSHAL_VERSION))
 
 
 class CompiledModules(BuildHookInterface[Any]):
@@ -174,7 +176,7 @@ class CompiledModules(BuildHookInterface[Any]):
         if libraries:
             build_data["pure_python"] = False
             build_data["infer_tag"] = True
-        archive = Path(self._directory.name, "release.zip")
+        archive = Path(self._directory.name, "release.marshal")
         packages = [Path(self.root, one) for one in ("actors/etcray", "storage/etcray_storage")]
         archive_release(packages, libraries, archive)
         added = {f"etcray/{archive.name}": archive, **libraries}

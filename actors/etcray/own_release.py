@@ -13,17 +13,17 @@ An editable install has no archive, and always imports the files that are there.
 
 from __future__ import annotations
 
-import io
+import marshal
 import os
 import sys
-import zipfile
+import zlib
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
-from importlib.util import spec_from_file_location
 from types import ModuleType
 from typing import Final
 
-ARCHIVE: Final = "release.zip"
-"""In this package's directory; `.build/compiled.py` writes it."""
+ARCHIVE: Final = "release.marshal"
+"""In this package's directory: a dictionary from each module's path to its compressed content. Unlike a ZIP
+file, it needs no further import. `.build/compiled.py` writes it."""
 PACKAGES: Final = ("etcray", "etcray_storage")
 
 _SITE: Final = os.path.dirname(os.path.dirname(__file__))
@@ -49,14 +49,12 @@ def _stamp() -> tuple[int, int, int] | None:
 class _Finder:
     def __init__(self) -> None:
         self._stamp = _stamp()
-        self._archive = b""
-        self._members: set[str] = set()
+        self._members: dict[str, bytes] = {}
         if self._stamp is not None:
             try:
                 with open(_PATH, "rb") as file:
-                    self._archive = file.read()
-                self._members = set(zipfile.ZipFile(io.BytesIO(self._archive)).namelist())
-            except (FileNotFoundError, zipfile.BadZipFile) as error:
+                    self._members = marshal.load(file)
+            except (FileNotFoundError, EOFError) as error:
                 raise ImportError(_STARTED_TOO_EARLY) from error
         libraries = [member for member in self._members if member.endswith(_COMPILED)]
         self._was_complete = all(os.path.exists(os.path.join(_SITE, member)) for member in libraries)
@@ -68,7 +66,7 @@ class _Finder:
             return None
         if self._was_complete and _stamp() == self._stamp:
             return None
-        if not self._archive:
+        if not self._members:
             raise ImportError(_STARTED_TOO_EARLY)
         candidates = (stem + _COMPILED, f"{stem}.py", f"{stem}/__init__.py")
         member = next((one for one in candidates if one in self._members), None)
@@ -77,12 +75,14 @@ class _Finder:
                 f"etcray was upgraded while this program was running, and only one of the two versions has "
                 f"{name}. Start the program again; its `map` jobs then resume"
             )
+        from importlib.util import spec_from_file_location
+
         location = os.path.join(_SITE, member)
         kind = _CompiledLoader if member.endswith(_COMPILED) else _SourceLoader
         return spec_from_file_location(
             name,
             location,
-            loader=kind(name, location, zipfile.ZipFile(io.BytesIO(self._archive)).read(member)),  # type: ignore[arg-type]
+            loader=kind(name, location, zlib.decompress(self._members[member])),  # type: ignore[arg-type]
             submodule_search_locations=[os.path.dirname(location)] if member == candidates[-1] else None,
         )
 
@@ -112,7 +112,9 @@ class _CompiledLoader(ExtensionFileLoader):
             file.write(self._content)
             file.flush()
             self._content = b""
-            return super().create_module(ModuleSpec(spec.name, self, origin=file.name))
+            module = super().create_module(ModuleSpec(spec.name, self, origin=file.name))
+        module.__file__ = spec.origin
+        return module
 
 
 FINDER: Final = _Finder()

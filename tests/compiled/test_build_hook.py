@@ -31,7 +31,7 @@ def build(monkeypatch):
         built = hook(str(ROOT), {}, None, None, "", "wheel", SimpleNamespace(display_warning=warnings.append))
         built.initialize("standard", data)
         built.finalize("standard", data, "")
-        assert list(data.pop("force_include").values()) == ["etcray/release.zip"]
+        assert list(data.pop("force_include").values()) == ["etcray/release.marshal"]
         assert data == {}
         return "\n".join(warnings)
 

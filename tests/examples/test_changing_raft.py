@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long(part="prediction"), pytest.m
 def test_a_commit_without_a_quorum_is_faster_and_loses_writes(machine):
     for name in ("actors", "storage", "benchmarks"):
         source = Path(__file__).parents[2] / name
-        shutil.copytree(source, machine.home / name, ignore=shutil.ignore_patterns("*.so", "release.zip"))
+        shutil.copytree(source, machine.home / name, ignore=shutil.ignore_patterns("*.so", "release.marshal"))
     machine.run(
         "PYTHONPATH=$PWD/actors:$PWD/storage:$PWD/benchmarks\ngit init -q\ngit add actors/etcray/raft/*.py"
     )
