@@ -55,7 +55,6 @@ class Meter:
         self._log, self._log_offset = os.devnull, 0
 
     def _new_starts(self) -> int:
-        """Releases up to 6bae7a63 do not log their starts."""
         with open(self._log, "rb") as log:
             log.seek(self._log_offset)
             new = log.read()

@@ -41,7 +41,7 @@ PARTS: Final = {
     "ray-libraries": "need Ray Serve, Ray Data, Ray Train, torch or a pretrained model",
     "versions": "need other builds of etcray, or other versions of its dependencies",
     "stored": "the data and the backups of the releases before the newest",
-    "repeats": "scenarios of .ci/run with a second transport, or with more gateways",
+    "repeats": "scenarios of .ci/run with a second transport, with more gateways, or on etcd itself",
     "installing": "need further installations with all development tools",
 }
 """The parts of `.ci/long` that pytest runs, and why their tests are not in `.ci/run`."""

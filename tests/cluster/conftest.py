@@ -12,6 +12,7 @@ from etcray.protocol.spec import DEFAULT_TIMING
 from etcray_bench.etcd import EtcdCluster
 from tests.etcd_tools import Etcdctl, Facts, distributions, require_etcd
 from tests.gateway.metrics.served_cluster import ServedCluster
+from tests.suites import REPEAT
 
 
 @pytest.fixture(scope="module")
@@ -42,8 +43,8 @@ def _targets() -> list[Any]:
     if not releases:
         return [pytest.param(None, marks=pytest.mark.skip(reason="no etcdctl on PATH"))]
     return [
-        pytest.param((kind, found), id=f"{kind}-{found.version}", marks=pytest.mark.slow)
-        for kind in ("etcray", "etcd")
+        pytest.param((kind, found), id=f"{kind}-{found.version}", marks=mark)
+        for kind, mark in (("etcray", pytest.mark.slow), ("etcd", REPEAT))
         for found in releases
     ]
 

@@ -53,12 +53,14 @@ def test_the_first_command_of_the_readme(checkout):
     assert up.interrupt().endswith("stopped\n")
 
 
+@pytest.mark.long(part="versions")
 def test_installation_and_rolling_upgrade(checkout):
+    """As `tests/upgrade/test_rolling_upgrade.py`, but with pip and the commands of the manual."""
     checkout.run(f"{WITHOUT_COMPILER}\ngit checkout -q {RELEASED}")
     checkout.run(example("quick-start.md", "pip install"), seconds=INSTALL_SECONDS)
     assert RELEASED in checkout.run("etcray --version")
     checkout.run("etcray up --detach && etcray put greeting hello && git checkout -q -")
-    checkout.run("etcray sql 'SELECT 1'")  # the history must have started before pip replaces its code
+    checkout.run("etcray sql 'SELECT 1'")  # a history of the release must not be starting during pip's work
     checkout.run(example("upgrades.md", "etcray restart"), seconds=INSTALL_SECONDS)
     assert RELEASED not in checkout.run("etcray --version")
     assert re.search(rf"(?s)(restarted once.*){{5}}cluster version {NEWEST}\n", checkout.run("etcray status"))
@@ -111,7 +113,7 @@ def test_development_setup_and_recording_a_release(checkout):
     assert "passed" in checkout.run(".venv/bin/pytest -q tests/raft/test_election.py")
     checkout.run(example("development.md", "git worktree"), seconds=INSTALL_SECONDS)
     new = re.findall(r"\?\? tests/upgrade/(\w+)_by_", checkout.run("git status --short"))
-    assert new == ["importable", "offered", "pickled", "sent", "spoken", "stored"]
+    assert new == ["offered", "pickled", "sent", "spoken", "stored"]
 
 
 @pytest.mark.long(part="installing")

@@ -76,14 +76,6 @@ def hold_the_gil():
         ctypes.PyDLL(None).sleep(5)
 
 
-def cancel_unless_ended(task, cancel=ray.cancel):
-    """The releases also cancel a task that has just failed, at which Ray sometimes aborts this process."""
-    if not ray.wait([task], timeout=0, fetch_local=False)[0]:
-        cancel(task)
-
-
-ray.cancel = cancel_unless_ended
-
 with Cluster.connect("rolling") as cluster, cluster.client(60) as kv, ThreadPoolExecutor(4) as pool:
     hold_the_gil()
     running = {}

@@ -1,6 +1,6 @@
-"""Clusters of earlier releases are upgraded by `etcray restart` while clients write, or are stopped for it.
+"""A cluster of the released version is upgraded by `etcray restart` while clients write, and rolled back.
 
-`.ci/run` has the newest release of each kind, and `.ci/long` all others."""
+One of an older release is refused, and stopped for the upgrade."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ import tarfile
 import tempfile
 import threading
 import urllib.request
+import zipfile
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -29,32 +30,18 @@ from etcray.runtime import run_file, state_file
 from etcray.support.release import VERSION
 from etcray_bench import failures
 from etcray_storage.protocol import versions
-from tests.upgrade.releases import ROLLING, STOPPED, declare_version
+from tests.upgrade.releases import OLDER, RELEASED, RELEASED_VERSION, declare_version
 from tests.waiting import until_next_tick, wait_for
 
 pytestmark = pytest.mark.cluster
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("actors/etcray", "storage/etcray_storage")
-OLDER = pytest.mark.long(part="versions")
-WITH_OTHER_MAP_WORKERS = ("33fda989", "6bae7a63")
-
-
-@pytest.fixture(autouse=True)
-def always_try_to_add(monkeypatch):
-    """The load then sends ADD to every mixture of versions."""
-    monkeypatch.setattr("etcray.client.objects.counters.WITHOUT_ADD_SECONDS", 0)
-
-
-def newest_and_older(releases):
-    return [releases[-1], *(pytest.param(release, marks=OLDER) for release in releases[:-1])]
+LONG = pytest.mark.long(part="versions")
 
 
 SITECUSTOMIZE = """
 import os, sys
-
-# conda-forge's Python lacks this flag, which the two oldest releases need. No test cuts the power.
-vars(os).setdefault("RWF_DSYNC", 0)
 
 def record(event, arguments):
     if event == "pickle.find_class" and arguments[0].startswith("etcray"):
@@ -74,7 +61,7 @@ class Installation:
         (self._site / "sitecustomize.py").write_text(SITECUSTOMIZE)
         self._environment = {**os.environ, "PYTHONPATH": str(self._site)}
 
-    def install(self, *paths, version="0.1"):
+    def install(self, *paths, version):
         new, old = (Path(tempfile.mkdtemp(dir=self._site.parent)) for _ in range(2))
         subprocess.run(["cp", "-a", *paths, new], check=True)
         declare_version(new, version)
@@ -110,8 +97,7 @@ class Installation:
         return json.loads(self.etcray("status", "--json"))
 
     def status_once_started(self):
-        """`up` does not wait for the history. If the packages are replaced while an actor starts, it loads
-        parts of two releases and may fail."""
+        """`up` does not wait for the history."""
 
         def attempt():
             status = self.status()
@@ -126,7 +112,13 @@ def check_out(directory, release):
         pytest.skip(f"this checkout lacks commit {release}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as tar:
         tar.extractall(directory, filter="data")
-    return [directory / package for package in PACKAGES]
+    packages = [directory / package for package in PACKAGES]
+    # The release's wheel has this archive, by which its processes keep their own modules.
+    with zipfile.ZipFile(packages[0] / "sources.zip", "w") as sources:
+        for package in packages:
+            for source in package.rglob("*.py"):
+                sources.write(source, source.relative_to(package.parent))
+    return packages
 
 
 class Load(threading.Thread):
@@ -174,9 +166,9 @@ def pause_in_a_replacement(machine, status):
     os.kill(lost["process_id"], signal.SIGSTOP)
     Path(lost["data_directory"]).rename(Path(lost["data_directory"]).parents[2] / "lost")
     failures.kill(lost["process_id"])
-    wait_for(lambda: "?replaces=" in listed(status), "the learner")
+    wait_for(lambda: "isLearner" in listed(status), "the learner")
     os.kill(status["supervisor"]["process_id"], signal.SIGSTOP)
-    assert "?replaces=" in listed(status)
+    assert "isLearner" in listed(status)
 
 
 def listed(status):
@@ -185,35 +177,28 @@ def listed(status):
         return response.read().decode()
 
 
-@OLDER
+@LONG
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("holds", [False, True])
-def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_path, holds):
+def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_path):
     failures.expect("died", matching="who=supervisor")
     failures.expect("cannot_open")
     machine = Installation(tmp_path)
-    machine.install(*check_out(tmp_path / "released", ROLLING[0]))
+    machine.install(*check_out(tmp_path / "released", RELEASED), version=RELEASED_VERSION)
     machine.etcray(
         "up", "--detach", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0", "--gateways=2"
     )
     try:
         before = machine.status_once_started()
-        assert before["supported_version"] == 7, "that is not the released version"
+        assert before["supervisor"]["version"] == RELEASED_VERSION
         with Load(before["endpoints"]) as load:
             wait_for(lambda: load.rounds > 10 or load.error, "writes before the upgrade")
             machine.etcray("config", "set", "history-redact=/secrets/")
             pause_in_a_replacement(machine, before)
             machine.install_this_version()
             failures.kill(before["supervisor"]["process_id"])
-            wait_for(lambda: not re.search(r"\?|isLearner", listed(before)), "the replacement", seconds=120)
+            wait_for(lambda: "isLearner" not in listed(before), "the replacement", seconds=120)
             wait_for(lambda: len(machine.status()["members"]) == 3, "the end of the lost member")
-            told = machine.etcray("restart", *(["--hold-cluster-version"] if holds else []))
-            assert ("ends the chance of a rollback" in told) != holds
-            if holds:
-                assert machine.status()["cluster_version"] == 7
-                with pytest.raises(AssertionError, match="is held back"):
-                    machine.etcray("config", "set", "history-redact=/more/")
-                machine.etcray("config", "set", f"cluster-version={versions.NEWEST}")
+            machine.etcray("restart")
             assert "/more/,/secrets/" in machine.etcray("config", "set", "history-redact=/more/")
             done = load.rounds
             wait_for(lambda: load.rounds > done + 10 or load.error, "writes after the upgrade")
@@ -233,27 +218,27 @@ def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_
         machine.etcray("down")
 
 
-def upgrade_beside_a_program(machine, release):
+def upgrade_beside_a_program(machine):
     with machine.program(Path(__file__).with_name("running_program.py")) as program:
         assert "under way\n" in program.stdout
-        recorded = Path(__file__).with_name(f"sent_by_{release}.txt").read_text().split()
+        recorded = Path(__file__).with_name(f"sent_by_{RELEASED}.txt").read_text().split()
         assert "etcray.supervisor.actor:Supervisor" in machine.unpickled()
         assert machine.unpickled() - set(recorded) == set()
         machine.install_this_version()
-        if os.environ.get("ETCRAY_TEST_WHEEL"):  # only a wheel has the files at their former place
-            with urllib.request.urlopen(f"http://{machine.status()['endpoints'][0]}/", timeout=60) as page:
-                assert b"<title>" in page.read()
-        told = machine.etcray("restart", "--hold-cluster-version")
+        with urllib.request.urlopen(f"http://{machine.status()['endpoints'][0]}/", timeout=60) as page:
+            assert b"<title>" in page.read()
+        machine.etcray("restart", "--hold-cluster-version")
         printed, _ = program.communicate("go on\n", timeout=280)
     results = json.loads(re.search(r"(?m)^results (.*)", printed)[1])
-    assert results.pop("consumers") == [1, 2, 3, 4]
-    assert len(results) == 3
-    for result in results.values():
-        if release in WITH_OTHER_MAP_WORKERS:
-            assert re.search("etcray was upgraded .* Start the program again", result)
-        else:
-            assert result == [1, 2, 3, 4]
-    return told
+    assert results == {part: [1, 2, 3, 4] for part in ("function", "model", "drain", "consumers")}
+
+
+def wait_for_the_launcher(version):
+    def has_it():
+        record = run_file.read("rolling")
+        return record and record.version == version
+
+    wait_for(has_it, f"the launcher on {version}")
 
 
 def kill_the_raylet_and_wait():
@@ -272,32 +257,27 @@ def kill_the_raylet_and_wait():
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("release", newest_and_older(ROLLING[1:]))
-def test_a_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_load(tmp_path, release):
-    machine, released = Installation(tmp_path), check_out(tmp_path / "released", release)
-    machine.install(*released)
+def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_load(tmp_path):
+    machine, released = Installation(tmp_path), check_out(tmp_path / "released", RELEASED)
+    machine.install(*released, version=RELEASED_VERSION)
     up = "up", "--detach", f"--data-dir={tmp_path}/data", "--listen=127.0.0.1:0", "--gateways=2"
     machine.etcray(*up, "--audit=16M", "--max-txn-ops=77", f"--backup-dir={tmp_path}/backups")
     try:
         with Load(machine.status_once_started()["endpoints"]) as load:
             machine.etcray("config", "set", "history-redact=/a/")
-            told = upgrade_beside_a_program(machine, release)
+            upgrade_beside_a_program(machine)
+            wait_for_the_launcher(VERSION)
             after = machine.status()
             actors = (*after["members"], *after["gateways"], after["history"])
             assert {(one["restarts"], one["version"]) for one in actors} == {(1, VERSION)}
             assert "/a/,/b/" in machine.etcray("config", "set", "history-redact=/b/")
 
-        (outdated,) = (one for one in after["conditions"] if one["name"] == "LauncherOutdated")
-        assert f"(process {run_file.read('rolling').process_id})" in outdated["message"] in told
-        assert not after["healthy"]
-        if release == "33fda989":  # follow the advice; later launchers restart Ray even with today's files
-            machine.etcray("down")
-            machine.etcray(*up)
         kill_the_raylet_and_wait()
 
         with Load(endpoints := machine.status_once_started()["endpoints"], load.rounds) as load:
-            machine.install(*released)
+            machine.install(*released, version=RELEASED_VERSION)
             machine.etcray("restart")
+            wait_for_the_launcher(RELEASED_VERSION)
             assert "/a/,/b/,/c/" in machine.etcray("config", "set", "history-redact=/c/")
         spec = state_file.load(tmp_path / "data" / "rolling", "rolling")
         assert (spec.client_api.max_txn_ops, spec.history.audit_bytes) == (77, 16 << 20)
@@ -307,11 +287,11 @@ def test_a_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_lo
         machine.etcray("down")
 
 
+@LONG
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", newest_and_older(STOPPED))
-def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release):
+def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path):
     machine = Installation(tmp_path)
-    machine.install(*check_out(tmp_path / "released", release))
+    machine.install(*check_out(tmp_path / "released", OLDER[-1]), version="0.2.20270102031218+g3668e8d9")
     up = ("up", "--detach", "--nodes=1", "--data-dir", str(tmp_path / "data"), "--listen=127.0.0.1:0")
     machine.etcray(*up)
     try:
@@ -319,14 +299,11 @@ def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path, release):
         with Client(before["endpoints"], timeout=60) as kv:
             kv.put("key", "value")
         machine.install_this_version()
-        for command in (("restart",), ("status",), ("config", "set", "quota-backend-bytes=4G")):
-            with pytest.raises(AssertionError, match=r"^Error: .*too old .*etcray down .*etcray up"):
-                machine.etcray(*command)
-        assert all(psutil.pid_exists(one["process_id"]) for one in (*before["members"], *before["gateways"]))
-        # With an address, `down` calls the supervisor instead of signalling the launcher.
-        record = run_file.read("rolling")
-        machine.etcray("down", *(("--address", record.ray_address) if release != "7824fbb" else ()))
-        wait_for(lambda: not record.launcher_lives, "the end of the launcher")
+        with pytest.raises(AssertionError, match=r"(?s)Error: .*etcray down.*etcray up"):
+            machine.etcray("restart")
+        actors = (before["supervisor"], *before["members"], *before["gateways"])
+        assert all(psutil.pid_exists(one["process_id"]) for one in actors)
+        machine.etcray("down")
         machine.etcray(*up)
         with Client(machine.status()["endpoints"], timeout=60) as kv:
             assert kv.get("key").text == "value"
