@@ -9,6 +9,8 @@ _TEST_CRASH = "tests/storage/log/test_log_crash.py"
 _TEST_SEGMENTS = "tests/storage/log/test_log_segments.py"
 _TEST_WRITER = "tests/storage/log/test_log_writer.py"
 _TEST_DIRECTORY = "tests/storage/files/test_data_directory.py"
+_TEST_MIGRATIONS = "tests/storage/migrations/test_directory.py"
+_TEST_INTERRUPTIONS = "tests/storage/migrations/test_interruptions.py"
 _TEST_RECOVERY = "tests/member/test_recovery.py"
 _TEST_VERIFICATION = "tests/storage/mvcc/test_verification.py"
 
@@ -106,13 +108,25 @@ MUTANTS = (
         "a segment gets its name before it is synced",
         "S4",
         (Edit("SegmentWriter.write", "            sync_file(spare)\n", ""),),
-        (_TEST_SEGMENTS + "::test_format_and_segment_are_durable_before_the_journal_is_removed",),
+        (_TEST_SEGMENTS + "::test_segment_is_durable_before_the_journal_is_removed",),
     ),
     Mutant(
         "a segment of the new format is written without a note for older versions",
         "S19",
-        (Edit("Log._make_segment", "            self._mark_file.require_format(segment_format)\n", ""),),
-        (_TEST_SEGMENTS + "::test_format_switch_decides_what_is_written_and_which_versions_refuse_it",),
+        (Edit("convert_blob_segments", "        mark_file.rewrite()\n", ""),),
+        (_TEST_MIGRATIONS + "::test_blob_segments_become_segments_with_columns",),
+    ),
+    Mutant(
+        "an old segment is removed before its journal is synced",
+        "S4",
+        (Edit("blob_segments._write_journal", "        sync_file(path)\n", ""),),
+        (_TEST_INTERRUPTIONS + "::test_power_loss_at_any_step_loses_nothing[log]",),
+    ),
+    Mutant(
+        "a damaged old segment is converted",
+        "S3",
+        (Edit("blob_segments._checked_rows", "if row.checksum != checksum:", "if False:"),),
+        (_TEST_MIGRATIONS + "::test_damaged_segment_is_refused_and_left_unchanged[changed]",),
     ),
     Mutant(
         "a journal that lost rows becomes a shorter segment",
@@ -328,7 +342,7 @@ MUTANTS = (
         (
             Edit(
                 "DataDirectory.quarantine",
-                '            _write_durably(self.path, _QUARANTINE, reason.encode() + b"\\n")\n',
+                '            _write_durably(self.path, QUARANTINE, reason.encode() + b"\\n")\n',
                 "            pass\n",
             ),
         ),

@@ -77,6 +77,7 @@ class Path:
 
 class Identity(NamedTuple):
     complete: bool
+    is_migrated: bool = True
 
 
 class DataDirectory:

@@ -6,13 +6,9 @@ import math
 import os
 from pathlib import Path
 
-from etcray_storage.files.engine import Engine
 from etcray_storage.log import Log, Record
 from etcray_storage.log.columns import EntryRow
 from etcray_storage.log.journal import Journal
-from etcray_storage.log.preallocation import PreallocatedFiles
-from etcray_storage.log.record import encode_row
-from etcray_storage.log.segment import ROWS_PER_TABLE, segment_path
 from etcray_storage.log.table import read_piece
 from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, MemberId, Term
 
@@ -75,26 +71,3 @@ def break_journal(log: Log) -> None:
     readable = os.open(journal.path, os.O_RDONLY)
     os.dup2(readable, journal._descriptor)
     os.close(readable)
-
-
-def as_written_earlier(directory: Path, tables: int) -> None:
-    """Turn the journal of a closed log into what versions without journals left: a database whose rows were
-    inserted one by one, a few hundred to each of its tables, all still in its WAL; and behind it one that was
-    prepared and not begun."""
-    (path,) = directory.glob("*.journal")
-    number = int(path.stem[4:])
-    journal = Journal.open(directory, number, is_synced=False)
-    rows = list(journal.scan())
-    journal.drop(PreallocatedFiles(directory, 0))
-    engine = Engine.open(None, checkpoint_on_close=False)
-    for each in (number, number + 1):
-        engine.attach(segment_path(directory, each), "earlier")
-        names = ["records", *(f"records_{table}" for table in range(1, tables))]
-        for name in names:
-            engine.execute(f"CREATE TABLE earlier.{name} (record BLOB)")
-        engine.execute("CHECKPOINT earlier")
-        for position, row in enumerate(rows if each == number else []):
-            name = names[min(position // ROWS_PER_TABLE, tables - 1)]
-            engine.execute(f"INSERT INTO earlier.{name} VALUES (?)", (encode_row(row),))
-        engine.detach("earlier")
-    engine.close()

@@ -30,9 +30,11 @@ from etcray.protocol.tuning import Durability
 from etcray_storage.errors import QuarantinedError, StorageCorruptError
 from etcray_storage.files.data_directory import DataDirectory, read_identity
 from etcray_storage.files.file_errors import refusal
-from etcray_storage.log import SEGMENT_FORMAT_BLOB, Log, Record
+from etcray_storage.log import Log, Record
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
+from etcray_storage.migrations.directory import migrate
+from etcray_storage.migrations.false_quarantine import lift_false_quarantine
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.protocol.types import NOBODY, HardState, Index, Membership, Term
 from etcray_storage.recovery.loading import load_machine
@@ -50,7 +52,7 @@ class RecoveredMember(NamedTuple):
 
 
 def recover(directory: DataDirectory, cluster: ClusterSpec, job: Job | None = None) -> RecoveredMember:
-    """Open everything in `directory`, reporting the progress to `job`.
+    """Convert old formats and open everything in `directory`, reporting the progress to `job`.
 
     Raises QuarantinedError for damage, and other OperatingErrors for transient or fixable problems. Nothing
     stays open then.
@@ -64,6 +66,7 @@ def recover(directory: DataDirectory, cluster: ClusterSpec, job: Job | None = No
 
 
 def _recover(directory: DataDirectory, cluster: ClusterSpec, job: Job) -> RecoveredMember:
+    migrate(directory, job)
     job.begin("opens its tables")
     tables = Tables.open(directory.path / "tables")
     log: Log | None = None
@@ -73,8 +76,7 @@ def _recover(directory: DataDirectory, cluster: ClusterSpec, job: Job) -> Recove
             tables.bootstrap(Membership(voters=tuple(founders)))
         job.begin("reads its log")
         is_synced = cluster.tuning.durability is Durability.SYNCED
-        # Use the older format until `MemberStorage` sees that the cluster version allows the newer one.
-        log = Log.open(directory.path / "log", is_synced=is_synced, segment_format=SEGMENT_FORMAT_BLOB)
+        log = Log.open(directory.path / "log", is_synced=is_synced)
         _align(log, tables, directory)
         machine = machine_of(tables, cluster, job)
         directory.mark_complete()
@@ -110,6 +112,7 @@ def _align(log: Log, tables: Tables, directory: DataDirectory) -> None:
 def open_directory(cluster: ClusterSpec, spec: MemberSpec) -> DataDirectory:
     """Checks for an outdated incarnation first, because opening increments it. Raises OperatingError."""
     path = Path(spec.data_directory)
+    lift_false_quarantine(path)
     with suppress(OSError):  # `DataDirectory.open` reports the error
         found = read_identity(path) if spec.minimum.incarnation else None
         if found and found.member_id == f"{spec.id:x}" and found.incarnation < spec.minimum.incarnation:

@@ -21,7 +21,6 @@ from etcray.protocol.spec import ClusterSpec
 from etcray_storage.errors import StorageFullError
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.files.disk_space import Ballast
-from etcray_storage.log import SEGMENT_FORMAT_COLUMNS
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables.space import NOTHING_UNREAD, QUOTA_TIGHT_SHARE
@@ -36,7 +35,6 @@ from etcray_storage.protocol.limits import (
     MIB,
 )
 from etcray_storage.protocol.types import Index
-from etcray_storage.protocol.versions import LOG_COLUMNS
 from etcray_storage.support.histogram import Histogram, disk_histogram
 
 DISK_POLL_SECONDS: Final = 1.0
@@ -229,8 +227,6 @@ class MemberStorage:
         )
 
     def maintain_log(self) -> None:
-        if self._applier.machine.cluster_version >= LOG_COLUMNS:
-            self.log.segment_format = SEGMENT_FORMAT_COLUMNS
         try:
             self.log.maintain()
         except StorageFullError:

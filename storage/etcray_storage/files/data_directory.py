@@ -26,7 +26,8 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -41,7 +42,7 @@ from etcray_storage.errors import (
 )
 from etcray_storage.files.atomic import replace_file
 from etcray_storage.files.disk_space import FULL, Ballast
-from etcray_storage.files.file_errors import is_refusal, refusal
+from etcray_storage.files.file_errors import refusal
 from etcray_storage.files.locks import open_lock_file, read_holder, record_holder, take_lock
 from etcray_storage.files.syncing import sync_directory
 from etcray_storage.protocol.types import ClusterId, Incarnation, MemberId
@@ -51,7 +52,7 @@ FORMAT: Final = 3
 it is, and marked with this format."""
 _IDENTITY: Final = "identity.json"
 _LOCK: Final = "LOCK"
-_QUARANTINE: Final = "QUARANTINE"
+QUARANTINE: Final = "QUARANTINE"
 _HOW_TO_REPLACE: Final = "replace this member with one that has a new id and an empty directory"
 
 
@@ -66,6 +67,8 @@ class Identity(msgspec.Struct, frozen=True):
     incarnation: int
     complete: bool = False
     """The log and the tables were created, so a missing one has been lost."""
+    is_migrated: bool = False
+    """No file is in an old format: see `migrations`. Earlier releases drop this field at their start."""
 
 
 class _Format(msgspec.Struct, frozen=True):
@@ -115,14 +118,14 @@ class DataDirectory:
             raise _unusable(path, e) from e
         try:
             _take(path, lock)
-            _lift_quarantine(path)
             known = _read_identity(path)
             if known is not None:
                 _check_owner(path, known, cluster_id, member_id)
             incarnation = known.incarnation + 1 if known is not None else 1
             ids = (f"{cluster_id:x}", cluster_name, f"{member_id:x}", member_name)
             complete = known is not None and known.complete
-            identity = Identity(FORMAT, *ids, incarnation, complete)
+            is_migrated = known is None or known.is_migrated
+            identity = Identity(FORMAT, *ids, incarnation, complete, is_migrated)
             _write_identity(path, identity)
             record_holder(lock)
             _refuse_quarantined(path)  # the lock's previous holder may have just written it
@@ -142,12 +145,18 @@ class DataDirectory:
         """Durably record that the log and the tables exist; call before the member's first vote or ack.
         Raises DataDirectoryError if that fails."""
         if not self.identity.complete:
-            identity = msgspec.structs.replace(self.identity, complete=True)
-            try:
-                _write_identity(self.path, identity)
-            except OSError as e:
-                raise _unusable(self.path, e) from e
-            self.identity = identity
+            self._record(msgspec.structs.replace(self.identity, complete=True))
+
+    def mark_migrated(self) -> None:
+        """Durably record that all conversions are done. Raises DataDirectoryError if that fails."""
+        self._record(msgspec.structs.replace(self.identity, is_migrated=True))
+
+    def _record(self, identity: Identity) -> None:
+        try:
+            _write_identity(self.path, identity)
+        except OSError as e:
+            raise _unusable(self.path, e) from e
+        self.identity = identity
 
     def move_to_cluster(self, cluster_id: ClusterId) -> None:
         """Durably change the cluster ID. Only for recovery from a lost quorum: members with the old ID and
@@ -176,7 +185,7 @@ class DataDirectory:
         """Durably quarantine the directory, and return the error to raise. If the write fails, the next start
         finds the same damage again."""
         with suppress(OSError):
-            _write_durably(self.path, _QUARANTINE, reason.encode() + b"\n")
+            _write_durably(self.path, QUARANTINE, reason.encode() + b"\n")
         return _quarantined(self.path, reason)
 
     def close(self) -> None:
@@ -186,11 +195,24 @@ class DataDirectory:
             self._lock = None
 
 
-def read_identity(path: Path) -> Identity | None:
+def read_identity(path: Path, *, despite_quarantine: bool = False) -> Identity | None:
     """Read the directory's identity without locking it; None if it has none yet. Raises DataDirectoryError or
     QuarantinedError."""
-    _refuse_quarantined(path)
+    if not despite_quarantine:
+        _refuse_quarantined(path)
     return _read_identity(path)
+
+
+@contextmanager
+def locked(path: Path) -> Iterator[None]:
+    """Hold the directory's lock without opening it. Raises DataDirectoryInUseError, DataDirectoryError for
+    a directory that is not a member's, or OSError."""
+    lock = _prepare(path)
+    try:
+        _take(path, lock)
+        yield
+    finally:
+        os.close(lock)
 
 
 def copy_stopped(path: Path, target: Path) -> None:
@@ -270,23 +292,15 @@ def _unusable(path: Path, error: OSError) -> OperatingError:
 
 
 def _refuse_quarantined(path: Path) -> None:
-    reason = _quarantine_reason(path)
-    if reason is not None and not is_refusal(reason):
+    reason = quarantine_reason(path)
+    if reason is not None:
         raise _quarantined(path, reason)
 
 
-def _lift_quarantine(path: Path) -> None:
-    """Undo a false quarantine: earlier releases took a file that another process had open for a
-    damaged one."""
-    reason = _quarantine_reason(path)
-    if reason is not None and is_refusal(reason):
-        (path / _QUARANTINE).unlink()
-        sync_directory(path)
-
-
-def _quarantine_reason(path: Path) -> str | None:
+def quarantine_reason(path: Path) -> str | None:
+    """None if the directory is not quarantined. Raises OSError."""
     try:
-        return (path / _QUARANTINE).read_bytes().decode("utf-8", "replace").strip()
+        return (path / QUARANTINE).read_bytes().decode("utf-8", "replace").strip()
     except (FileNotFoundError, NotADirectoryError):
         return None
 

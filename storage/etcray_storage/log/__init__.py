@@ -22,7 +22,7 @@ that is compacted earlier, because it is in the member's tables, is never conver
 followers and `raft_log()` (`table`) read both kinds of files.
 
 Rows are immutable; a conflicting suffix is replaced by a row that begins within it. Compaction removes whole
-files. README.md in this directory describes the formats and how the log is reset after a snapshot.
+files. README.md in this directory describes the format and how the log is reset after a snapshot.
 
 A truncated file would look like a shorter log. To detect that, rows are chained by checksums, files are
 numbered consecutively, the directory is fsynced after every creation and removal, and a small file records
@@ -44,7 +44,7 @@ Out of scope
 
 from etcray_storage.log.log import CompactedError, Log
 from etcray_storage.log.record import Record
-from etcray_storage.log.segment import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS
+from etcray_storage.log.segment import SEGMENT_FORMAT_COLUMNS
 from etcray_storage.log.writer import LogWriter
 
-__all__ = ["SEGMENT_FORMAT_BLOB", "SEGMENT_FORMAT_COLUMNS", "CompactedError", "Log", "LogWriter", "Record"]
+__all__ = ["SEGMENT_FORMAT_COLUMNS", "CompactedError", "Log", "LogWriter", "Record"]

@@ -12,8 +12,8 @@ The file has two slots a page apart, written in turn, each with its own checksum
 other slot. What a power loss must not undo (which files are obsolete, the base, a new journal) is synced
 before it is relied on.
 
-The slots also carry the newest segment format in the directory. Every version reads them before any segment,
-and refuses a format that it does not know instead of reporting damage.
+The slots also carry the format of the segments. Every version reads them before any segment, and refuses a
+format that it does not know instead of reporting damage.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from zlib_ng import zlib_ng as zlib
 from etcray_storage.errors import DataDirectoryError, StorageCorruptError
 from etcray_storage.files.atomic import replace_file
 from etcray_storage.log.record import Checksum, Sequence
-from etcray_storage.log.segment import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS
+from etcray_storage.log.segment import SEGMENT_FORMAT_COLUMNS
 from etcray_storage.protocol.types import Index, Term
 
 _SLOT: Final = struct.Struct(">9QQ")
@@ -53,10 +53,7 @@ class HighWaterMark(msgspec.Struct, frozen=True):
 class HighWaterMarkFile:
     """The file of one log's mark. Thread-safe: appends and compactions each change their part."""
 
-    def __init__(self, descriptor: int, mark: HighWaterMark, write_number: int, log_format: int) -> None:
-        self._format = log_format
-        self._required_format = SEGMENT_FORMAT_BLOB
-        """This format is known to be durable in both slots."""
+    def __init__(self, descriptor: int, mark: HighWaterMark, write_number: int) -> None:
         self._descriptor = descriptor
         self._write_number = write_number
         """Counts writes, and picks the slot. The slot with the higher number is the newer one."""
@@ -68,7 +65,7 @@ class HighWaterMarkFile:
     def create(cls, path: Path) -> HighWaterMarkFile:
         """Make the file of an empty log, all or nothing."""
         temporary = path.with_name(path.name + ".tmp")
-        slot = _encode(HighWaterMark(), 0, SEGMENT_FORMAT_BLOB)
+        slot = _encode(HighWaterMark(), 0)
         replace_file(path, slot.ljust(2 * _SLOT_DISTANCE, b"\0"), temporary, durable=True, mode=0o666)
         return cls.open(path)
 
@@ -84,8 +81,8 @@ class HighWaterMarkFile:
                     f"{path}: expected an intact record of the log's end, found none in either slot; "
                     "replace this member (remove it from the cluster, then add it with an empty directory)"
                 )
-            number, mark, log_format = max(intact, key=lambda slot: slot[0])
-            return cls(descriptor, mark, number, log_format)
+            number, mark = max(intact, key=lambda slot: slot[0])
+            return cls(descriptor, mark, number)
         except BaseException:
             os.close(descriptor)
             raise
@@ -110,16 +107,12 @@ class HighWaterMarkFile:
             self._write(HighWaterMark(*end, base_index, base_term, first_segment))
         self.sync()
 
-    def require_format(self, log_format: int) -> None:
-        """Make versions that do not know this format refuse the directory. Synced, and never undone."""
-        if log_format <= self._required_format:
-            return
-        for _slot in range(2):  # both, because a later torn write leaves only one
+    def rewrite(self) -> None:
+        """Write the mark to both slots, so that both name this version's format. Synced."""
+        for _slot in range(2):  # one at a time, so that a torn write leaves the other
             with self._lock:
-                self._format = max(self._format, log_format)
                 self._write(self.mark)
-                os.fdatasync(self._descriptor)
-        self._required_format = log_format
+            self.sync()
 
     def sync(self) -> None:
         """Make what was written durable. Writers are not held up meanwhile."""
@@ -135,24 +128,24 @@ class HighWaterMarkFile:
 
     def _write(self, mark: HighWaterMark) -> None:
         number = self._write_number + 1
-        os.pwrite(self._descriptor, _encode(mark, number, self._format), number % 2 * _SLOT_DISTANCE)
+        os.pwrite(self._descriptor, _encode(mark, number), number % 2 * _SLOT_DISTANCE)
         self._write_number = number
         self._dirty = True
         self.mark = mark
 
 
-def _encode(mark: HighWaterMark, number: int, log_format: int) -> bytes:
-    fields = (log_format, number, *msgspec.structs.astuple(mark))
+def _encode(mark: HighWaterMark, number: int) -> bytes:
+    fields = (SEGMENT_FORMAT_COLUMNS, number, *msgspec.structs.astuple(mark))
     return _SLOT.pack(*fields, zlib.crc32(struct.pack(">9Q", *fields)))
 
 
-def _decode(slot: bytes, path: Path) -> tuple[int, HighWaterMark, int] | None:
+def _decode(slot: bytes, path: Path) -> tuple[int, HighWaterMark] | None:
     if len(slot) < _SLOT.size:
         return None
     *fields, checksum = _SLOT.unpack(slot)
     if zlib.crc32(slot[:-8]) != checksum:
         return None
-    if fields[0] not in (SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS):
+    if fields[0] > SEGMENT_FORMAT_COLUMNS:
         raise DataDirectoryError(
             f"{path} has format {fields[0]}, this version reads up to {SEGMENT_FORMAT_COLUMNS}: "
             "start it with a newer version"
@@ -167,4 +160,4 @@ def _decode(slot: bytes, path: Path) -> tuple[int, HighWaterMark, int] | None:
         Term(base_term),
         first_segment,
     )
-    return fields[1], mark, fields[0]
+    return fields[1], mark

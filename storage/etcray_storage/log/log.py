@@ -39,7 +39,6 @@ from etcray_storage.log.segment import (
     LOG_JOURNAL_SECONDS,
     LOG_SEGMENT_BYTES,
     LOG_SEGMENT_ROWS,
-    SEGMENT_FORMAT_COLUMNS,
     Segment,
     SegmentDatabase,
 )
@@ -80,8 +79,6 @@ class Log:
         is_synced: bool,
     ) -> None:
         self.directory = directory
-        self.segment_format = SEGMENT_FORMAT_COLUMNS
-        """The format of new segments. Any thread may set it; all formats can always be read."""
         self.journal_seconds = LOG_JOURNAL_SECONDS
         self.retired_through = Index(0)
         self._segment_bytes = segment_bytes
@@ -132,12 +129,11 @@ class Log:
         segment_rows: int = LOG_SEGMENT_ROWS,
         cache_bytes: int = limits.LOG_CACHE_BYTES,
         is_synced: bool = True,
-        segment_format: int = SEGMENT_FORMAT_COLUMNS,
     ) -> Log:
         """Create the log of an empty or missing directory, or recover the one that is there.
 
-        The caller holds the data directory's lock. Raises StorageCorruptError (a file is damaged or
-        missing; nothing was changed), DataDirectoryError (a newer format).
+        The caller holds the data directory's lock, and has run `migrations`. Raises StorageCorruptError (a
+        file is damaged or missing; nothing was changed), DataDirectoryError (a newer format).
 
         If not `is_synced`, an append does not wait for the disk: it survives a crash of the process, but not
         a power loss. The high-water mark is still synced, so a loss below it is detected."""
@@ -152,7 +148,6 @@ class Log:
                 end = (positions.last_index, positions.last_term)
                 mark_file.advance(recovered.sequence, recovered.checksum, *end)
             log = cls(directory, database, mark_file, recovered, segment_bytes, segment_rows, is_synced)
-            log.segment_format = segment_format
             log._rebase()  # finishes a reset or a compaction that a crash cut short
         except BaseException:
             database.close()
@@ -361,10 +356,8 @@ class Log:
                     self._rotate()
 
     def _make_segment(self, journal: Journal) -> None:
-        segment_format = self.segment_format
         with self._poisoning():
-            self._mark_file.require_format(segment_format)
-            self._segment_writer.write(journal, segment_format)
+            self._segment_writer.write(journal)
         with self._read_lock, self._poisoning():
             segment = Segment.attach_copy(self._database.engine(), self.directory, journal)
             with self._lock:

@@ -103,12 +103,8 @@ def encode_numbers(row: Row) -> bytes:
     return _PREFIX.pack(*row[:7])
 
 
-def encode_row(row: Row) -> bytes:
-    return encode_numbers(row) + row.payload
-
-
 def decode_row(stored: bytes) -> Row:
-    """The inverse of `encode_row`; nothing is checked, except that it is long enough."""
+    """Read the numbers and the payload; nothing is checked, except that it is long enough."""
     sequence, term, vote, commit, first, last, checksum = _PREFIX.unpack_from(stored)
     return Row(
         Sequence(sequence),

@@ -9,6 +9,8 @@ a check is left unchanged, so it fails the same check again.
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NoReturn
 
@@ -126,31 +128,38 @@ def _read_files(
     for number in numbers:
         is_journal = number in journals
         path = journal_path(directory, number) if is_journal else segment_path(directory, number)
-        try:
-            file: Journal | Segment
+        file: Journal | Segment
+        with reading(path):
             if is_journal:
                 file = Journal.open(directory, number, is_synced=is_synced)
                 recovered.opened.append(file)
             else:
                 file = Segment(database.engine(), directory, number)
             _Replay(recovered, file, mark, is_first=number == mark.first_segment).run()
-        except (AssertionError, MemoryError, _RefusedError):
-            raise
-        except StorageCorruptError as e:
-            message = str(e) if str(path) in str(e) else f"{path} cannot be read: {e}"
-            raise StorageCorruptError(f"{message}. {_REMEDY}") from e
-        except OperatingError:
-            raise
-        except OSError as e:
-            raise refusal(path, e) from e
-        except Exception as e:  # a damaged file can raise anything
-            raise StorageCorruptError(f"{path} cannot be read: {e}. {_REMEDY}") from e
         if file.rows:
             if recovered.empty is not None:
                 _refuse(recovered.empty.path, "rows, because a later file has some", "none")
             recovered.files.append(file)
         else:
             recovered.empty = file
+
+
+@contextmanager
+def reading(path: Path) -> Iterator[None]:
+    """Classify the errors of reading a file of the log; those for damage name the file and the remedy."""
+    try:
+        yield
+    except (AssertionError, MemoryError, _RefusedError):
+        raise
+    except StorageCorruptError as e:
+        message = str(e) if str(path) in str(e) else f"{path} cannot be read: {e}"
+        raise StorageCorruptError(f"{message}. {_REMEDY}") from e
+    except OperatingError:
+        raise
+    except OSError as e:
+        raise refusal(path, e) from e
+    except Exception as e:  # a damaged file can raise anything
+        raise StorageCorruptError(f"{path} cannot be read: {e}. {_REMEDY}") from e
 
 
 def file_numbers(directory: Path) -> set[int]:

@@ -1,11 +1,7 @@
-"""One closed file of the log: a DuckDB database that never changes. README.md describes its two formats.
+"""One closed file of the log: a DuckDB database that never changes. README.md describes its tables.
 
 There is no key and no index, nothing is updated or deleted, and there is no WAL: DuckDB's known replay bugs
-involve these. Both formats give back the journal's rows byte for byte, so one checksum chain covers all
-files.
-
-Early versions appended to segments. They left the last one with a WAL, its rows spread over several tables,
-and sometimes an empty one after it. These are read as they are.
+involve these. A segment gives back the journal's rows byte for byte, so one checksum chain covers all files.
 """
 
 from __future__ import annotations
@@ -21,18 +17,15 @@ from etcray_storage.errors import StorageCorruptError
 from etcray_storage.files.engine import Engine
 from etcray_storage.log.columns import KINDS, EntryRow
 from etcray_storage.log.journal import Journal
-from etcray_storage.log.record import Row, decode_row, encode_entries
+from etcray_storage.log.record import Row, encode_entries
 from etcray_storage.protocol.limits import MIB
 from etcray_storage.protocol.types import Entry
 
-SEGMENT_FORMAT_BLOB: Final = 1
-"""The table `records`, with one BLOB for each row of the journal."""
-
 SEGMENT_FORMAT_COLUMNS: Final = 2
-"""The tables `entries` and `writes`."""
+"""The tables `entries` and `writes`. `migrations` converts segments of format 1."""
 
 LOG_MEMORY_MIB: Final = 512
-"""DuckDB's memory limit for reading a log; enough for a dozen unfinished segments of an earlier release."""
+"""DuckDB's memory limit for reading a log."""
 
 LOG_SEGMENT_BYTES: Final = 16 * MIB
 """A journal is closed once its payloads reach this size."""
@@ -53,9 +46,6 @@ LOG_FREE_BYTES_MIN: Final = 16 * MIB
 _FILE_NAME: Final = re.compile(r"log-(\d{12})\.duckdb")
 SPARE_NAME: Final = "spare.duckdb"
 _ENTRY_COLUMNS: Final = "sequence, index, term, kind, payload"
-
-ROWS_PER_TABLE: Final = 256
-"""The rows per table in segments of earlier releases; their last table took all remaining rows."""
 
 
 class SegmentDatabase:
@@ -91,9 +81,6 @@ class Segment:
         """The total size of the payloads."""
         self._engine = engine
         engine.attach(self.path, self.name)
-        tables = engine.query("SELECT table_name FROM duckdb_tables() WHERE database_name = ?", (self.name,))
-        self.format = SEGMENT_FORMAT_COLUMNS if ("entries",) in tables else SEGMENT_FORMAT_BLOB
-        self._tables = max(len(tables), 1)  # without any, the first query fails
 
     @classmethod
     def attach_copy(cls, engine: Engine, directory: Path, journal: Journal) -> Segment:
@@ -104,7 +91,9 @@ class Segment:
 
     def scan(self) -> Iterator[Row]:
         """All rows in the order in which they were appended."""
-        for row in self._scan_columns() if self.format == SEGMENT_FORMAT_COLUMNS else self._scan_blobs():
+        writes = self._engine.query(f"SELECT rowid, * FROM {self.name}.writes")
+        batches = self._engine.query_batches(f"SELECT {_ENTRY_COLUMNS} FROM {self.name}.entries")
+        for _, row in self._joined(writes, chain.from_iterable(batches)):
             self.rows += 1
             self.bytes += len(row.payload)
             yield row
@@ -119,14 +108,12 @@ class Segment:
         """The rows that exist from position `first` to `last`, in order, with their positions."""
         if last >= self.rows - 1:
             self._forget_blocks()
-        if self.format == SEGMENT_FORMAT_BLOB:
-            return self._blobs_between(first, last)
         writes = self._writes_between(first, last)
         entries = self._entries_of(writes, _ENTRY_COLUMNS)
         return self._joined(writes, entries)
 
     def entry_rows(self, first: int, last: int, *, with_payload: bool) -> Iterator[tuple[int, EntryRow]]:
-        """The entries of these rows, each with its row's position. Only in SEGMENT_FORMAT_COLUMNS."""
+        """The entries of these rows, each with its row's position."""
         if last >= self.rows - 1:
             self._forget_blocks()
         writes = self._writes_between(first, last)
@@ -145,11 +132,6 @@ class Segment:
             return []
         sql = f"SELECT {columns} FROM {self.name}.entries WHERE sequence BETWEEN ? AND ?"
         return self._engine.query(sql, (writes[0][1], writes[-1][1]))
-
-    def _scan_columns(self) -> Iterator[Row]:
-        writes = self._engine.query(f"SELECT rowid, * FROM {self.name}.writes")
-        batches = self._engine.query_batches(f"SELECT {_ENTRY_COLUMNS} FROM {self.name}.entries")
-        return (row for _, row in self._joined(writes, chain.from_iterable(batches)))
 
     def _joined(
         self, writes: list[tuple[Any, ...]], entries: Iterable[tuple[Any, ...]]
@@ -172,25 +154,6 @@ class Segment:
         if kind not in KINDS:
             raise StorageCorruptError(f"{self.path}: expected a kind of entry at {index}, found {kind!r}")
         return Entry(index, term, KINDS[kind], payload)
-
-    def _scan_blobs(self) -> Iterator[Row]:
-        for table in range(self._tables):
-            sql = f"SELECT record FROM {self._table(table)}"
-            for rows in self._engine.query_batches(sql, rows_per_batch=32):
-                yield from (decode_row(stored) for (stored,) in rows)
-
-    def _blobs_between(self, first: int, last: int) -> Iterator[tuple[int, Row]]:
-        while first <= last:
-            table = min(first // ROWS_PER_TABLE, self._tables - 1)
-            start = table * ROWS_PER_TABLE
-            end = last if table == self._tables - 1 else min(last, start + ROWS_PER_TABLE - 1)
-            sql = f"SELECT rowid, record FROM {self._table(table)} WHERE rowid BETWEEN ? AND ?"
-            for at, stored in self._engine.query(sql, (first - start, end - start)):
-                yield start + at, decode_row(stored)
-            first = end + 1
-
-    def _table(self, number: int) -> str:
-        return f"{self.name}.records_{number}" if number else f"{self.name}.records"
 
     def drop(self) -> None:
         """Detach and remove it. The caller syncs the directory."""

@@ -19,13 +19,8 @@ from etcray_storage.files.engine import NO_WAL, Engine
 from etcray_storage.files.syncing import sync_directory, sync_file
 from etcray_storage.log.columns import ENTRY_SCHEMA, arrow_table, entry_row
 from etcray_storage.log.journal import Journal
-from etcray_storage.log.record import Row, decode_entries, encode_row
-from etcray_storage.log.segment import (
-    SEGMENT_FORMAT_BLOB,
-    SPARE_NAME,
-    remove_database,
-    segment_path,
-)
+from etcray_storage.log.record import Row, decode_entries
+from etcray_storage.log.segment import SPARE_NAME, remove_database, segment_path
 from etcray_storage.protocol.limits import KIB, MIB
 
 _PIECE_BYTES: Final = 1 * MIB
@@ -50,7 +45,6 @@ _CREATE_ENTRIES: Final = """CREATE TABLE spare.entries (index BIGINT, term BIGIN
     payload BLOB USING COMPRESSION uncompressed, sequence UBIGINT)"""
 _CREATE_WRITES: Final = """CREATE TABLE spare.writes (sequence UBIGINT, term UBIGINT, vote UBIGINT,
     commit UBIGINT, first_index UBIGINT, last_index UBIGINT, checksum UBIGINT, header BLOB)"""
-_CREATE_RECORDS: Final = "CREATE TABLE spare.records (record BLOB USING COMPRESSION uncompressed)"
 
 
 class SegmentWriter:
@@ -64,13 +58,13 @@ class SegmentWriter:
         segment."""
         self._used_at = 0.0
 
-    def write(self, journal: Journal, segment_format: int) -> None:
+    def write(self, journal: Journal) -> None:
         """The segment is durable when this returns. Raises StorageFullError, and StorageCorruptError for a
         damaged journal."""
         spare = self._directory / SPARE_NAME
         remove_database(spare)
         try:
-            self._fill(spare, journal, segment_format)
+            self._fill(spare, journal)
             sync_file(spare)
         except BaseException:
             self.release()
@@ -92,24 +86,15 @@ class SegmentWriter:
         if engine is not None:
             engine.close()
 
-    def _fill(self, spare: Path, journal: Journal, segment_format: int) -> None:
+    def _fill(self, spare: Path, journal: Journal) -> None:
         if self._engine is None:
             self._engine = Engine.open(None, None, scratch=True)  # it holds one journal at most
         engine = self._engine
         block_bytes = _SMALL_BLOCK_BYTES if journal.bytes < _SMALL_JOURNAL_BYTES else _BLOCK_BYTES
         engine.attach(spare, "spare", options=(f"BLOCK_SIZE {block_bytes}", NO_WAL))
-        if segment_format == SEGMENT_FORMAT_BLOB:
-            _insert_records(engine, journal)
-        else:
-            _insert_columns(engine, journal)
+        _insert_columns(engine, journal)
         engine.execute("CHECKPOINT spare")  # detaching does it too, but does not report a failure
         engine.detach("spare")
-
-
-def _insert_records(engine: Engine, journal: Journal) -> None:
-    pieces = [pa.array([encode_row(row) for row in rows], pa.binary()) for rows in _pieces(journal)]
-    engine.execute(_CREATE_RECORDS)
-    engine.insert("spare.records", pa.table({"record": pa.chunked_array(pieces)}))
 
 
 def _insert_columns(engine: Engine, journal: Journal) -> None:

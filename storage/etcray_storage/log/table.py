@@ -11,7 +11,7 @@ from etcray_storage.log.columns import EntryRow, entry_row
 from etcray_storage.log.journal import Journal
 from etcray_storage.log.log import CompactedError, Log
 from etcray_storage.log.positions import Place, entries_at
-from etcray_storage.log.segment import SEGMENT_FORMAT_COLUMNS, Segment
+from etcray_storage.log.segment import Segment
 from etcray_storage.protocol.limits import MIB
 from etcray_storage.protocol.types import Index
 
@@ -49,7 +49,7 @@ def read_piece(log: Log, first: int, last: int, *, with_payload: bool) -> Piece:
 
 def _rows(file: Journal | Segment, places: list[Place], with_payload: bool) -> list[EntryRow]:
     first, last = places[0].row, places[-1].row
-    if isinstance(file, Segment) and file.format == SEGMENT_FORMAT_COLUMNS:
+    if isinstance(file, Segment):
         current = {place.row: range(place.first, place.last + 1) for place in places}
         stored = file.entry_rows(first, last, with_payload=with_payload)
         return [row for position, row in stored if row[0] in current.get(position, ())]

@@ -32,14 +32,15 @@ from etcray_storage.errors import (
     OperatingError,
     StorageCorruptError,
 )
-from etcray_storage.files import data_directory
-from etcray_storage.files.data_directory import DataDirectory, read_identity
+from etcray_storage.files.data_directory import DataDirectory, copy_stopped, read_identity
 from etcray_storage.files.engine import peek
 from etcray_storage.log import Log
 from etcray_storage.machine.auth import PART as AUTH
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.control import PART as CONTROL
 from etcray_storage.machine.members import ListedMember
+from etcray_storage.migrations.directory import migrate
+from etcray_storage.migrations.false_quarantine import is_falsely_quarantined, lift_false_quarantine
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.protocol.commands import (
@@ -119,13 +120,14 @@ class Loss(NamedTuple):
 
 
 def survey(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember]) -> Survivor:
-    """Inspect one member's directory. Applies its entries in memory, and changes only its incarnation.
-    `cluster_ids` are the cluster's IDs by epoch.
+    """Inspect one member's directory. Applies its entries in memory. On disk it changes only the
+    incarnation, and converts old formats as a start does. `cluster_ids` are the cluster's IDs by epoch.
 
     Raises DataDirectoryInUseError if the member is running.
     """
     name, member_id = path.name, NOBODY
     try:
+        lift_false_quarantine(path)
         identity = read_identity(path)
         if identity is None or not identity.complete:
             raise DataDirectoryError(f"{path} was never fully initialized")
@@ -201,7 +203,8 @@ def recency_in(
     members: dict[Path, MemberId] = {}
     for path in paths:
         with suppress(OSError, OperatingError):
-            if (found := read_identity(path)) is not None and found.cluster_id == f"{cluster_id:x}":
+            found = read_identity(path, despite_quarantine=is_falsely_quarantined(path))
+            if found is not None and found.cluster_id == f"{cluster_id:x}":
                 member = MemberId(int(found.member_id, 16))
                 is_in_use = member in incarnations and path.name == found.member_name
                 if is_in_use and found.incarnation >= incarnations[member]:
@@ -223,8 +226,7 @@ def recency_in(
 def _survey_copy(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember]) -> Survivor:
     with tempfile.TemporaryDirectory(prefix="etcray-member-") as copy:
         try:
-            # Not imported by name: a running launcher of 6bae7a63 loads this file, and lacks the function.
-            data_directory.copy_stopped(path, Path(copy))
+            copy_stopped(path, Path(copy))
         except OSError as error:
             return Survivor(path, path.name, NOBODY, f"{path} cannot be copied: {error}")
         return survey(Path(copy), cluster_ids, founders)._replace(path=path)
@@ -232,7 +234,7 @@ def _survey_copy(path: Path, cluster_ids: list[ClusterId], founders: list[Listed
 
 def _inspect(directory: DataDirectory, founders: list[ListedMember]) -> Survivor:
     name, member_id = directory.identity.member_name, MemberId(int(directory.identity.member_id, 16))
-    with _Opened(directory.path, founders) as opened:
+    with _Opened(directory, founders) as opened:
         time_ms = opened.apply_all()
         machine = opened.machine
         problem = ""
@@ -286,6 +288,7 @@ def make_sole_member(
 
     Raises OperatingError; repeating the call finishes the work.
     """
+    lift_false_quarantine(path)
     identity = read_identity(path)
     if identity is None:
         raise DataDirectoryError(f"{path} is not a member's data directory")
@@ -294,7 +297,7 @@ def make_sole_member(
     member_id = MemberId(int(identity.member_id, 16))
     directory = DataDirectory.open(path, old, member_id, cluster_name, identity.member_name, must_exist=True)
     try:
-        with _Opened(path, founders) as opened:
+        with _Opened(directory, founders) as opened:
             opened.apply_all()
             opened.leave_alone(member_id, control)
             opened.store()
@@ -306,8 +309,9 @@ def make_sole_member(
 class _Opened:
     """Log, tables and state machine of a directory that is locked."""
 
-    def __init__(self, path: Path, founders: list[ListedMember]) -> None:
-        self.path = path
+    def __init__(self, directory: DataDirectory, founders: list[ListedMember]) -> None:
+        migrate(directory)
+        self.path = path = directory.path
         self.tables = Tables.open(path / "tables")
         try:
             self.log = Log.open(path / "log")

@@ -20,7 +20,7 @@ from etcray_storage.errors import (
     QuarantinedError,
     StorageFatalError,
 )
-from etcray_storage.files.data_directory import DataDirectory, read_identity
+from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.files.disk_space import Ballast
 from etcray_storage.protocol.types import ClusterId, MemberId
 from tests.this_thread import patch_in_this_thread
@@ -187,19 +187,6 @@ def test_that_everything_was_created_is_remembered(tmp_path: Path) -> None:
     directory = _open(tmp_path)
     assert directory.identity.complete
     directory.close()
-
-
-def test_a_quarantine_for_a_file_that_was_only_open_elsewhere_ends(tmp_path: Path) -> None:
-    """As earlier versions noted it, which took every file that did not open for a damaged one."""
-    directory = _open(tmp_path)
-    directory.quarantine(
-        f"{tmp_path}/tables/mvcc-00000001.duckdb cannot be opened: IO Error: Could not set lock on file "
-        '"mvcc-00000001.duckdb": Conflicting lock is held in /usr/bin/python3 (PID 7).'
-    )
-    directory.close()
-    assert read_identity(tmp_path) is not None
-    _open(tmp_path).close()
-    assert not (tmp_path / "QUARANTINE").exists()
 
 
 def test_quarantine_outlasts_every_restart_and_says_why(tmp_path: Path) -> None:

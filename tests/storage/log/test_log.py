@@ -29,7 +29,6 @@ from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, Me
 from tests.storage.log_workload import (
     ALL,
     all_entries,
-    as_written_earlier,
     break_journal,
     convert_closed,
     entry,
@@ -147,31 +146,6 @@ def test_the_newest_entries_that_fit_a_number_of_bytes_are_known(tmp_path: Path)
     log.append(record(9, term=2, data=b"x" * 2_000))
     assert log.first_within(3_500) == 8
     log.close()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("tables", [1, 16])
-def test_log_of_an_earlier_version_goes_on_in_a_journal(tables: int, tmp_path: Path) -> None:
-    directory = tmp_path / "log"
-    log = Log.open(directory, cache_bytes=0, is_synced=False)
-    fill(log, 700)
-    hard_state = log.hard_state
-    log.close()
-    as_written_earlier(directory, tables)
-    for first in (701, 711):
-        log = Log.open(directory, cache_bytes=0, is_synced=False)
-        assert log.hard_state == hard_state
-        assert log.last_index == first - 1
-        fill(log, 10)
-        convert_closed(log)
-        expected = [entry(index) for index in range(1, first + 10)]
-        assert all_entries(log) == expected
-        for start in range(1, first + 5, 13):
-            assert log.entries(Index(start), Index(start + 4), ALL) == expected[start - 1 : start + 4]
-        while not log.verifier().step():
-            pass
-        log.close()
-    assert [name.rpartition(".")[2] for name in log_files(directory)] == ["duckdb", "wal", "journal"]
 
 
 def test_compaction_removes_files_and_keeps_the_hard_state(tmp_path: Path) -> None:

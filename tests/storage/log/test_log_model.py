@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, CompactedError, Log, Record
+from etcray_storage.log import CompactedError, Log, Record
 from etcray_storage.log.columns import entry_row
 from etcray_storage.protocol.types import Entry, EntryKind, HardState, Index, MemberId, Term
 from tests.storage.log_workload import all_rows, convert_closed
@@ -83,10 +83,9 @@ class LogMachine(RuleBasedStateMachine):
         self.log.reset(index, Term(term), self.hard_state)
         self.base, self.entries = (index, Term(term)), []
 
-    @rule(is_old=st.booleans(), segment_format=st.sampled_from([SEGMENT_FORMAT_COLUMNS, SEGMENT_FORMAT_BLOB]))
-    def maintain(self, is_old: bool, segment_format: int) -> None:
+    @rule(is_old=st.booleans())
+    def maintain(self, is_old: bool) -> None:
         self.log.journal_seconds = 0 if is_old else math.inf
-        self.log.segment_format = segment_format
         convert_closed(self.log)
         assert len(list(self.log.directory.glob("*.journal"))) == 1
 

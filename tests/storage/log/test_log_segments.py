@@ -1,4 +1,4 @@
-"""Journals become DuckDB tables: when, with which columns, and in which format."""
+"""Journals become DuckDB tables: when, and with which columns."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from etcray_storage.errors import StorageCorruptError, StorageFullError
-from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, Log, Record, segment_writer, table
+from etcray_storage.log import Log, Record, segment_writer, table
 from etcray_storage.log import log as log_module
 from etcray_storage.log.columns import entry_row
 from etcray_storage.log.journal import Journal
@@ -50,7 +50,7 @@ def suffixes(log: Log) -> list[str]:
 
 
 def formats_in_mark(directory: Path) -> set[int]:
-    """Released versions refuse the directory, without quarantine, if an intact slot has another than 1."""
+    """A release refuses the directory, without quarantine, if an intact slot has a format that it lacks."""
     content = (directory / "tip").read_bytes()
     return {struct.unpack_from(">Q", content, offset)[0] for offset in (0, 4096)}
 
@@ -138,26 +138,12 @@ def test_an_idle_log_makes_no_further_segments(tmp_path):
     log.close()
 
 
-@pytest.mark.slow
-def test_format_switch_decides_what_is_written_and_which_versions_refuse_it(tmp_path: Path) -> None:
-    directory = tmp_path / "log"
-    turns = [(SEGMENT_FORMAT_BLOB, 1), (SEGMENT_FORMAT_COLUMNS, 2), (SEGMENT_FORMAT_BLOB, 2)]
-    for turn, (segment_format, marked) in enumerate(turns, start=1):
-        log = Log.open(directory, cache_bytes=0, segment_format=segment_format)
-        log.journal_seconds = 0
-        fill(log, 3)
-        convert_closed(log)
-        assert formats_in_mark(directory) == {marked}
-        assert all_entries(log) == [entry(index + 1) for index in range(3 * turn)]
-        log.close()
-    tables = []
-    for name in log_files(directory)[:-1]:
-        with duckdb.connect(str(directory / name), read_only=True) as anybody:
-            tables.append([name for (name,) in anybody.execute("SHOW TABLES").fetchall()])
-    assert tables == [["records"], ["entries", "writes"], ["records"]]
+def test_mark_names_the_format_of_the_segments(tmp_path: Path) -> None:
+    Log.open(tmp_path / "log").close()
+    assert formats_in_mark(tmp_path / "log") == {2}
 
 
-def test_format_and_segment_are_durable_before_the_journal_is_removed(
+def test_segment_is_durable_before_the_journal_is_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = small(tmp_path / "log")
@@ -169,13 +155,12 @@ def test_format_and_segment_are_durable_before_the_journal_is_removed(
         function = getattr(owner, name)
         monkeypatch.setattr(owner, name, lambda *given: (calls.append(name), function(*given))[1])
 
-    note(os, "fdatasync")
     note(segment_writer, "sync_file")
     note(Path, "rename")
     note(segment_writer, "sync_directory")
     note(Journal, "drop")
     convert_closed(log)
-    assert calls == ["fdatasync", "fdatasync", "sync_file", "rename", "sync_directory", "drop"]
+    assert calls == ["sync_file", "rename", "sync_directory", "drop"]
     log.close()
 
 
@@ -256,15 +241,18 @@ def write_fixture(directory: Path) -> None:
     log.close()
 
 
-@pytest.mark.parametrize("segment_format", [SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS])
-def test_stored_log_of_each_format_opens_unchanged(tmp_path: Path, segment_format: int) -> None:
-    with tarfile.open(FIXTURES / f"log_format_{segment_format}.tar.xz") as archive:
+def fixture_entries() -> list[Entry]:
+    terms = [1] * 4 + [2] * 200 + [3] * 3
+    return [entry(index, term, commands((7, term))) for index, term in enumerate(terms, start=1)]
+
+
+def test_stored_log_opens_unchanged(tmp_path: Path) -> None:
+    with tarfile.open(FIXTURES / "log_format_2.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
-    assert formats_in_mark(tmp_path / "log") == {segment_format}
+    assert formats_in_mark(tmp_path / "log") == {2}
     before = {path: path.read_bytes() for path in tmp_path.glob("log/*.duckdb")}
     assert len(before) == 2
-    terms = [1] * 4 + [2] * 200 + [3] * 3
-    expected = [entry(index, term, commands((7, term))) for index, term in enumerate(terms, start=1)]
+    expected = fixture_entries()
     for _ in range(2):
         log = small(tmp_path / "log")
         assert all_entries(log) == expected

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from etcray_storage.errors import StorageCorruptError
 from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import Point, RevisionRow, TablesClosedError
@@ -140,25 +141,13 @@ def test_scans_and_the_feed_are_bounded_in_bytes(tmp_path: Path, monkeypatch):
     tables.close()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("has_table", [False, True], ids=["upgrade", "upgrade after a rollback"])
-def test_sizes_are_added_for_the_rows_of_an_earlier_version(tmp_path: Path, has_table):
-    rows = rows_of(200, 1_000)
-    tables = written(open_compressing_all(tmp_path), rows[:100])
-    tables.stage(flush(2, revision=rows[-1].main))
-    tables.write()
-    path = tables._file.path
+def test_tables_with_a_revision_without_its_size_are_refused(tmp_path: Path):
+    rows = rows_of(20, 10)
+    tables = written(Tables.open(tmp_path), rows)
+    tables._file.writer.append("revisions", rows[-1:])
     tables.close()
-    earlier = Engine.open(path)
-    earlier.append("revisions", rows[100:])
-    if not has_table:
-        earlier.execute("DROP TABLE value_sizes")
-    earlier.close()
-    for _ in range(2):
-        tables = Tables.open(tmp_path)
-        assert [pair for batch in tables.load(0) for pair in batch.pairs] == list(map(reference_of, rows))
-        assert [pair for _, _, pair in read_current(tables)] == list(map(pair_of, rows))
-        tables.close()
+    with pytest.raises(StorageCorruptError, match="21 revisions, but the sizes of 20"):
+        Tables.open(tmp_path)
 
 
 @pytest.mark.slow

@@ -12,8 +12,7 @@ Files of earlier versions declare zstd for all values. They are read as they are
 background once they hold `SLOW_BYTES_MIN` of large values, unless their quota needs the compression.
 
 DuckDB cannot tell the size of a value without reading it. So `value_sizes` has one row for each row of
-`revisions`, with the same row id. Earlier versions ignore that table: they append revisions without sizes,
-and their rewrites drop it. `complete_sizes` adds what is missing.
+`revisions`, with the same row id. `migrations` adds it to the files of earlier versions.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ import pyarrow as pa
 from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.columns import CHUNK_ROWS, ROW_BYTES
 from etcray_storage.mvcc.rows import RevisionRow
-from etcray_storage.mvcc.tables.schema import CREATE_SIZES, REVISIONS
+from etcray_storage.mvcc.tables.schema import REVISIONS
 from etcray_storage.protocol.limits import KIB, MIB
 
 LARGE_ROW_BYTES: Final = 1 * KIB
@@ -40,7 +39,7 @@ SLOW_BYTES_MIN: Final = 32 * MIB
 SCAN_BYTES: Final = 8 * MIB
 """A scan reads this much with one statement, or one row more."""
 
-_SIZE: Final = "coalesce(octet_length(value), 0)"
+VALUE_SIZE: Final = "coalesce(octet_length(value), 0)"
 _VALUE_SIZES: Final = "value_sizes", f"size + {ROW_BYTES}"
 _KEY_SIZES: Final = "revisions", "octet_length(key)"
 
@@ -73,7 +72,7 @@ def large_values_bytes(engine: Engine) -> int:
 def insert_revisions(engine: Engine, rows: pa.Table) -> None:
     """Append rows with the columns of `REVISIONS_ARROW`, and their sizes."""
     engine.insert("revisions", rows)
-    engine.insert("value_sizes", rows.select(["value"]), _SIZE)
+    engine.insert("value_sizes", rows.select(["value"]), VALUE_SIZE)
 
 
 def append_revisions(engine: Engine, rows: Sequence[RevisionRow]) -> None:
@@ -82,29 +81,11 @@ def append_revisions(engine: Engine, rows: Sequence[RevisionRow]) -> None:
     engine.append("value_sizes", [(len(row.value),) for row in rows])
 
 
-def has_sizes(engine: Engine) -> bool:
-    """Whether the table of sizes exists."""
-    return bool(engine.query("SELECT 1 FROM duckdb_tables() WHERE table_name = 'value_sizes'"))
-
-
-def complete_sizes(engine: Engine) -> None:
-    """Add the sizes of the rows that an earlier version wrote, which reads their values once. An interrupted
-    call is continued by the next."""
-    ((known,),) = engine.query("SELECT count(*) FROM value_sizes")
-    ((rows,),) = engine.query("SELECT count(*) FROM revisions")
-    if known < rows:
-        source = engine.cursor()
-        try:
-            sql = f"SELECT {_SIZE}::INTEGER FROM revisions WHERE rowid >= {known}"
-            sizes = pa.Table.from_batches(source.stream(sql, CHUNK_ROWS))
-        finally:
-            source.close()
-        engine.insert("value_sizes", sizes)
-
-
-def create_sizes(engine: Engine) -> None:
-    """Add the empty table to a file of an earlier version. The caller checkpoints before rows are added."""
-    engine.execute(CREATE_SIZES)
+def count_rows(engine: Engine) -> tuple[int, int]:
+    """The number of revisions, and the number of their sizes."""
+    ((revisions,),) = engine.query("SELECT count(*) FROM revisions")
+    ((sizes,),) = engine.query("SELECT count(*) FROM value_sizes")
+    return revisions, sizes
 
 
 def scan(engine: Engine, condition: str, first_row: int = 0) -> Iterator[pa.RecordBatch]:

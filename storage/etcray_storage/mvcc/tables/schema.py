@@ -32,7 +32,7 @@ from etcray_storage.protocol.types import Index, Membership, Term
 
 FORMAT_VERSION: Final = 2
 """2: `items` may hold members and the state hash, and `meta` has the membership as of its applied index.
-Files of version 1 are read as they are. `value_sizes` needs no new version: see `layout`."""
+Files of version 1 are read as they are. `value_sizes` needs no new version: earlier ones ignore it."""
 
 CREATE_SIZES: Final = "CREATE TABLE value_sizes (size INTEGER)"
 

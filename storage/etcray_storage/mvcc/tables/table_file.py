@@ -15,10 +15,7 @@ from etcray_storage.mvcc.tables.layout import (
     LARGE_BYTES_MIN,
     SLOW_BYTES_MIN,
     choose_compression,
-    complete_sizes,
     compresses_all,
-    create_sizes,
-    has_sizes,
     large_values_bytes,
 )
 from etcray_storage.protocol.limits import FLUSH_ROWS
@@ -71,13 +68,6 @@ class TableFile:
         written."""
         self._large_bytes += large_bytes
         choose_compression(self.writer, self._large_bytes)
-
-    def complete_sizes(self) -> None:
-        """Bring a file that an earlier version wrote up to date: see `layout`."""
-        if not has_sizes(self.writer):
-            create_sizes(self.writer)
-            self.checkpoint()
-        complete_sizes(self.writer)
 
     @property
     def has_slow_values(self) -> bool:

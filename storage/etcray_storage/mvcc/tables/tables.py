@@ -51,6 +51,7 @@ from etcray_storage.mvcc.tables.generations import (
     work_directory,
 )
 from etcray_storage.mvcc.tables.kv_hash import KvHash, hash_revisions
+from etcray_storage.mvcc.tables.layout import count_rows
 from etcray_storage.mvcc.tables.loading import NewestValues, loaded_rows, newest_rows
 from etcray_storage.mvcc.tables.lookup import read_references, read_rows
 from etcray_storage.mvcc.tables.rewrite import Rewrite
@@ -103,7 +104,12 @@ class Tables:
                 f"{file.path} holds revision {newest}, its meta row says {self._meta.revision}: "
                 "rebuild this member from its peers"
             )
-        file.complete_sizes()
+        revisions, sizes = count_rows(file.writer)
+        if revisions != sizes:
+            raise StorageCorruptError(
+                f"{file.path} holds {revisions} revisions, but the sizes of {sizes}: "
+                "rebuild this member from its peers"
+            )
         self._space = Space(file.writer, self._meta)
         if self.size_bytes <= COUNTED_AT_OPEN_BYTES:
             self._space.count(file.writer)
@@ -113,7 +119,7 @@ class Tables:
         """Open the newest complete generation, or create the first. What a crash left is removed.
 
         Raises StorageCorruptError for a file that cannot be read, DataDirectoryError for one of a
-        newer version. The caller holds the data directory's lock.
+        newer version. The caller holds the data directory's lock, and has run `migrations`.
         """
         directory.mkdir(parents=True, exist_ok=True)
         clean(directory)
