@@ -120,7 +120,7 @@ MUTANTS = (
         "an old segment is removed before its journal is synced",
         "S4",
         (Edit("blob_segments._write_journal", "        sync_file(path)\n", ""),),
-        (_TEST_INTERRUPTIONS + "::test_power_loss_at_any_step_loses_nothing[log]",),
+        (_TEST_INTERRUPTIONS + "::test_power_loss_at_any_step_loses_nothing[usual-log]",),
     ),
     Mutant(
         "a damaged old segment is converted",

@@ -72,7 +72,7 @@ def _recover(directory: DataDirectory, cluster: ClusterSpec, job: Job) -> Recove
     log: Log | None = None
     try:
         if not tables.membership.voters:
-            founders = sorted(founder.id for founder in cluster.first_members)
+            founders = sorted(founder.id for founder in cluster.founders)
             tables.bootstrap(Membership(voters=tuple(founders)))
         job.begin("reads its log")
         is_synced = cluster.tuning.durability is Durability.SYNCED
@@ -150,7 +150,7 @@ def founders_of(cluster: ClusterSpec) -> list[ListedMember]:
     """The cluster's initial members."""
     return [
         ListedMember(founder.id, founder.name, (peer_url(cluster.name, founder.name),), ())
-        for founder in cluster.first_members
+        for founder in cluster.founders
     ]
 
 
