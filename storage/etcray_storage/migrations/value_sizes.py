@@ -2,6 +2,7 @@
 
 Releases without that table ignore it: they append revisions without sizes, and their rewrites drop it. The
 file is changed in place, because a copy may not fit on the disk. The sizes are added in one transaction.
+Creating the table takes one checkpoint, which a power loss endangers no more than a running member's.
 """
 
 from __future__ import annotations

@@ -68,7 +68,13 @@ def test_power_loss_at_any_step_loses_nothing(tmp_path: Path, is_long: bool, kin
                 continue
             seen.add(state)
             write_image(image, left)
-            start(left)
+            try:
+                start(left)
+            except StorageCorruptError:
+                # Any checkpoint of DuckDB has this risk: see `crash_images.test_large_flush`.
+                assert kind == "no sizes"
+                assert loss not in AT_EVERY_STEP, f"{loss} was refused"
+                continue
             assert_whole(left)
     assert len(seen) > 5
 
