@@ -13,16 +13,13 @@ from etcray.history import member_logs
 from etcray.history.member_logs import LogFetch
 from etcray.member.opened import OpenMember
 from etcray.protocol.methods import Kind
-from etcray.protocol.spec import Upkeep
 from etcray.transport.link import MemberUnreachableError
-from etcray_storage.log import SEGMENT_FORMAT_BLOB, SEGMENT_FORMAT_COLUMNS, table
+from etcray_storage.log import table
 from etcray_storage.log.columns import entry_row
 from etcray_storage.protocol.types import Index
-from etcray_storage.protocol.versions import LOG_COLUMNS
 from etcray_storage.query.messages import LogRange
 from tests.history.local_history import ask_sql, rows_from, serving_history
 from tests.member.local_cluster import STEADY, LocalCluster, put_batch
-from tests.storage.log.test_log_segments import formats_in_mark
 from tests.storage.log_workload import all_entries, fill, record, small
 from tests.waiting import wait_for
 
@@ -34,7 +31,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace
     """A follower whose log has two terms, in a segment and a journal."""
     directory = tmp_path_factory.mktemp("raft-log")
     with (
-        LocalCluster(directory, timing=STEADY, upkeep=Upkeep(cluster_version=LOG_COLUMNS)) as cluster,
+        LocalCluster(directory, timing=STEADY) as cluster,
         serving_history(cluster, directory / "history") as service,
     ):
         cluster.open_session(SESSION)
@@ -42,7 +39,6 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace
         cluster.change_leader()
         member = next(one for one in cluster.board.members.values() if one is not cluster.leader())
         log = member._opened.storage.log
-        wait_for(lambda: log.segment_format == SEGMENT_FORMAT_COLUMNS or None, "the new format")
         log.journal_seconds = 0
         wait_for(lambda: list(log.directory.glob("*.duckdb")) or None, "a segment")
         log.journal_seconds = 3600
@@ -66,16 +62,6 @@ def test_log_is_shown_up_to_the_newest_entry(served, monkeypatch: pytest.MonkeyP
     both = f"raft_log('{served.name}', 2, 3) JOIN raft_log('m1') USING (index, payload)"
     sql = f"SELECT index FROM {both} ORDER BY index"
     assert rows_from(served.service, sql) == [(2,), (3,)]
-
-
-def test_cluster_at_the_first_version_writes_only_the_old_format(tmp_path) -> None:
-    with LocalCluster(tmp_path, nodes=1, upkeep=Upkeep(cluster_version=1)) as cluster:
-        cluster.open_session(SESSION)
-        log = cluster.leader()._opened.storage.log
-        log.journal_seconds = 0
-        wait_for(lambda: list(log.directory.glob("*.duckdb")) or None, "a segment")
-    assert log.segment_format == SEGMENT_FORMAT_BLOB
-    assert formats_in_mark(log.directory) == {SEGMENT_FORMAT_BLOB}
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ import msgspec
 
 from etcray_storage import errors
 from etcray_storage.errors import DataDirectoryInUseError, QuarantinedError, StorageCorruptError
-from etcray_storage.log import SEGMENT_FORMAT_COLUMNS, CompactedError, Record
+from etcray_storage.log import CompactedError, Record
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.memory.key_index import reference_of
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem
@@ -135,14 +135,13 @@ class Log:
         self.is_new = False
 
     @classmethod
-    def open(cls, path: Path, *, is_synced: bool = True, segment_format: int = SEGMENT_FORMAT_COLUMNS) -> Log:
+    def open(cls, path: Path, *, is_synced: bool = True) -> Log:
         assert is_synced, "what is not synced would be lost here in any crash, and is allowed to be"
         disk = path.disk
         disk.read()
         if disk.log.damaged_index is not None:
             raise StorageCorruptError(f"{path}: the record of entry {disk.log.damaged_index} is damaged")
         log = cls(disk)
-        log.segment_format = segment_format  # there are no segments here
         if not disk.log.exists:
             disk.write(lambda: setattr(log._durable, "exists", True))
             log.is_new = True
