@@ -36,7 +36,6 @@ from etcray.errors import (
     naming_parameters,
 )
 from etcray.health import kinds
-from etcray.health.supervised import with_conditions
 from etcray.launching import finding, ray_client, supervisors
 from etcray.launching import launch as launching
 from etcray.launching.facts import Action
@@ -54,7 +53,7 @@ from etcray.operations.backing_up import (
 from etcray.operations.cluster_membership import CHANGE_SECONDS, Membership, Teller, free_name, silent
 from etcray.operations.reconfiguring import reconfigure
 from etcray.operations.restarting import restart
-from etcray.protocol.status import ClusterStatus, Death, decode_status, nearest_first
+from etcray.protocol.status import ClusterStatus, Death, nearest_first
 from etcray.runtime import ray_connection, ray_deaths, ray_runtime, run_file
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.ray_runtime import STATUS_SECONDS
@@ -443,18 +442,13 @@ class Cluster(Membership, Programs):
                 asked = self._asked or self._supervisor.status.remote()
                 answered, _ = ray.wait([asked], timeout=seconds)
                 self._asked = None if answered else asked
-                status = decode_status(ray.get(asked)) if answered else None
+                return finding.supported_status(self.name, ray.get(asked)) if answered else None
             except ray.exceptions.OutOfMemoryError:
                 return None  # Ray restarts the supervisor, but may not repeat the call
             except ray.exceptions.RayError as error:
                 if self._follow_successor():
                     return self.look(seconds)
                 raise self._ended(error) from error
-            except msgspec.ValidationError as error:  # the first release has other fields
-                raise finding.older_release_error(self.name) from error
-        if status is not None and not status.supervisor.version:
-            raise finding.older_release_error(self.name)
-        return status and with_conditions(status)
 
     def _follow_successor(self) -> bool:
         """Switch to the supervisor that a launcher has created in place of this handle's, if there is one."""
@@ -543,14 +537,16 @@ class Cluster(Membership, Programs):
     ) -> None:
         """Do a rolling restart of all processes, for example to upgrade. `timeout` applies to each process. A
         cluster to which etcray was shipped keeps that version. An upgrade raises the cluster version, after
-        which you cannot roll back. `hold_cluster_version` prevents that."""
+        which you cannot roll back. `hold_cluster_version` prevents that.
+
+        Raises ClusterRunningError, and changes nothing, if the cluster's release or its cluster version is
+        too old for a rolling upgrade."""
         self.status()  # raises for a release that is too old
         if environments.is_shipped(self._actors_environment()):
             tell(
                 "warning: this cluster keeps the etcray that its launch shipped; to upgrade, launch it again"
             )
         with ray_connection.calls(self._session):
-            finding.refuse_older_release(self.name)
             restart(self, timeout, tell, holds=hold_cluster_version)
 
     # --- end ----------------------------------------------------------------------------------

@@ -18,7 +18,15 @@ from etcray.config.gateways import check_ports, compose_gateways
 from etcray.config.options import LaunchOptions, applied, check_against_stored, check_options
 from etcray.errors import ClusterRunningError, OptionsError, PortInUseError, RayError, naming_parameters
 from etcray.launching.launch import checked, launch
-from etcray.protocol.spec import ClusterSpec, NodePin, Placement, Settings, compose_members, derive_cluster_id
+from etcray.protocol.spec import (
+    ClusterSpec,
+    NodePin,
+    Placement,
+    Settings,
+    as_founders,
+    compose_members,
+    derive_cluster_id,
+)
 from etcray.runtime import run_file, state_file
 from etcray.runtime.run_file import RunRecord
 from etcray.supervisor.placement.matching import (
@@ -36,11 +44,13 @@ from tests.launching.test_identity import with_other_node
 
 
 def make_spec(directory: Path, name: str = "here", count: int = 3) -> ClusterSpec:
+    members = compose_members(name, "token", str(directory), [None] * count)
     return ClusterSpec(
         name=name,
         token="token",
         cluster_id=derive_cluster_id(name, "token"),
-        members=compose_members(name, "token", str(directory), [None] * count),
+        founders=as_founders(members),
+        members=members,
         gateways=(),
     )
 
@@ -262,7 +272,7 @@ def test_a_file_of_an_older_etcray_has_the_members_as_founders(tmp_path: Path) -
     (tmp_path / "cluster.json").write_text(json.dumps(content))
     stored = state_file.load(tmp_path, "here")
     assert stored is not None
-    assert [founder.id for founder in stored.first_members] == [member.id for member in stored.members]
+    assert [founder.id for founder in stored.founders] == [member.id for member in stored.members]
     assert stored.replace_after_seconds == 60
 
 

@@ -11,9 +11,9 @@ import pytest
 from etcray.cli.cluster.screen import deviations
 from etcray.config.option_table import OPTIONS
 from etcray.config.options import LaunchOptions, check_options, timed
-from etcray.config.tuning_options import parse_numbers, tuned, unused_choices
+from etcray.config.tuning_options import parse_numbers, tuned
 from etcray.errors import OptionsError
-from etcray.protocol.spec import ClusterSpec, Timing, compose_members, derive_cluster_id
+from etcray.protocol.spec import ClusterSpec, Timing, as_founders, compose_members, derive_cluster_id
 from etcray.protocol.tuning import DEFAULT_TUNING, KNOBS, WRITTEN_WARNING, Durability, Tuning
 from etcray.runtime import state_file
 from etcray_storage.errors import DataDirectoryError
@@ -30,21 +30,10 @@ def test_an_omitted_parameter_keeps_its_stored_value() -> None:
     )
 
 
-def test_parameters_of_earlier_releases_are_accepted_with_a_notice() -> None:
-    assert tuned(DEFAULT_TUNING, None, {"connections_lent": 0}) == DEFAULT_TUNING
-    told = unused_choices("members", {"connections_lent": 0, "append_bytes": 9})
-    assert [line.partition(" has no effect: ")[0] for line in told] == [
-        "--gateways-in members",
-        "--tune connections_lent",
-    ]
-    assert not unused_choices("actors", {"append_bytes": 9}) + unused_choices(None, {})
-
-
 @pytest.mark.parametrize(
     ("options", "words"),
     [
         (LaunchOptions(transport="tcp"), "--transport must be ray or direct, not 'tcp'"),
-        (LaunchOptions(gateways_in="ray"), "--gateways-in must be actors or members, not 'ray'"),
         (LaunchOptions(durability="none"), "--durability must be synced or written, not 'none'"),
         (LaunchOptions(tune={"batch": 1}), "--tune batch: .* gateway_batches_in_flight"),
         (LaunchOptions(tune={"transport": 1}), "--tune transport: unknown tuning parameter"),
@@ -105,20 +94,17 @@ def test_a_number_is_given_once() -> None:
 def test_every_number_is_in_the_help_and_has_bounds_around_its_default() -> None:
     numbers = {name for name, value in msgspec.structs.asdict(DEFAULT_TUNING).items() if type(value) is int}
     assert numbers == KNOBS.keys()
-    assert all(name in OPTIONS["tune"].help for name in KNOBS.keys() - {"starved_leader_percent"})
-
-
-def test_the_hand_over_for_lack_of_cpu_is_accepted_and_says_that_it_has_no_effect() -> None:
-    assert tuned(DEFAULT_TUNING, None, {"starved_leader_percent": 0}) == DEFAULT_TUNING
-    assert "has no effect" in unused_choices(None, ["starved_leader_percent"])[0]
+    assert all(name in OPTIONS["tune"].help for name in KNOBS)
 
 
 def make_spec(directory: Path, tuning: Tuning) -> ClusterSpec:
+    members = compose_members("tuned", "token", str(directory), [None])
     return ClusterSpec(
         name="tuned",
         token="token",
         cluster_id=derive_cluster_id("tuned", "token"),
-        members=compose_members("tuned", "token", str(directory), [None]),
+        founders=as_founders(members),
+        members=members,
         gateways=(),
         tuning=tuning,
     )
@@ -142,6 +128,7 @@ def test_an_older_file_with_removed_parameters_opens(tmp_path: Path) -> None:
     path = tmp_path / state_file.FILE_NAME
     stored = json.loads(path.read_text())
     stored["cluster"]["tuning"] |= {"transport": "calls", "gateways_in": "members", "connections_lent": 256}
+    stored["cluster"]["tuning"] |= {"starved_leader_percent": 0}
     path.write_text(json.dumps(stored))
     loaded = state_file.load(tmp_path, "tuned")
     assert loaded is not None

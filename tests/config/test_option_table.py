@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from pathlib import Path
 
+import msgspec
 import pytest
 from typer.testing import CliRunner
 
@@ -21,7 +22,9 @@ from etcray.errors import OptionsError
 from etcray.launching import launch
 from etcray.launching.launch import checked
 from etcray.launching.preparation import preflight
+from etcray.protocol.spec import Upkeep
 from etcray.runtime import state_file
+from etcray_storage.protocol import versions
 from tests.cli.parsing import parse
 from tests.config.test_configuration import options
 
@@ -184,13 +187,27 @@ def test_config_set_refuses(word, message, tmp_path):
 
 
 def test_the_cluster_version_only_rises(tmp_path):
-    old = start(tmp_path, options("--cluster-version=1"))
-    assert start(tmp_path).upkeep.cluster_version == 1
-    new = changed(old, parse_settings(["cluster-version", "2"]))
-    assert new.upkeep.cluster_version == 2
-    for word, message in (("cluster-version=1", "cannot be lowered"), ("cluster-version=99", "from 1 to")):
+    spec = start(tmp_path)
+    later = msgspec.structs.replace(spec, upkeep=Upkeep(cluster_version=versions.NEWEST + 1))
+    for version, message in ((versions.NEWEST, "cannot be lowered"), (99, "must be .*, not 99$")):
         with pytest.raises(OptionsError, match=message):
-            changed(new, parse_settings([word]))
+            changed(later, parse_settings([f"cluster-version={version}"]))
+
+
+def test_a_cluster_version_below_the_floor_is_refused_with_the_remedy(tmp_path):
+    remedy = "not 9. Leave the option out: a start raises an older cluster"
+    with pytest.raises(OptionsError, match=remedy):
+        check_options(options("--cluster-version=9"))
+    with pytest.raises(OptionsError, match=remedy):
+        changed(start(tmp_path), parse_settings(["cluster-version=9"]))
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_the_start_of_an_old_cluster_warns_that_it_ends_a_rollback(tmp_path, is_held):
+    spec = start(tmp_path)
+    old = msgspec.structs.replace(spec, upkeep=Upkeep(cluster_version=7, is_version_held=is_held))
+    assert not list(notes(spec, LaunchOptions()))
+    assert "rises from 7 to 10, even if it is held. That ends" in next(notes(old, LaunchOptions()))
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("5s", 5), ("250ms", 0.25), ("1m30s", 90), ("2.5", 2.5)])

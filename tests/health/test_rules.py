@@ -1,4 +1,4 @@
-"""The times of conditions, the facts behind them, and actors of earlier releases."""
+"""The times of conditions and the facts behind them."""
 
 from __future__ import annotations
 
@@ -9,11 +9,9 @@ from msgspec.structs import replace
 from etcray.gateway import request_notes
 from etcray.gateway.audit import Answered
 from etcray.health import kinds
-from etcray.health.supervised import Copies, Observations, assess, with_conditions
+from etcray.health.supervised import Copies, Observations, assess
 from etcray.health.timeline import Timeline
-from etcray.health.unsupervised import conditions_of, with_reads
-from etcray.protocol.gateway_view import GatewayView
-from etcray.protocol.status import AlarmReport
+from etcray.health.unsupervised import with_reads
 from etcray_storage.errors import Code
 from tests.cli.test_running_clusters import STATUS
 
@@ -65,22 +63,6 @@ def test_the_source_is_not_blamed_while_the_history_starts():
     for usable, is_blamed in ((0, False), (1, True)):
         found = assess(status, Observations(copies=Copies(usable, 1, is_starting=True)))
         assert ("FollowBehind" in names(found)) == is_blamed
-
-
-def test_an_earlier_supervisor_is_never_healthy_and_its_warnings_are_kept():
-    earlier = replace(STATUS, is_assessed=False)
-    assert names(with_conditions(earlier).conditions) == ["Unknown", "NoBackupsScheduled"]
-    alarm = AlarmReport(kind="NOSPACE", member=1, name="member1", refuses="puts", advice="full")
-    texts = {name: name for name in ("ray_warning", "quorum_warning", "history_warning", "membership")}
-    found = with_conditions(replace(earlier, **texts, alarms=(alarm,), warning="soon", leftovers=("left",)))
-    assert {one.message for one in found.conditions if kinds.HEALING in one.degrades} == {*texts, "full"}
-    assert {"left", "soon"} <= {one.message.rpartition("; ")[2] for one in found.conditions}
-
-
-def test_an_earlier_gateway_is_never_healthy_and_its_warnings_are_kept():
-    found = conditions_of(GatewayView(name="c", cluster_id="1", alarms=("alarm NOSPACE",)))
-    assert names(found) == ["SupervisorDown", "Unknown", "NoBackupsScheduled"]
-    assert "alarm NOSPACE" in found[1].message
 
 
 def test_audit_records_that_wait_or_are_dropped_are_reported(monkeypatch):

@@ -20,7 +20,7 @@ from etcray.history.maintenance.erasing import erase_directory
 from etcray.history.service import HistoryService
 from etcray.launching.preparation.restoring import BackupMoment
 from etcray.protocol.erasing import EraseRequest
-from etcray.protocol.spec import NO_UPKEEP, HistorySpec, Upkeep
+from etcray.protocol.spec import NO_UPKEEP, HistorySpec
 from etcray_storage.backup.manifests import read_backups
 from etcray_storage.errors import DataDirectoryError, StorageFullError
 from etcray_storage.history import erasing
@@ -302,20 +302,6 @@ def test_a_copy_that_cannot_confirm_the_erasures_shows_no_value_and_says_why(tmp
         )
         monkeypatch.undo()
         assert rows_from(served.service, "SELECT value FROM history", stale=True) == [(OLD,)]
-
-
-@pytest.mark.slow
-def test_an_erasure_below_cluster_version_9_says_which_copies_it_does_not_reach(tmp_path):
-    with (
-        LocalCluster(tmp_path / "members", nodes=1, upkeep=Upkeep(cluster_version=8)) as cluster,
-        serving_history(cluster, tmp_path / "history") as history,
-    ):
-        cluster.open_session(1)
-        cluster.put(1, 1, b"/s/a", OLD)
-        cluster.put(1, 2, b"/s/a", NEW)
-        reply = history.erase(EraseRequest(key=b"/s/a"))
-    assert (reply.problem, reply.erased_values) == ("", 1)
-    assert "until the cluster version is raised" in reply.other_places[0]
 
 
 def test_a_stopped_history_is_erased_in_its_directory_and_the_user_is_told_what_remains(tmp_path):

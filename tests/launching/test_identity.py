@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from etcray.config.option_table import options_from
 from etcray.errors import OptionsError
-from etcray.protocol.spec import ClusterSpec, compose_members, derive_cluster_id
+from etcray.protocol.spec import ClusterSpec, as_founders, compose_members, derive_cluster_id
 from etcray.runtime import inventory, ray_runtime, state_file
 from etcray.runtime.identity import Create, Entry, Open, Reason, Record, Refuse, decide
 from etcray.support.quantities import with_fields
@@ -74,6 +74,7 @@ def store(directory: Path, token: str, member: str, **fields: object) -> Cluster
         name="a",
         token=token,
         cluster_id=derive_cluster_id("a", token, epoch),
+        founders=as_founders([first]),
         members=(first,),
         gateways=(),
         **fields,

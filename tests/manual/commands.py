@@ -13,7 +13,6 @@ from etcray.cli.main import app
 from etcray.config import etcd_flags
 from etcray.config.option_table import OPTIONS
 from etcray.config.sources import CONFIG_FILE, PREFIXES, variable_of
-from etcray.config.tuning_options import GONE
 from etcray.protocol.tuning import DEFAULT_TUNING, KNOBS
 from tests.manual.markdown import anchor, code, line, table
 
@@ -144,7 +143,6 @@ def options_page():
     knobs = [
         (code(name), f"{getattr(DEFAULT_TUNING, name):,}", f"{least:,} to {most:,}")
         for name, (least, most) in KNOBS.items()
-        if name not in GONE
     ]
     refused = [
         (code(f"--{name}"), code(*refusal.harmless), line(refusal.advice))

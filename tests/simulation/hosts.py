@@ -20,6 +20,7 @@ from etcray.protocol.spec import (
     ClusterSpec,
     MemberSpec,
     Timing,
+    as_founders,
     derive_cluster_id,
     derive_member_id,
 )
@@ -181,7 +182,7 @@ class Hosts:
 
     def spec_for(self, host: Host) -> ClusterSpec:
         """What its actor would be created with."""
-        founders = self.spec.first_members
+        founders = self.spec.founders or as_founders(self.spec.members)
         member = MemberSpec(
             id=host.id, name=host.name, data_directory=f"/{host.disk.name}", joining=host.joining
         )

@@ -48,8 +48,6 @@ def draw(seed: str, is_brief: bool = False) -> Plan:
         "audit": rng.choice(["off", "16M"]),
         "election-timeout": 3_000 if is_brief else rng.choice([600, 600, 3_000]),
     }
-    if rng.random() < 0.25:  # an upgraded cluster
-        options["cluster-version"] = rng.choice([3, 4])
     if rng.random() < 0.25:
         options["tune"] = rng.choice(
             ["gateway_batch_bytes=8388608", "append_bytes=8388608", "append_bytes=4096"]

@@ -56,7 +56,6 @@ class Model:
     nodes: list[Node] | None = None
     """Those that take new members. None: there is always an empty one."""
     intents: tuple[Intent, ...] = ()
-    are_intents_logged: bool = True
     records_at_once: bool = True
     """A step records an intent and makes the change that follows it."""
     log: list[str] = field(default_factory=list)
@@ -105,7 +104,6 @@ class Model:
             replace_after=self.replace_after,
             replicas_wanted=self.replicas_wanted,
             nodes=tuple(self.nodes) if self.nodes is not None else (Node(f"spare{len(self.log)}"),),
-            are_intents_logged=self.are_intents_logged,
             node_count=len(
                 {one.place for one in self.members.values()} | {one.id for one in self.nodes or ()}
             ),

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from etcray.member.member import Member
+from etcray.protocol.logged_settings import fixed_in
 from etcray.protocol.member import PeerView, encode
 from etcray.protocol.spec import HistorySpec, MinimumState, NodePin, Timing, decode_spec
 from etcray.runtime import ray_runtime, state_file
@@ -299,8 +300,9 @@ def test_the_keeper_passes_over_a_refused_clone_and_stores_where_the_original_op
     created: list[tuple[str, SlowActor]] = []
 
     def create(*_: Any, node: str, **__: Any) -> SlowActor:
-        actor = SlowActor(encode(closed))
-        actor.__dict__["__ray_call__"]._answer = lambda *_: done((7, node, "1.0"))
+        settings = encode(fixed_in(ray.spec))
+        actor = SlowActor(encode(closed), settings)
+        actor.__dict__["__ray_call__"]._answer = lambda *_: done((7, node, "1.0", settings))
         actor.status._answer = lambda *_: Future()
         created.append((node, actor))
         return actor

@@ -15,6 +15,7 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 from etcray.health.supervised import Observations, assess, conclude
 from etcray.member.member import Member
+from etcray.protocol.logged_settings import fixed_in
 from etcray.protocol.member import encode
 from etcray.protocol.spec import GatewaySpec, HistorySpec, Timing
 from etcray.runtime import ray_runtime
@@ -54,13 +55,13 @@ class Method:
 class SlowActor:
     """A member's actor. `opens` are the calls to open it; the test answers them."""
 
-    def __init__(self, status: bytes) -> None:
+    def __init__(self, status: bytes, settings: bytes) -> None:
         self.opens: list[Future[bytes]] = []
         self.status_bytes = status
         self.open = Method(self._open)
         self.status = Method(lambda: done(self.status_bytes))
-        self.set_streams = self.configure = self.fence = Method(lambda _: done(None))
-        self.__dict__["__ray_call__"] = Method(lambda *_: done((os.getpid(), "here", "1.0")))
+        self.set_streams = self.fence = Method(lambda _: done(None))
+        self.__dict__["__ray_call__"] = Method(lambda *_: done((os.getpid(), "here", "1.0", settings)))
 
     def _open(self) -> Future[bytes]:
         self.opens.append(Future())
@@ -91,7 +92,7 @@ class Played:
         self.lifecycle = Lifecycle(runtime, [self.member], lambda: self.spec)
 
     def _create(self, *_: Any, **__: Any) -> SlowActor:
-        self.created.append(SlowActor(encode(self.closed)))
+        self.created.append(SlowActor(encode(self.closed), encode(fixed_in(self.spec))))
         return self.created[-1]
 
     def until(self, is_true: Callable[[], object], what: str) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import combinations
 
 import pytest
 
@@ -218,7 +217,7 @@ def test_a_lagging_learner_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize("suffix", ["voter", "replaces", "moves", "vacancy"])
-def test_a_change_that_the_previous_release_has_recorded_in_a_peer_url_is_finished(suffix: str) -> None:
+def test_a_change_that_an_old_log_has_in_a_peer_url_is_finished(suffix: str) -> None:
     model = Model.of(4)
     model.records_at_once = False
     old, new = model.named("member3"), model.named("member4")
@@ -237,29 +236,6 @@ def test_a_change_that_the_previous_release_has_recorded_in_a_peer_url_is_finish
     last = {"voter": ["member3", "member4"], "vacancy": ["member5"]}.get(suffix, ["member4"])
     assert sorted(one.name for one in model.voters) == model.names == ["member1", "member2", *last]
     assert all(one.peer_urls == (f"ray://c/{one.name}",) for one in model.voters)
-
-
-@pytest.mark.parametrize("kind", ["replacement", "move", "addition"])
-def test_below_cluster_version_9_a_change_is_finished_from_any_outdated_intents(kind: str) -> None:
-    goal = Resize(4) if kind == "addition" else None
-    for stored_at, restarted_at in combinations(range(10), 2):
-        model = Model.of(3)
-        model.records_at_once = model.are_intents_logged = False
-        if kind == "replacement":
-            model.change(model.named("member3"), is_quarantined=True, serves=False)
-        elif kind == "move":
-            model.change(model.named("member3"), place="member1")
-            model.nodes = [Node("member1"), Node("member2"), Node("member4")]
-        stored = []
-        for _ in range(restarted_at):
-            stored.append(model.intents)
-            model.step(goal)
-            model.start_all()
-        model.intents = stored[stored_at]
-        assert not model.settle(goal).refusal
-        assert len(model.voters) == len(model.members) == (4 if goal else 3)
-        assert "member4" in model.names
-        assert all(one.serves and one.peer_urls == (f"ray://c/{one.name}",) for one in model.voters)
 
 
 # --- goals ------------------------------------------------------------------------------------

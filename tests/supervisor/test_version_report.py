@@ -52,4 +52,4 @@ def test_the_versions_of_the_actors_are_shown_only_when_they_differ():
 def test_an_actor_reports_the_version_that_it_started_with_and_not_the_installed_one(monkeypatch):
     monkeypatch.setattr(ray, "get_runtime_context", lambda: SimpleNamespace(get_node_id=lambda: "node"))
     locate = ray_runtime.locator()
-    assert locate(SimpleNamespace(version="0.2.3"))[2] == "0.2.3"
+    assert locate(SimpleNamespace(version="0.2.3", fixed_settings=b""))[2] == "0.2.3"

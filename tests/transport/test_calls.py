@@ -225,9 +225,8 @@ def test_a_request_has_few_arguments_and_none_that_ray_would_put_into_its_object
         RayAddress(handle, "node").begin(Kind.READ, request)
         (arguments,) = handle.arguments
         assert max(map(len, arguments)) <= piece
-        assert len(arguments) <= 2 + math.ceil(size / piece)
+        assert len(arguments) <= 1 + math.ceil(size / piece)
         assert joined(arguments) == (Kind.READ, request)
-        assert b"".join(arguments) == bytes([Kind.READ]) + request, "what earlier releases expect"
 
 
 def test_calls_do_not_pile_up_at_a_paused_member():

@@ -35,18 +35,19 @@ def test_the_first_version_has_exactly_the_commands_of_the_release():
 
 
 @pytest.mark.slow
-def test_the_version_rises_only_when_every_member_supports_it_and_then_stays(tmp_path, monkeypatch):
-    old_names, envelope = {"m3"}, Fence.envelope
+def test_above_the_floor_the_version_rises_only_when_every_member_supports_it(tmp_path, monkeypatch):
+    old_names, envelope, floor = {"m3"}, Fence.envelope, versions.NEWEST - 1
+    monkeypatch.setattr(versions, "FLOOR", floor)
 
     def as_its_release_would(fence, *arguments, **options):
         made = envelope(fence, *arguments, **options)
         is_old = any(one.id == fence.member and one.name in old_names for one in spec.members)
-        return encode(msgspec.structs.replace(decode_envelope(made), version=1)) if is_old else made
+        return encode(msgspec.structs.replace(decode_envelope(made), version=floor)) if is_old else made
 
-    with LocalCluster(tmp_path, upkeep=FIRST) as cluster:
+    with LocalCluster(tmp_path, upkeep=Upkeep(cluster_version=floor)) as cluster:
         spec = cluster.spec
     monkeypatch.setattr(Fence, "envelope", as_its_release_would)
-    with LocalCluster(tmp_path, spec=spec, upkeep=NEWEST) as cluster:
+    with LocalCluster(tmp_path, spec=spec) as cluster:
         cluster.open_session(1)
         while cluster.leader().spec.name in old_names:
             cluster.change_leader()
@@ -54,11 +55,24 @@ def test_the_version_rises_only_when_every_member_supports_it_and_then_stays(tmp
         cluster.wait_until_equal()
         cluster.leader()._require_open().duties.poll()
         cluster.put(1, 2, b"key", b"behind whatever that look has proposed")
-        assert versions_of(cluster) == {1}
+        assert versions_of(cluster) == {floor}
         old_names.clear()
         cluster.wait_for_version(versions.NEWEST)
     with LocalCluster(tmp_path, spec=spec, upkeep=FIRST) as cluster:
         assert versions_of(cluster) == {versions.NEWEST}
+
+
+def test_a_quorum_raises_an_old_cluster_to_the_floor(tmp_path):
+    with LocalCluster(tmp_path, upkeep=Upkeep(cluster_version=7)) as cluster:
+        cluster.stop(next(one for one in cluster.board.members if one != cluster.leader().spec.id))
+        leader = cluster.leader()
+        leader._require_open().duties.versions.supported = lambda _peers, _now: versions.FIRST
+        leader.set_overrides(
+            msgspec.structs.replace(
+                cluster.spec.overrides, cluster_version=versions.FLOOR, is_version_held=True
+            )
+        )
+        cluster.wait_for_version(versions.FLOOR)
 
 
 def test_a_silent_member_may_have_been_rolled_back():
@@ -137,9 +151,9 @@ def test_a_member_uses_the_logs_quota_and_not_that_of_an_outdated_spec(tmp_path)
         current = cluster.store_settings(
             msgspec.structs.replace(outdated, upkeep=Upkeep(quota_bytes=1 << 33))
         )
-        member.configure(outdated)
+        member.set_overrides(outdated.overrides)
         assert member.status().quota_bytes == 1 << 33
-        member.configure(msgspec.structs.replace(current, upkeep=Upkeep(quota_bytes=1 << 34)))
+        member.set_overrides(msgspec.structs.replace(current.overrides, quota_bytes=1 << 34))
         assert member.status().quota_bytes == 1 << 34
 
 
@@ -166,12 +180,13 @@ def test_of_two_copies_with_the_same_hints_that_with_the_newer_settings_is_loade
     assert state_file.load(tmp_path, spec.name).settings_version == 1
 
 
-def test_a_new_cluster_does_not_wait_for_a_founder_that_is_down(tmp_path):
+def test_a_new_cluster_does_not_wait_for_a_founder_that_is_down(tmp_path, monkeypatch):
+    monkeypatch.setattr(versions, "FLOOR", versions.NEWEST - 1)
     with LocalCluster(tmp_path, upkeep=FIRST) as cluster:
         spec = msgspec.structs.replace(cluster.spec, founding_version=versions.NEWEST)
     with LocalCluster(tmp_path, spec=spec, upkeep=FIRST) as cluster:
         cluster.stop(next(one for one in cluster.board.members if one != cluster.leader().spec.id))
         leader = cluster.leader()
         leader._require_open().duties.versions.supported = lambda _peers, _now: versions.FIRST
-        leader.configure(msgspec.structs.replace(spec, upkeep=NEWEST))
+        leader.set_overrides(msgspec.structs.replace(spec, upkeep=NEWEST).overrides)
         cluster.wait_for_version(versions.NEWEST)

@@ -36,7 +36,6 @@ class LaunchKeywords(TypedDict, total=False):
     tune: object
     cluster_version: object
     hold_cluster_version: object
-    gateways_in: object
     quota_backend_bytes: object
     cache_bytes: object
     quota_prefix: object

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from etcray.config import option_types as types
 from etcray.config.option_types import AUTO, SWITCH, Option, choice, integer, option, text
-from etcray.config.tuning_options import EFFECTIVE
 from etcray.protocol.spec import (
     DEFAULT_TIMING,
     HISTORY_REPLICAS_MAX,
@@ -28,6 +27,7 @@ from etcray.protocol.spec import (
     GatewaySpec,
     HistorySpec,
 )
+from etcray.protocol.tuning import KNOBS
 from etcray.support.older_pickles import loads_older_pickles, was_named_tuple
 from etcray.support.quantities import OFF, Limit, show_bytes, show_seconds
 from etcray_storage.protocol import versions
@@ -163,6 +163,7 @@ class ClientAuthOptions:
         *("members_on", "gateways_on", "leader_on", "zone_label", "replicas", "client_tls", "client_auth"),
         *("dashboard", "is_command"),
     ),
+    removed={"gateways_in": "cluster_version"},
 )
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaunchOptions:
@@ -328,7 +329,7 @@ class LaunchOptions:
     )
     tune: Mapping[str, int] = option(
         types.NUMBERS,
-        f"Set a tuning parameter for experiments; may be repeated. Names: {', '.join(EFFECTIVE)}.",
+        f"Set a tuning parameter for experiments; may be repeated. Names: {', '.join(KNOBS)}.",
         unset={},
         stored=True,
     )
@@ -338,10 +339,9 @@ class LaunchOptions:
         "--hold-cluster-version. The version cannot be lowered.",
         setting="upkeep.cluster_version",
         changeable=True,
-        within=(1, versions.NEWEST),
-    )
-    gateways_in: str | None = option(
-        choice(("actors", "members")), "Ignored: gateways are always actors of their own.", hidden=True
+        within=(versions.FLOOR, versions.NEWEST),
+        if_too_low="Leave the option out: a start raises an older cluster, after which you cannot roll back "
+        f"to a release that lacks version {versions.FLOOR}",
     )
 
     # --- quotas and compaction ---

@@ -292,6 +292,8 @@ class Option:
     within: tuple[float, float] | None = None
     """The lowest and the highest value."""
     hidden: bool = False
+    if_too_low: str = ""
+    """The remedy for a value below `within`."""
     listed_after: str = ""
     """The option after which the help lists this one. By default, options are listed in field order."""
 
@@ -320,7 +322,9 @@ class Option:
             return
         if not self.within[0] <= value <= self.within[1]:
             least, most = map(self.type.show, self.within)
-            raise OptionsError(f"--{self.name} must be from {least} to {most}, not {value}")
+            allowed = least if least == most else f"from {least} to {most}"
+            advice = f". {self.if_too_low}" if self.if_too_low and value < self.within[0] else ""
+            raise OptionsError(f"--{self.name} must be {allowed}, not {value}{advice}")
 
     def show(self, value: Any) -> str:
         """Formats a value of its `setting` as the user would write it."""

@@ -16,7 +16,7 @@ from etcray.config.gateways import extra_addresses, parse_client_urls, parse_lis
 from etcray.config.option_table import OPTIONS, value_of
 from etcray.config.option_table import LaunchOptions as LaunchOptions
 from etcray.config.restore_options import BackupMoment
-from etcray.config.tuning_options import tuned, unused_choices
+from etcray.config.tuning_options import tuned
 from etcray.errors import OptionsError
 from etcray.protocol.spec import (
     DEFAULT_TIMING,
@@ -65,7 +65,6 @@ def check_options(options: LaunchOptions) -> None:
     _check_restore(options)
     history_options.check(options, has_history=options.history is not False)
     tuned(DEFAULT_TUNING, options.durability, options.tune)
-    unused_choices(options.gateways_in, options.tune)
     parse_client_urls(options.advertise_client_urls)
     parse_listen(options.listen, applied(Settings(), options).client_api.gateways or 1)
     if options.auto_compaction_mode is not None:  # otherwise the stored mode decides what is valid
@@ -160,10 +159,16 @@ def _with_field(struct: Any, path: str, value: object) -> Any:
 
 def notes(spec: ClusterSpec, options: LaunchOptions) -> Iterator[str]:
     """Warnings about options that have no effect, or one that cannot be undone."""
-    if spec.upkeep.cluster_version < versions.NEWEST and not spec.upkeep.is_version_held:
-        yield raise_warning(spec.upkeep.cluster_version)
+    version = spec.upkeep.cluster_version
+    if version < versions.FLOOR:
+        yield (
+            f"warning: the cluster version rises from {version} to {versions.FLOOR}, even if it is held. "
+            f"That ends the chance of a rollback to releases that lack version {versions.FLOOR}"
+        )
+        version = versions.FLOOR
+    if version < versions.NEWEST and not spec.upkeep.is_version_held:
+        yield raise_warning(version)
     yield from history_options.notes(spec)
-    yield from unused_choices(options.gateways_in, options.tune)
     if options.transport_ports not in (None, OFF) and spec.transport is Transport.RAY:
         yield "warning: --transport-ports has no effect with --transport ray, which uses only Ray's ports"
 
@@ -256,5 +261,3 @@ def _check_source(settings: Settings) -> None:
         raise OptionsError("--follow-user and --follow-password-file must be given together")
     if not settings.has_history:
         raise OptionsError("--follow needs the history: leave --no-history out")
-    if settings.upkeep.cluster_version < versions.SOURCE_CHANGES:
-        raise OptionsError(f"--follow needs --cluster-version {versions.SOURCE_CHANGES} or higher")

@@ -231,10 +231,8 @@ class GatewayActor:
             self._server.sql.channel = self._history.channel
 
     def set_history_copies(self, handles: dict[str, Any]) -> None:
-        """Set the handles of the usable copies, by name and best first. Idempotent. The supervisor of
-        e5b45ba8 calls this off the event loop."""
-        assert self._watch is not None, "the gateway is not open"
-        self._watch.get_loop().call_soon_threadsafe(self._history.set_usable, handles)
+        """Set the handles of the usable copies, by name and best first. Idempotent."""
+        self._history.set_usable(handles)
 
     async def _link_to_history(self, handle: Any) -> HistoryLink:
         try:

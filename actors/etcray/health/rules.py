@@ -13,7 +13,6 @@ from etcray.protocol.conditions import Condition
 from etcray.protocol.history import BackupStatus, HistoryStatus, SourceStatus
 from etcray.protocol.member import MemberStatus
 from etcray.support.quantities import show_time
-from etcray_storage.protocol.versions import CLOCK_STEPS
 
 STALLED_SECONDS: Final = 2.0
 SLOW_SECONDS_MIN: Final = 0.02
@@ -67,7 +66,7 @@ def _is_slow(seconds: float, of_all: list[float]) -> bool:
 
 
 def of_clocks(members: Sequence[MemberStatus]) -> Iterator[Condition]:
-    """Compares the leader's clock with the other members', and with the time that revisions get."""
+    """Compares the leader's clock with the other members'."""
     known = [one for one in members if one.wall_ms]
     leader = max((one for one in known if one.role == "leader"), key=lambda one: one.term, default=None)
     if leader is None:
@@ -77,12 +76,6 @@ def of_clocks(members: Sequence[MemberStatus]) -> Iterator[Condition]:
             how = "ahead of" if one.wall_ms > leader.wall_ms else "behind"
             message = f"the clock of {one.name} is more than a minute {how} that of the leader, {leader.name}"
             yield kinds.CLOCK_WRONG.found(message, one.name, one.host)
-    if leader.cluster_version < CLOCK_STEPS and leader.replicated_ms > leader.wall_ms + CLOCKS_APART_MS_MAX:
-        yield kinds.CLOCK_WRONG.found(
-            f"new revisions get the time {show_time(leader.replicated_ms)}, ahead of the leader's clock",
-            host=leader.host,
-            advice=f"Check that clock, then run `etcray config set cluster-version={CLOCK_STEPS}`",
-        )
 
 
 def of_copy(name: str, status: HistoryStatus) -> Iterator[Condition]:

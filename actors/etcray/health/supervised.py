@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from etcray.health import kinds, rules
-from etcray.health.alarms import KIND_OF_ALARM
 from etcray.health.kinds import Kind
 from etcray.protocol.conditions import Condition
 from etcray.protocol.gateway import GatewayStatus
@@ -88,8 +87,7 @@ def assess(status: ClusterStatus, seen: Observations) -> list[Condition]:
 
 
 def conclude(status: ClusterStatus, found: Iterable[Condition]) -> ClusterStatus:
-    """Return the status with these conditions. The warning fields that earlier releases read are derived from
-    them."""
+    """Return the status with these conditions. Its warning fields are derived from them."""
     conditions = kinds.worst_first(found)
 
     def first(*wanted: Kind) -> Condition | None:
@@ -137,35 +135,6 @@ def with_delays(
         if seconds >= limit
     ]
     return conclude(status, [*status.conditions, *late]) if late else status
-
-
-def with_conditions(status: ClusterStatus) -> ClusterStatus:
-    """Translates the status of a supervisor of an earlier release, which has no conditions."""
-    if status.is_assessed:
-        return status
-    texts = (
-        (kinds.RAY_HEAD_DOWN, status.ray_warning),
-        (kinds.QUORUM_AT_RISK, status.quorum_warning),
-        (kinds.HISTORY_COPIES_MISSING, status.history_warning),
-        (kinds.UNUSED_DATA, "; ".join(status.leftovers)),
-    )
-    unknown = "the supervisor runs an earlier release, which checks less"
-    found = [
-        *_of_leadership(status, None),
-        *_of_members(status),
-        *_of_gateways(status, are_fixed=not status.ready),
-        *_of_history(status, Copies(usable=int(not status.is_history_down))),
-        *_of_configuration(status, Observations()),
-        *(kind.found(text) for kind, text in texts if text),
-        *(
-            KIND_OF_ALARM.get(one.kind, kinds.OTHER_ALARM).found(one.advice, one.name)
-            for one in status.alarms
-        ),
-        kinds.UNKNOWN.found(
-            "; ".join(filter(None, (unknown, status.warning))), advice="Run `etcray restart`"
-        ),
-    ]
-    return replace(status, conditions=kinds.worst_first(_with_hosts(status, found)), is_assessed=True)
 
 
 def _with_hosts(status: ClusterStatus, found: list[Condition]) -> list[Condition]:

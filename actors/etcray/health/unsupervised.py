@@ -72,17 +72,6 @@ def view_of(
     return _conclude(view, found)
 
 
-def conditions_of(view: GatewayView) -> tuple[Condition, ...]:
-    """Return a view's conditions. For a gateway of an earlier release they are derived from its texts."""
-    if view.conditions:
-        return view.conditions
-    texts = filter(None, (*view.alarms, view.quorum_warning, *view.broken_links, view.warning))
-    earlier = kinds.UNKNOWN.found(
-        "; ".join(["the gateway runs an earlier release, which checks less", *texts])
-    )
-    return kinds.worst_first([earlier, *_of_observer(), *_of_history(view.history, "")])
-
-
 def with_reads(
     conditions: Sequence[Condition], failing: Mapping[str, str], *, has_succeeded: bool
 ) -> tuple[Condition, ...]:
@@ -100,8 +89,7 @@ def with_reads(
 
 
 def _conclude(view: GatewayView, found: Iterable[Condition]) -> GatewayView:
-    """Return the view with these conditions. The warning fields that earlier releases read are derived from
-    them."""
+    """Return the view with these conditions. Its warning fields are derived from them."""
     conditions = kinds.worst_first(found)
 
     def of(*wanted: kinds.Kind) -> list[Condition]:

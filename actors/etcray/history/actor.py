@@ -86,8 +86,6 @@ class HistoryActor:
 
     version: Final = VERSION
     _description = "etcray: history"  # Ray calls `repr` to report an error of the constructor
-    backs_up_to_urls: Final = True
-    """The commands of e5b45ba8 check for this attribute."""
 
     def __init__(self, spec: bytes) -> None:
         from etcray_storage.files.engine import configure_arrow
@@ -126,8 +124,8 @@ class HistoryActor:
         self._service.control.read_settings(version)
 
     def configure(self, spec: bytes) -> None:
-        """Take a whole spec, below cluster version 9 or from the supervisor of an earlier release."""
-        self._service.control.configure(decode_spec(spec))
+        """A supervisor of 7ee6ab99 calls this in place of `read_settings` until it has read the log."""
+        self.read_settings(decode_spec(spec).settings_version)
 
     def set_peers(self, peers: dict[str, Any], is_active: bool, is_one_starting: bool) -> None:
         """Set the handles of the other running copies, by name, and whether this copy is active."""

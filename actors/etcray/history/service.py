@@ -155,7 +155,6 @@ class HistoryService:
         return self._opened.control
 
     def _on_control(self, opened: Opened) -> None:
-        opened.backups.may_inline = opened.control.spec.upkeep.cluster_version >= versions.INLINE_BACKUPS
         self._apply_role()
         opened.fetcher.wake()
         opened.threads.wake("syncing")

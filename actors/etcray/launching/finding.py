@@ -7,10 +7,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
+import msgspec
+
 from etcray.errors import ClusterError, ClusterNotFoundError, ClusterRunningError
 from etcray.protocol.spec import gateway_actor_name, supervisor_actor_name
 from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
 from etcray.runtime import ray_connection, ray_runtime, run_file
+from etcray.support import release
 from etcray.support.own_address import is_loopback
 from etcray_storage.protocol.types import MemberId
 
@@ -55,21 +58,27 @@ def names() -> list[str]:
     return [name for name in found if "/" not in name]  # not a member that is called supervisor
 
 
-def older_release_error(name: str) -> ClusterRunningError:
+def supported_status(name: str, encoded: bytes) -> ClusterStatus:
+    """Decode the status of cluster `name`. Raises as `supported` does."""
+    try:
+        return supported(decode_status(encoded))
+    except msgspec.ValidationError as error:
+        raise _too_old(name) from error
+
+
+def supported(status: ClusterStatus) -> ClusterStatus:
+    """Raises ClusterRunningError if an actor runs a release that this one cannot work with. A call of a
+    method that such an actor lacks would kill it."""
+    if not status.supervisor.version or any(map(release.is_too_old, status.versions)):
+        raise _too_old(status.name)
+    return status
+
+
+def _too_old(name: str) -> ClusterRunningError:
     return ClusterRunningError(
         f"cluster {name!r} runs a release of etcray that is too old for a rolling upgrade; nothing was "
         f"changed. Upgrade it with `etcray down --name {name}`, then `etcray up` with its usual options"
     )
-
-
-def refuse_older_release(name: str) -> None:
-    """Raises ClusterRunningError if an actor of this cluster in the connected Ray is older than the previous
-    release. Those have no `version`, and a call of a method that they lack would kill them."""
-    names = set(ray_runtime.actor_names(f"{name}/")) - {supervisor_actor_name(name)}
-    handles = [handle for handle in map(ray_runtime.find_actor, names) if handle is not None]
-    asked = [ray_runtime.has_attribute(handle, "version") for handle in handles]
-    if not all(ray_runtime.wait_for(asked, ray_runtime.STATUS_SECONDS)):
-        raise older_release_error(name)
 
 
 def advice(name: str, in_ray: Sequence[str] = ()) -> str:

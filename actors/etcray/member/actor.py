@@ -121,8 +121,8 @@ class MemberActor:
         self._member.store_hints(decode(hints, type=Hints), decode(overrides, type=Overrides))
 
     def configure(self, spec: bytes) -> None:
-        """Take a whole spec, below cluster version 9 or from the supervisor of an earlier release."""
-        self._member.configure(decode_spec(spec))
+        """A supervisor of 7ee6ab99 calls this in place of `set_overrides` until it has read the log."""
+        self._member.set_overrides(decode_spec(spec).overrides)
 
     def member_died(self, member: int) -> None:
         """The supervisor saw a member's process end."""

@@ -125,11 +125,7 @@ class Member:
         self.calls = {kind: partial(self._guarded, kind, call) for kind, call in blocking.items()}
 
     def set_overrides(self, overrides: Overrides) -> None:
-        self._require_open().set_overrides(overrides, self.cluster)
-
-    def configure(self, newer: ClusterSpec) -> None:
-        """Apply the quota and compaction settings of a whole spec, unless the log has newer ones."""
-        self._require_open().set_overrides(newer.overrides, newer)
+        self._require_open().set_overrides(overrides)
 
     def store_hints(self, hints: Hints, overrides: Overrides) -> None:
         """Replace this member's `cluster.json`. Raises DataDirectoryError."""

@@ -368,9 +368,9 @@ class OpenMember:
 
     # --- background work ------------------------------------------------------------------------
 
-    def set_overrides(self, overrides: Overrides, cached: ClusterSpec) -> None:
+    def set_overrides(self, overrides: Overrides) -> None:
         """See `LeaderDuties.set_overrides`."""
-        self.duties.set_overrides(overrides, cached)
+        self.duties.set_overrides(overrides)
         self.storage.quota_bytes = self.alarms.quota_bytes
         self.flusher.wake()
 

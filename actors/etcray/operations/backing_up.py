@@ -80,13 +80,8 @@ def back_up(cluster: str, directory: str, keep: int | None = None, *, take_over:
             "`etcdctl snapshot save` works without the history"
         )
     path = directory if is_object_url(directory) else str(Path(directory).expanduser().absolute())
-    if not take_over:
-        call = history.backup.remote(path, keep)
-    elif ray_runtime.answer_of(ray_runtime.has_attribute(history, "take_over_backups")) is False:
-        raise CommandFailedError("--take-over needs a newer version of the history: run `etcray restart`")
-    else:
-        call = history.take_over_backups.remote(path, keep)
-    answer = ray_runtime.answer_of(call)
+    method = history.take_over_backups if take_over else history.backup
+    answer = ray_runtime.answer_of(method.remote(path, keep))
     if answer is None:
         raise CommandFailedError("backup failed: the history stopped. Try again in a moment")
     reply = decode_backup_reply(answer)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from etcray.errors import ClusterRunningError, NotReadyError, OptionsError
-from etcray.launching.finding import find_supervisor, refuse_older_release
+from etcray.launching.finding import find_supervisor, supported_status
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec
 from etcray.runtime import identity, inventory, ray_connection, ray_runtime, run_file, state_file
 from etcray.runtime.identity import Entry, Found, Record
@@ -90,12 +90,16 @@ def delete(
 def _running_in(directory: Path, supervisor: Any) -> ClusterSpec | None:
     if supervisor is None:
         return None
-    answers = ray_runtime.wait_for([supervisor.spec.remote()], ray_runtime.STATUS_SECONDS)
+    supported_status(directory.name, _answer(supervisor.status.remote()))
+    spec = decode_spec(_answer(supervisor.spec.remote()))
+    return spec if Path(cluster_directory(spec)) == directory else None
+
+
+def _answer(call: Any) -> Any:
+    answers = ray_runtime.wait_for([call], ray_runtime.STATUS_SECONDS)
     if not answers:
         raise NotReadyError("the supervisor did not answer: see `etcray status`, and try again")
-    refuse_older_release(directory.name)
-    spec = decode_spec(answers[0])
-    return spec if Path(cluster_directory(spec)) == directory else None
+    return answers[0]
 
 
 def _replaced(cluster: Found, running: ClusterSpec | None) -> list[Entry]:

@@ -11,7 +11,6 @@ from etcray.protocol.conditions import Condition
 from etcray.protocol.status import ClusterStatus
 from etcray.runtime import run_file
 from etcray.runtime.run_file import RunRecord
-from etcray.support.release import VERSION
 
 UPGRADE_SECONDS: Final = 60.0
 """How long a rolling restart waits for the launcher to load the new version."""
@@ -19,33 +18,32 @@ POLL_SECONDS: Final = 0.2
 
 
 def outdated(status: ClusterStatus) -> RunRecord | None:
-    """The launcher's record, if all actors run one version and the launcher is known to run another."""
+    """The launcher's record, if all actors run one version and the launcher runs another."""
     record = run_file.read(status.name)
     if record is None or not record.is_command or not record.launcher_lives or len(status.versions) > 1:
         return None
     if set(record.endpoints).isdisjoint(status.endpoints):  # it launched another cluster of this name
         return None
-    if record.version:
-        return record if record.version != status.supervisor.version else None
-    return record if status.supervisor.version == VERSION else None
+    return record if record.version != status.supervisor.version else None
 
 
 def wait_for_upgrade(status: ClusterStatus, report: Callable[[str], None]) -> RunRecord | None:
-    """As `outdated`, after a launcher that can upgrade itself has had the time for that."""
-    if (record := outdated(status)) is not None and record.version:
+    """As `outdated`, after the launcher has had the time to upgrade itself."""
+    if (record := outdated(status)) is not None:
         report(f"waiting for `etcray up` (process {record.process_id}) to load the new version")
     deadline = time.monotonic() + UPGRADE_SECONDS
-    while (record := outdated(status)) is not None and record.version and time.monotonic() < deadline:
+    while (record := outdated(status)) is not None and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
     return record
 
 
 def condition_of(record: RunRecord) -> Condition:
     """It is a warning only if the cluster depends on the launcher, which restarts its own Ray."""
-    version = f"etcray {record.version}" if record.version else "an earlier release"
-    message = f"the cluster's `etcray up` (process {record.process_id}) still runs {version}"
-    first = "Its output or up.log may say why. Correct that, and repeat `etcray restart`. Otherwise, replace"
-    replace = first if record.version else "Replace"
+    version = record.version or "of an unknown version"
+    message = f"the cluster's `etcray up` (process {record.process_id}) still runs etcray {version}"
+    replace = (
+        "Its output or up.log may say why. Correct that, and repeat `etcray restart`. Otherwise, replace"
+    )
     if record.ray_directory:
         return kinds.LAUNCHER_OUTDATED.found(
             f"{message}, and may be unable to restart its Ray after a failure",

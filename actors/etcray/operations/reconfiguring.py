@@ -23,8 +23,6 @@ from etcray.runtime import ray_runtime
 def reconfigure(supervisor: Any, status: ClusterStatus, options: LaunchOptions, seconds: float) -> list[str]:
     """Needs a connection to Ray. Returns a line for each changed setting, once the change is committed and
     all actors that serve have it. Raises OptionsError, or another ClusterError."""
-    if not _answer(ray_runtime.has_attribute(supervisor, "change_settings"), seconds):
-        raise CommandFailedError("the cluster runs an older version of etcray: `etcray restart` upgrades it")
     before = decode_spec(_answer(supervisor.spec.remote(), seconds))
     checked = changed(before, options)
     notes = _check_backup_location(before, checked)

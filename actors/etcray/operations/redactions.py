@@ -31,8 +31,5 @@ def _ask_leader(prefixes: Sequence[str], status: ClusterStatus) -> list[str] | N
     name = next((member.name for member in status.members if member.id == status.leader), None)
     if name is None or (leader := ray_runtime.find_actor(member_actor_name(status.name, name))) is None:
         return None
-    has_method = ray_runtime.has_attribute(leader, "unmatched_prefixes")  # earlier releases lack it
-    if not any(ray_runtime.wait_for([has_method], ANSWER_SECONDS)):
-        return None
     answers = ray_runtime.wait_for([leader.unmatched_prefixes.remote(list(prefixes))], ANSWER_SECONDS)
     return answers[0] if answers else None

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, Protocol
 
 from etcray.config.options import raise_warning
-from etcray.errors import ClusterError, NotReadyError
+from etcray.errors import ClusterError, ClusterRunningError, NotReadyError
 from etcray.operations import launchers
 from etcray.protocol.spec import (
     gateway_actor_name,
@@ -29,6 +30,8 @@ from etcray_storage.protocol import versions
 POLL_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 15.0
 """How long an actor may take to stop cleanly."""
+RAISE_SECONDS: Final = 5.0
+"""How long the status may take to show a cluster version that was just configured."""
 LAG_MAX: Final = 100
 """A member counts as caught up if it lags by at most this many entries. Under load some are always in
 flight."""
@@ -53,15 +56,16 @@ def restart(cluster: Cluster, seconds: float, report: Callable[[str], None], *, 
     cluster version."""
     status = cluster.status()
     _check(status)
+    status = _at_floor(cluster, status)
     raises = not holds and not status.is_version_held and status.cluster_version < versions.NEWEST
     if raises:
         report(raise_warning(status.cluster_version))
+    if holds:
+        cluster.configure(hold_cluster_version=True)
     _announce(status.supervisor.process_id)
     _end(cluster, "the supervisor", supervisor_actor_name(cluster.name), report, is_kept_by_ray=True)
     before = status.supervisor.process_id
     _wait(cluster, "the supervisor", seconds, lambda now: now.supervisor.process_id not in (0, before))
-    if holds:  # the previous supervisor may not know this setting
-        cluster.configure(hold_cluster_version=True)
     members = sorted(status.members, key=lambda member: member.id == status.leader)
     for member in members:
         now = _wait(
@@ -99,6 +103,23 @@ def _check(status: ClusterStatus) -> None:
         raise NotReadyError(
             f"{', '.join(away) or 'the cluster'} is not serving: see `etcray status`, and wait"
         )
+
+
+def _at_floor(cluster: Cluster, status: ClusterStatus) -> ClusterStatus:
+    """Refuse below the cluster version at which this release serves. Returns the current status."""
+    floor = versions.FLOOR
+    if status.cluster_version < floor <= status.configured_version:  # the user has just raised it
+        with suppress(NotReadyError):
+            status = _wait(cluster, "the cluster", RAISE_SECONDS, lambda now: now.cluster_version >= floor)
+    if status.cluster_version < floor:
+        raise ClusterRunningError(
+            f"cluster {cluster.name!r} is at cluster version {status.cluster_version}, and a rolling upgrade "
+            f"needs {floor}; nothing was changed. Run `etcray config set --name {cluster.name} "
+            f"cluster-version={floor}`, which ends the chance of a rollback to releases that lack that "
+            f"version, and repeat `etcray restart`. Or run `etcray down --name {cluster.name}`, then "
+            "`etcray up` with its usual options"
+        )
+    return status
 
 
 def _replace(

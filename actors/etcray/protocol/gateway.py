@@ -41,6 +41,6 @@ class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
     audit_problem: str = ""
     """Why audit records do not reach the history; empty if they do."""
     supported_version: int = 1
-    """The highest cluster version that the gateway's release supports; 1 if that is before 9."""
+    """The highest cluster version that the gateway's release supports."""
     certificate_problem: str = ""
     """Why clients refuse the dates of the server certificate; empty if they do not."""

@@ -63,7 +63,7 @@ class GatewayView(msgspec.Struct, frozen=True, kw_only=True):
     supervised: dict[str, Any] | None = None
     """The supervisor's status, from `status.as_json`. None if the supervisor did not answer."""
     conditions: tuple[Condition, ...] = ()
-    """The supervisor's if it answered, and else the gateway's own. An earlier release omits them."""
+    """The supervisor's if it answered, and else the gateway's own."""
 
 
 decode_view = msgspec.json.Decoder(GatewayView).decode

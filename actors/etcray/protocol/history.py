@@ -205,7 +205,6 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     free_bytes: int | None = None
     """Free space on the history's disk; None if it is unknown."""
     copy: CopyStatus | None = None
-    """None if the history runs a release without copies."""
     imports: list[tuple[int, int]] = []
     """Revisions that were copied from another cluster without their states, as ranges like `gaps`."""
     follow: SourceStatus | None = None
@@ -220,7 +219,7 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     audit_problem: str = ""
     """Why the last records could not be appended to the audit log."""
     supported_version: int = 1
-    """The highest cluster version that the copy's release supports; 1 if that is before 9."""
+    """The highest cluster version that the copy's release supports."""
 
 
 encode = msgspec.msgpack.Encoder().encode

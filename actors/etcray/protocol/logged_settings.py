@@ -1,7 +1,7 @@
 """The `Settings` as a record in the Raft log; see `etcray_storage.protocol.control`.
 
 The CA's key and the backups' credentials are encrypted with a key from the cluster's token, which is not in
-the log. Format 1, that of 33fda989, has only some settings. That release reads the same ones from format 2.
+the log. Old logs and backups have records of format 1, with only some of the settings.
 """
 
 from __future__ import annotations

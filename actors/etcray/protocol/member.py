@@ -60,7 +60,7 @@ class ProposeReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Maps the position of each body that is too large for this reply to the number under which the member
     holds it for `PieceRequest`s. Such a body is empty in the reply. Set only if the batch `takes_pieces`."""
     load: LeaderLoad | None = None
-    """The load is None if the leader has just been elected, or runs e5b45ba8."""
+    """The load is None if the leader has just been elected."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -19,6 +19,7 @@ from msgspec.structs import asdict, replace
 from etcray.protocol.erasing import StoredErasure
 from etcray.protocol.tuning import Tuning
 from etcray_storage.lineage import Ancestor
+from etcray_storage.migrations import cluster_file
 from etcray_storage.protocol import versions
 from etcray_storage.protocol.limits import (
     CACHE_BYTES,
@@ -296,7 +297,7 @@ class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
     is_by_revision: bool = False
     """Remembers `--auto-compaction-mode revision` while compaction is disabled."""
     is_version_held: bool = False
-    """The supervisor does not raise `cluster_version` after an upgrade."""
+    """The supervisor does not raise `cluster_version` beyond `versions.FLOOR` after an upgrade."""
 
 
 NO_UPKEEP: Final = Upkeep()
@@ -530,13 +531,12 @@ class ClusterSpec(_SettingsFields, frozen=True, kw_only=True):
     settings are a cache of the log's. The fields are not nested, because earlier releases read them too.
 
     The defaults are those of a new cluster. A spec from an earlier release may lack fields, which then need
-    other defaults: read it with `decode_spec` or `with_old_defaults`."""
+    other values; see `etcray_storage.migrations.cluster_file`."""
 
     name: str
     token: str
     cluster_id: ClusterId
     founders: tuple[Founder, ...] = ()
-    """Files of older releases lack this, and their `members` are the founders: use `first_members`."""
     founding_version: int = versions.FIRST
     epoch: int = 0
     ancestors: tuple[Ancestor, ...] = ()
@@ -558,7 +558,7 @@ class ClusterSpec(_SettingsFields, frozen=True, kw_only=True):
     is_ray_readable: bool = False
     withholds_secrets: bool = False
     """Encoding and pickling leave out the token and the CA, and the receiver looks them up. Set for a cluster
-    with client TLS on such a Ray. The oldest releases cannot decode such a spec."""
+    with client TLS on such a Ray."""
 
     def __reduce__(self) -> str | tuple[Any, ...]:
         """Ray pickles the arguments and results of tasks."""
@@ -566,7 +566,7 @@ class ClusterSpec(_SettingsFields, frozen=True, kw_only=True):
 
     @property
     def identity(self) -> Identity:
-        return _part(Identity, self, founders=self.first_members)
+        return _part(Identity, self)
 
     @property
     def settings(self) -> Settings:
@@ -586,7 +586,7 @@ class ClusterSpec(_SettingsFields, frozen=True, kw_only=True):
         return _part(Launch, self)
 
     def with_hints(self, hints: Hints) -> ClusterSpec:
-        return replace(self, founders=self.first_members, **asdict(hints))
+        return replace(self, **asdict(hints))
 
     def with_settings(self, settings: Settings) -> ClusterSpec:
         """A history that these settings turn on is placed with the first member."""
@@ -620,10 +620,9 @@ class ClusterSpec(_SettingsFields, frozen=True, kw_only=True):
             if not (offset and address.is_metrics)
         ]
 
-    @property
-    def first_members(self) -> tuple[Founder, ...]:
-        """The founders, also for a spec from an older release."""
-        return self.founders or tuple(Founder(id=member.id, name=member.name) for member in self.members)
+
+def as_founders(members: Iterable[MemberSpec]) -> tuple[Founder, ...]:
+    return tuple(Founder(id=member.id, name=member.name) for member in members)
 
 
 def _part(kind: type[_Part], source: object, **given: object) -> _Part:
@@ -646,20 +645,10 @@ def encode_spec(spec: ClusterSpec) -> bytes:
     return msgspec.msgpack.encode({**fields, "withheld": [secrets.fingerprint, cluster_directory(spec)]})
 
 
-def with_old_defaults(fields: dict[str, Any]) -> dict[str, Any]:
-    """Fills in the fields that older releases did not write. Those releases used the direct transport, had no
-    quota, or were at the first cluster version, and their clusters keep those settings."""
-    upkeep = fields.get("upkeep", {})
-    if isinstance(upkeep, dict):  # anything else is left for the typed decoder to refuse
-        upkeep = {"cluster_version": versions.FIRST, **upkeep}
-    is_readable = fields.get("withholds_secrets", False)
-    return {"transport": Transport.DIRECT, "is_ray_readable": is_readable, **fields, "upkeep": upkeep}
-
-
 def decode_spec(encoded: bytes) -> ClusterSpec:
-    """Decode a spec, also one from an earlier release, as in a rolling upgrade. Raises
-    msgspec.DecodeError."""
-    fields = with_old_defaults(msgspec.msgpack.decode(encoded, type=dict[str, Any]))
+    """Raises msgspec.DecodeError. The spec may be of any release, because Ray restarts a supervisor with the
+    spec of its launch, however many rolling upgrades have followed."""
+    fields = cluster_file.converted(msgspec.msgpack.decode(encoded, type=dict[str, Any]))
     if "withheld" in fields:
         (find,), (fingerprint, directory) = secret_finders, fields.pop("withheld")
         fields |= asdict(find(fingerprint, fields["name"], directory, fields.get("withheld_token", b"")))

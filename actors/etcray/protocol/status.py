@@ -250,7 +250,7 @@ class ClusterStatus(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_o
     """Everything that is wrong or cannot be checked, the worst first. `ready`, `is_history_down`, `leftovers`
     and the warnings above repeat some of them."""
     is_assessed: bool = False
-    """False from a supervisor of an earlier release, which sends no conditions."""
+    """True in every supervisor's status. Without it, commands of 7ee6ab99 would ignore `conditions`."""
     is_version_held: bool = False
     """The cluster version is not raised after an upgrade."""
     launch_changes: tuple[str, ...] = ()

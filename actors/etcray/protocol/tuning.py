@@ -40,9 +40,6 @@ READ_BATCHES_IN_FLIGHT_MAX: Final = 4
 RELAY_ABOVE_GATEWAYS: Final = 8
 """A cluster with more gateways uses its followers as relays; see `etcray.gateway.dispatch.relays`."""
 
-STARVED_LEADER_PERCENT: Final = 15
-"""This has no effect. Stored settings and programs still name it."""
-
 
 class Durability(StrEnum):
     """Where a write is when it is acknowledged."""
@@ -62,7 +59,6 @@ KNOBS: Final[Mapping[str, tuple[int, int]]] = {
     "appends_in_flight": (1, limits.OUTBOX_MESSAGES_MAX // 2),
     "append_bytes": (1, limits.APPENDS_IN_FLIGHT_BYTES_MAX),
     "relay_above_gateways": (0, limits.GATEWAYS_MAX),
-    "starved_leader_percent": (0, 100),
 }
 """The minimum and maximum of each numeric field of `Tuning`, derived from the limits that depend on it."""
 
@@ -79,11 +75,11 @@ class Tuning(msgspec.Struct, metaclass=UpdatesKeywords, frozen=True, kw_only=Tru
     appends_in_flight: int = limits.APPENDS_IN_FLIGHT_MAX
     append_bytes: int = limits.APPEND_BYTES_MAX
     relay_above_gateways: int = RELAY_ABOVE_GATEWAYS
-    starved_leader_percent: int = STARVED_LEADER_PERCENT
 
     @staticmethod
     def _update(keywords: dict[str, Any]) -> None:
-        for name in ("transport", "gateways_in", "connections_lent"):  # fields of 8399d82
+        """Drop the fields that only pickles of earlier releases have."""
+        for name in ("transport", "gateways_in", "connections_lent", "starved_leader_percent"):
             keywords.pop(name, None)
 
     def __post_init__(self) -> None:

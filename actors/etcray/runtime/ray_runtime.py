@@ -240,18 +240,9 @@ def locator() -> Callable[[object], tuple[int, str, str, bytes]]:
         import ray
 
         node = str(ray.get_runtime_context().get_node_id())
-        return os.getpid(), node, actor.version, getattr(actor, "fixed_settings", b"")
+        return os.getpid(), node, actor.version, actor.fixed_settings
 
     return locate
-
-
-def has_attribute(handle: Any, name: str) -> Any:
-    """Ask an actor, which may be of another release, whether it has an attribute. Returns a reference to a
-    bool.
-
-    `hasattr` on the handle does not tell: Ray builds a handle from the class in this process. And a call of a
-    method that the actor lacks kills the actor."""
-    return handle.__ray_call__.remote(fn=lambda actor: hasattr(actor, name))
 
 
 def find_actor(name: str) -> Any:

@@ -54,7 +54,7 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     restored: str = ""
     """Identifies the restore that created the cluster, so that a killed program does not ask for it again."""
     version: str = ""
-    """The launcher's version of etcray. Releases up to 3668e8d9 do not record it."""
+    """The launcher's version of etcray."""
 
     @property
     def is_from_this_boot(self) -> bool:

@@ -22,13 +22,14 @@ import msgspec
 
 from etcray.errors import ClusterRunningError
 from etcray.protocol.history_copies import copy_number
-from etcray.protocol.spec import HISTORY_NAME, NAME, ClusterSpec, derive_cluster_id, with_old_defaults
+from etcray.protocol.spec import HISTORY_NAME, NAME, ClusterSpec, derive_cluster_id
 from etcray.runtime.identity import Entry, Open, Record, decide
 from etcray.runtime.run_file import for_owner
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.files.atomic import replace_file
 from etcray_storage.files.locks import open_lock_file, read_holder, record_holder, take_lock
 from etcray_storage.files.syncing import fsync_path
+from etcray_storage.migrations import cluster_file
 
 FORMAT: Final = 1
 FILE_NAME: Final = "cluster.json"
@@ -140,7 +141,7 @@ def read(directory: Path) -> ClusterSpec | None:
                 f"{path} has format {version}, this etcray knows formats up to {FORMAT}: "
                 "start it with the newer version that wrote it"
             )
-        fields = with_old_defaults(msgspec.json.decode(raw, type=_Content).cluster)
+        fields = cluster_file.converted(msgspec.json.decode(raw, type=_Content).cluster)
         return msgspec.json.decode(msgspec.json.encode(fields), type=ClusterSpec)
     except msgspec.DecodeError as error:
         raise DamagedFileError(

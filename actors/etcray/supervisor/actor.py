@@ -128,10 +128,6 @@ class Supervisor:
             f"the change is not finished after {seconds:.0f} s, see `etcray status`: {request.waits_for}",
         )
 
-    def configure(self, _before: bytes, _after: bytes, _seconds: float) -> str:
-        """Only commands of the previous release call this, and a missing method would end the process."""
-        return "the cluster runs a newer version of etcray: install that here too"
-
     def stop(self) -> None:
         """Stop all actors cleanly, and end the control loop. Idempotent. The caller kills the supervisor
         afterwards."""

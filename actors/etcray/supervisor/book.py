@@ -13,7 +13,7 @@ from etcray.runtime import state_file
 
 
 def write_copy(_actor: object, directory: str, encoded: bytes) -> None:
-    """Store the spec in the member's directory."""
+    """Store the spec in the member's directory. Only a supervisor of 7ee6ab99 sends this."""
     state_file.save(Path(directory), decode_spec(encoded))
 
 

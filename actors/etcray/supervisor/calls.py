@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from etcray.protocol.member import ProposeReply, TransferReply, decode_propose_reply, decode_transfer_reply
 from etcray.protocol.spec import ClusterSpec, decode_spec
 from etcray.runtime.ray_runtime import Failure, locator
-from etcray.supervisor.book import read_copy, write_copy
+from etcray.supervisor.book import read_copy
 from etcray_storage.protocol.commands import INTERNAL_SESSION, Batch, CommandKind, encode_batch
 
 T = TypeVar("T")
@@ -46,8 +46,8 @@ class Location(NamedTuple):
     process_id: int
     ray_node: str
     version: str
-    fixed_settings: bytes = b""
-    """See `logged_settings.fixed_in`. Earlier releases do not report them."""
+    fixed_settings: bytes
+    """See `logged_settings.fixed_in`."""
 
 
 def _ignore(_reply: object) -> None:
@@ -76,10 +76,6 @@ SET_OVERRIDES: Final = Method("set_overrides", _ignore)
 READ_SETTINGS: Final = Method("read_settings", _ignore)
 SET_HISTORY_COPIES: Final = Method("set_history_copies", _ignore)
 SET_PEERS: Final = Method("set_peers", _ignore)
-
-CONFIGURE: Final = Method("configure", _ignore)
-STORE_SPEC: Final = Method("store_spec", _ignore, write_copy)
-"""These two carry a whole spec. They serve earlier releases, and clusters below version 9."""
 
 
 def own_batch(kind: CommandKind, request: bytes) -> bytes:

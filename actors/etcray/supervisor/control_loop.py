@@ -59,12 +59,12 @@ class ControlLoop:
         self.lifecycle.follow_nodes(self.machines.listed, self.machines.head_silent_seconds)
         self.machines.leave_out(self.lifecycle.presence.absent, self.lifecycle.presence.given_up)
         self.settings.turn()
-        self._histories.turn(is_current=self.settings.is_current)
+        self._histories.turn(is_current=self.settings.is_committed)
         self._gateways.turn(usage)
         self.lifecycle.turn(
             are_settings_known=self.settings.are_known, head_silent_seconds=self.machines.head_silent_seconds
         )
-        self.membership.turn(is_current=self.settings.is_current)
+        self.membership.turn(is_current=self.settings.is_committed)
         self._links.turn(members_of(self.lifecycle.records), self.lifecycle.clock())
         self.leftovers.turn()
         self.settings.propose()

@@ -105,8 +105,6 @@ class Facts:
     """The number of live Ray nodes."""
     intents: tuple[Intent, ...] = ()
     """All intents. Each is also in its `ObservedMember`, once the member is in the list."""
-    are_intents_logged: bool = True
-    """Whether the cluster version lets the log hold the settings, of which the intents are a part."""
     goal: Goal | None = None
     """What an operator is waiting for."""
 

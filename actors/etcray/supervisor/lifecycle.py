@@ -299,7 +299,7 @@ class Lifecycle:
         for record in self.records.values():
             if record.locate_again_at <= now:
                 self._locate(record)
-            has_settings = are_settings_known and (record.settings is not None or record.process_id)
+            has_settings = are_settings_known and record.settings is not None
             if record.open_again_at <= now and (has_settings or isinstance(record, MemberRecord)):
                 self._open(record)
         for record in self._polls.due(self.records, now):
@@ -457,9 +457,7 @@ class Lifecycle:
             record.locate_again_at = self.clock() + LOOP_INTERVAL_SECONDS
             return
         record.process_id, record.ray_node, record.version, settings = result
-        record.is_earlier_release = not settings
-        if settings:
-            record.settings = decode_fixed(settings)
+        record.settings = decode_fixed(settings)
         record.placed_on = record.ray_node
         if record.directory and record.pin is not None:
             # An earlier supervisor may have moved the actor, and ended before it stored that.

@@ -9,8 +9,7 @@ A new supervisor must not take from the actors what it has yet to learn itself: 
 head, nothing gives that back. So they keep their links to unconfirmed members, and those to the history until
 a copy has answered.
 
-Settings are not pushed, because the actors read them from the log. A whole spec goes only to an actor that
-cannot: one of an earlier release, or any while the cluster version is below 9.
+Settings are not pushed, because the actors read them from the log.
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ from typing import Any, Final, NamedTuple
 
 from etcray.config.gateway_plan import urls_in_member_order
 from etcray.protocol.member import encode
-from etcray.protocol.spec import encode_spec
 from etcray.supervisor import calls
 from etcray.supervisor.calls import CallError, Method
 from etcray.supervisor.history.controller import HistoryController
@@ -32,12 +30,10 @@ from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.pacing import Pace
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord, members_of
 from etcray.supervisor.spec_store import SpecStore
-from etcray.support.release import VERSION
 from etcray.transport.link import Address
 
 RETRY_SECONDS: Final = 0.25
 _SETTINGS: Final = "settings"
-_FILE: Final = "file"
 
 
 class _Update(NamedTuple):
@@ -48,7 +44,7 @@ class _Update(NamedTuple):
     """The update is sent again when this value changes."""
     arguments: Callable[[], tuple[Any, ...]]
     piece: str = ""
-    """Names a piece of state that several methods replace."""
+    """Names a piece of state whose method depends on the kind of actor."""
 
 
 @dataclass(slots=True)
@@ -92,8 +88,6 @@ class Pusher:
                 )
                 if is_current or delivery.is_in_flight or delivery.retry_at > now:
                     continue
-                if update.piece and not record.process_id:  # its release, and so the method, is not known yet
-                    continue
                 if update.method is calls.SET_CLIENT_URLS and delivery.sent_at is not None:
                     paced.append((delivery.sent_at, record, update, delivery))
                 else:
@@ -131,10 +125,9 @@ class Pusher:
         is_member = isinstance(record, MemberRecord)  # it keeps the peers that are left out anyway
         if is_member and record.pin is not None:
             yield _Update(calls.FENCE, version, lambda: (self._incarnations(),))
-        is_other_release = record.version not in ("", VERSION)  # it may take only one argument
-        if is_member or is_other_release or not is_partial:
+        if is_member or not is_partial:
             yield _Update(calls.SET_STREAMS, version, lambda: (self._addresses(),))
-        elif record.version:
+        else:
             yield _Update(calls.SET_STREAMS, (version, is_partial), lambda: (self._addresses(), is_partial))
 
     def _gateway_updates(self) -> Iterator[_Update]:
@@ -162,20 +155,14 @@ class Pusher:
     def _spec_updates(self, record: ActorRecord) -> Iterator[_Update]:
         store = self._spec_store
         spec, hints, overrides = store.spec, store.hints, store.spec.overrides
-        needs_spec = record.is_earlier_release or not store.are_settings_logged
-        if needs_spec:
-            yield _Update(calls.CONFIGURE, overrides, lambda: (encode_spec(spec),), _SETTINGS)
-        elif isinstance(record, MemberRecord):
+        if isinstance(record, MemberRecord):
             yield _Update(calls.SET_OVERRIDES, overrides, lambda: (encode(overrides),), _SETTINGS)
         else:
             yield _Update(calls.READ_SETTINGS, overrides, lambda: (spec.settings_version,), _SETTINGS)
         # A start from an unformed copy would let members begin with empty directories.
         if isinstance(record, MemberRecord) and record.status is not None and hints.formed:
             version = hints.version, record.status.settings_version  # the file also follows the member's log
-            if needs_spec:
-                yield _Update(calls.STORE_SPEC, version, lambda: (record.directory, encode_spec(spec)), _FILE)
-            else:
-                yield _Update(calls.STORE_HINTS, version, lambda: (encode(hints), encode(overrides)), _FILE)
+            yield _Update(calls.STORE_HINTS, version, lambda: (encode(hints), encode(overrides)))
 
     def _addresses(self) -> dict[int, Address]:
         transport, raylet_of = self._spec_store.settings.transport, self._lifecycle.presence.raylet_of

@@ -109,8 +109,6 @@ class ActorRecord(ABC):
         self.version = ""
         self.settings: Settings | None = None
         """The settings with which the process began, if they are known."""
-        self.is_earlier_release = False
-        """Whether the process needs whole specs; see `push`. This is known once `process_id` is."""
         self.has_opened = False
         """Whether the actor has opened since this supervisor started."""
         self.locate_again_at = inf

@@ -8,7 +8,8 @@
    `lifecycle` restarts any process that began with other settings.
 
 The actors read a user's change from the log. Only the `Overrides` are sent to them, before their commit.
-Below cluster version 9 the log cannot hold settings: the spec's then count, and other changes are refused.
+The cluster version is one of them. So a log that is too old to hold settings is raised to `versions.FLOOR`
+between steps 1 and 2, and nothing serves before that.
 
 `State` says where the controller is in this protocol, and `Stage` where each user's change is.
 """
@@ -56,9 +57,8 @@ _OVERRIDES: Final = {*_VERSION, "quota_backend_bytes", "quota_prefix"}
 
 class State(Enum):
     READING = auto()
-    """No member is known to have applied all that was committed before this supervisor started."""
-    SPEC_ONLY = auto()
-    """The log was read, but its cluster version is too low for settings."""
+    """No member is known to have applied all that was committed before this supervisor started, and to
+    have reached `versions.FLOOR`."""
     IDLE = auto()
     """The log was read, and no proposal is under way."""
     PROPOSING = auto()
@@ -66,8 +66,7 @@ class State(Enum):
 
 
 _NEXT_STATES: Final = {
-    State.READING: {State.SPEC_ONLY, State.IDLE},
-    State.SPEC_ONLY: {State.IDLE},
+    State.READING: {State.IDLE},
     State.IDLE: {State.PROPOSING},
     State.PROPOSING: {State.IDLE},
 }
@@ -172,8 +171,6 @@ class SettingsController:
         self._read_index = inf
         """The lowest last index that any leader has reported to this supervisor. Every entry that was
         committed before the supervisor started is at or below it."""
-        self._cluster_version = 0
-        """The highest that a member has reported."""
         self._logged: Settings | None = None
         """The log's settings, if this supervisor wrote them."""
         self._leader: MemberRecord | None = None
@@ -188,12 +185,8 @@ class SettingsController:
 
     @property
     def is_committed(self) -> bool:
+        """Whether the log has the spec's settings, so that controllers may act on them."""
         return self._logged == self._store.settings
-
-    @property
-    def is_current(self) -> bool:
-        """Whether controllers may act on the spec."""
-        return self.is_committed or (self._state is State.SPEC_ONLY and self._leader is not None)
 
     def turn(self) -> None:
         self._read_log()
@@ -209,8 +202,7 @@ class SettingsController:
     # --- requests -----------------------------------------------------------------------------
 
     def _admit(self, request: Request) -> None:
-        can_commit = self._cluster_version >= versions.CONTROL_RECORDS
-        if can_commit and len(self._requests) == REQUESTS_MAX:  # a dropped override could expire
+        if len(self._requests) == REQUESTS_MAX:  # a dropped override could expire
             request.refuse(f"nothing was changed: {REQUESTS_MAX} earlier changes wait for a quorum")
             return
         self._requests.append(request)
@@ -245,7 +237,7 @@ class SettingsController:
         """An override that cannot be committed now is answered once the members have it."""
         members = [one.name for one in self._store.hints.members if one.name in behind]
         if not members and not request.changes_only(_VERSION):
-            until = "there is a quorum" if obstacle == NO_QUORUM else "the cluster version is raised"
+            until = "there is a quorum" if obstacle == NO_QUORUM else "the next start"
             request.lines.append(f"warning: this is in force, but only in cluster.json until {until}")
         _finish_unless_behind(request, members)
 
@@ -302,7 +294,9 @@ class SettingsController:
             self._read_index = min(self._read_index, self._leader.status.last_index)
         if (newest := newest_status(self._lifecycle)) is None:
             return
-        self._follow_members(newest.applied_index, newest.cluster_version)
+        has_all = newest.applied_index >= self._read_index and newest.cluster_version >= versions.FLOOR
+        if self._state is State.READING and has_all:
+            self._enter(State.IDLE)
         if newest.settings_version > self._read_version:
             try:
                 self._take(newest.settings_version, newest.settings)
@@ -312,16 +306,6 @@ class SettingsController:
                     self.refusal = (
                         f"this start does not fit the settings that the cluster has stored: {error}"
                     )
-
-    def _follow_members(self, applied_index: int, cluster_version: int) -> None:
-        self._cluster_version = max(self._cluster_version, cluster_version)
-        can_commit = self._cluster_version >= versions.CONTROL_RECORDS
-        if self._state is State.READING and applied_index >= self._read_index:
-            self._enter(State.IDLE if can_commit else State.SPEC_ONLY)
-        elif self._state is State.SPEC_ONLY and can_commit:
-            self._enter(State.IDLE)
-        if self._state is State.SPEC_ONLY and not self._store.are_settings_logged:
-            self.are_known = True
 
     def _take(self, version: int, stored: bytes) -> None:
         """Take a record of the log. Raises OptionsError if the start cannot use it."""
@@ -368,37 +352,25 @@ class SettingsController:
     # --- the cluster version ------------------------------------------------------------------
 
     def _raise_version(self) -> None:
-        """The leader raises the cluster version to the spec's, once all members support that."""
+        """The leader raises the cluster version to the spec's; see `member.maintenance.duties`."""
         upkeep = self._store.settings.upkeep
         is_held = upkeep.is_version_held or (self._store.spec.settings_version and not self.are_known)
-        if upkeep.cluster_version < versions.NEWEST and not is_held and not self._outdated():
-            upkeep = replace(upkeep, cluster_version=versions.NEWEST)
+        may_rise = upkeep.cluster_version < versions.NEWEST and not is_held and self._are_all_upgraded()
+        version = versions.NEWEST if may_rise else versions.FLOOR
+        if upkeep.cluster_version < version:
+            upkeep = replace(upkeep, cluster_version=version)
             self._store.set_settings(replace(self._store.settings, upkeep=upkeep))
 
-    def _outdated(self) -> list[str]:
-        """The actors that are not known to run this release. One that is down will when it starts."""
-        alive = [one for one in self._lifecycle.records.values() if one.state.is_alive]
-        return [
-            one.name for one in alive if one.status is None or one.status.supported_version < versions.NEWEST
-        ]
+    def _are_all_upgraded(self) -> bool:
+        """Whether all live actors are known to run this release. One that is down will when it starts."""
+        statuses = [one.status for one in self._lifecycle.records.values() if one.state.is_alive]
+        return all(one is not None and one.supported_version >= versions.NEWEST for one in statuses)
 
     def _obstacle(self) -> str:
         """Why no change can be committed; empty if one can, or will in a moment."""
         if self._leader is None or self._leader.silent_seconds(self._lifecycle.clock()) >= SILENT_SECONDS:
             return NO_QUORUM
-        if self._state is not State.SPEC_ONLY:
-            return self.refusal
-        needs = f"changes need cluster version {versions.CONTROL_RECORDS}"
-        upkeep = self._store.settings.upkeep
-        if upkeep.cluster_version < versions.CONTROL_RECORDS and upkeep.is_version_held:
-            release = f"`etcray config set cluster-version={versions.NEWEST}` raises it"
-            return f"{needs}, which is held back. {release}, and ends the chance of a rollback"
-        if upkeep.cluster_version < versions.CONTROL_RECORDS:
-            return (
-                f"{needs}, which waits for the upgrade of {', '.join(self._outdated())}: run `etcray restart`"
-            )
-        away = [one.name for one in members_of(self._lifecycle.records) if not one.is_serving]
-        return f"{needs}, which waits until {', '.join(away)} serves or is replaced" if away else ""
+        return self.refusal
 
 
 def _finish_unless_behind(request: Request, behind: list[str]) -> None:

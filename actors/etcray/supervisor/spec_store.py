@@ -31,7 +31,6 @@ from etcray.supervisor.placement.matching import nodes_at, pin_of, pins_of, suit
 from etcray.supervisor.records import MemberRecord
 from etcray.supervisor.runtime import Runtime
 from etcray_storage.errors import DataDirectoryError
-from etcray_storage.protocol import versions
 
 COPIES_SECONDS: Final = 5.0
 """How long a restarted supervisor waits for the members' copies."""
@@ -57,12 +56,6 @@ class SpecStore:
         self._write: Future[None] | None = None
         self._write_began = 0.0
         self._is_outdated = False
-
-    @property
-    def are_settings_logged(self) -> bool:
-        """Whether the log has the settings, or is sure to get them. Otherwise only the files have them."""
-        version = min(self.identity.founding_version, self.settings.upkeep.cluster_version)
-        return self.spec.settings_version > 0 or version >= versions.CONTROL_RECORDS
 
     def find_newest(self) -> None:
         """Continue from what an earlier supervisor has left. The hints are ordered by their own version, and

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, fields
 from typing import Any, TypeVar
 
@@ -13,20 +13,34 @@ import msgspec
 T = TypeVar("T")
 
 
-def loads_older_pickles(*inserted: str, reordered: Sequence[str] = ()) -> Callable[[type[T]], type[T]]:
+def loads_older_pickles(
+    *inserted: str, reordered: Sequence[str] = (), removed: Mapping[str, str] | None = None
+) -> Callable[[type[T]], type[T]]:
     """Let a frozen dataclass with slots load the pickles of earlier releases.
 
     Such a pickle lists the values in field order, without names. So a new field must come last, and an older
-    pickle then leaves it at its default. The parameters cover two releases that broke this rule.
+    pickle then leaves it at its default. The parameters cover the exceptions to this rule.
 
     `inserted` names the fields that one release added in the middle. They are skipped when a pickle is too
     short to include them.
 
     `reordered` lists all fields of a release that had another order. A pickle with exactly that many values
-    is read in that order, so no other release may have the same number of fields."""
+    is read in that order, so no other release may have the same number of fields.
+
+    `removed` maps each field that is gone to the one that it followed. New pickles have None in its place, so
+    that every other value keeps its position."""
+
+    def layout(self: Any) -> list[str]:
+        names = [field.name for field in fields(self)]
+        for name, before in (removed or {}).items():
+            names.insert(names.index(before) + 1, name)
+        return names
+
+    def get_state(self: Any) -> list[Any]:
+        return [getattr(self, name, None) for name in layout(self)]
 
     def set_state(self: Any, values: list[Any]) -> None:
-        names = [field.name for field in fields(self)]
+        names = layout(self)
         if len(values) == len(reordered):
             names = list(reordered)
         elif len(values) <= len(names) - len(inserted):
@@ -40,6 +54,8 @@ def loads_older_pickles(*inserted: str, reordered: Sequence[str] = ()) -> Callab
 
     def decorate(kind: type[T]) -> type[T]:
         kind.__setstate__ = set_state  # type: ignore[attr-defined]
+        if removed:
+            kind.__getstate__ = get_state  # type: ignore[method-assign]
         return kind
 
     return decorate

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from importlib import metadata
 from typing import Final
+
+OLDEST_PEER: Final = (0, 2, 20270105212654)
+"""The version of 7ee6ab99, the oldest release whose processes may run beside this one's."""
+_NUMBERS: Final = re.compile(r"(\d+)\.(\d+)\.(\d{14})\b")
 
 
 def installed() -> str:
@@ -16,3 +21,10 @@ def installed() -> str:
 
 VERSION: Final = installed()
 """Read at import, because an upgrade replaces the installed distribution under running processes."""
+
+
+def is_too_old(version: str) -> bool:
+    """A version without the time of a commit says nothing. Nor does this process's own, because an editable
+    install keeps the number that it had when it was installed."""
+    found = _NUMBERS.match(version)
+    return version != VERSION and found is not None and tuple(map(int, found.groups())) < OLDEST_PEER

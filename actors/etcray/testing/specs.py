@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from etcray.protocol.spec import ClusterSpec, Founder, MemberSpec, Timing, derive_cluster_id, derive_member_id
+from etcray.protocol.spec import (
+    ClusterSpec,
+    MemberSpec,
+    Timing,
+    as_founders,
+    derive_cluster_id,
+    derive_member_id,
+)
 
 
 def make_spec(directory: Path, nodes: int, timing: Timing) -> ClusterSpec:
@@ -15,7 +22,7 @@ def make_spec(directory: Path, nodes: int, timing: Timing) -> ClusterSpec:
         token="token",
         cluster_id=derive_cluster_id("test", "token"),
         members=members,
-        founders=tuple(Founder(id=member.id, name=member.name) for member in members),
+        founders=as_founders(members),
         gateways=(),
         timing=timing,
     )

@@ -35,15 +35,12 @@ end."""
 PREFIXED_BYTES_MAX: Final = 64 * KIB
 """A request up to this size shares an argument with its kind. A larger one is not copied for that."""
 
-_TAKES_PIECES: Final = b""
-"""The last argument of a call. Without it, an actor of e5b45ba8 returns a large reply whole."""
-
 
 class RayAddress:
     """The `calls.Callee` of one actor process. Each link has its own copy."""
 
     def __init__(self, handle: Any, node: str, raylet: Endpoint | None = None) -> None:
-        """`node` is the ID of the actor's Ray node. A supervisor of an earlier release gives no `raylet`."""
+        """`node` is the ID of the actor's Ray node. Without its `raylet`, a network cut is not detected."""
         self._raylet = raylet
         self._reachability: Reachability | None = None
         self._handle = handle
@@ -55,8 +52,7 @@ class RayAddress:
         self._piece_bytes = inline_piece_bytes()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # The constructor of earlier releases takes two arguments.
-        return RayAddress, (self._handle, self._node), {"_raylet": self._raylet}
+        return RayAddress, (self._handle, self._node, self._raylet)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, RayAddress) and bool(self._handle == other._handle)
@@ -145,9 +141,9 @@ class RayAddress:
 def arguments_of(kind: int, request: bytes, piece_bytes: int) -> tuple[bytes, ...]:
     """The arguments of a call: as few as possible, because Ray releases the GIL for each."""
     if len(request) < min(PREFIXED_BYTES_MAX, piece_bytes):
-        return bytes([kind]) + request, _TAKES_PIECES
+        return (bytes([kind]) + request,)
     pieces = [request[at : at + piece_bytes] for at in range(0, len(request), piece_bytes)]
-    return bytes([kind]), *pieces, _TAKES_PIECES
+    return bytes([kind]), *pieces
 
 
 def joined(arguments: tuple[bytes, ...]) -> tuple[int, bytes]:

@@ -173,7 +173,6 @@ class Location:
         *,
         new_checker: Callable[[Directory], Checker] = SizeChecker,
         is_continuous: bool = False,
-        may_inline: bool = False,
         may_succeed: bool = False,
     ) -> Written:
         """With `may_succeed`, a restored or recovered cluster begins a new generation if its ancestor has
@@ -188,9 +187,7 @@ class Location:
         if self.root.is_remote and may_succeed and newest is not None and newest != self._added:
             above = max(above, newest.number + 1)  # its writer may still be uploading the next number
         checker = new_checker(current.directory)
-        return self._note(
-            add_backup(current, content, checker, above, is_continuous=is_continuous, may_inline=may_inline)
-        )
+        return self._note(add_backup(current, content, checker, above, is_continuous=is_continuous))
 
     def back_up(
         self,

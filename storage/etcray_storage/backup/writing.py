@@ -99,7 +99,6 @@ def add_backup(
     above: int = 0,
     *,
     is_continuous: bool = False,
-    may_inline: bool = False,
 ) -> Written:
     """Write a backup with a number higher than `above`. It reuses the parts that `checker` accepts.
 
@@ -114,7 +113,7 @@ def add_backup(
         if not directory.is_remote:  # it is written in place
             copier.record_files()
         values = copier.copy_values(content.current_values)  # first: members may compact them
-        parts = copier.copy(may_inline and is_continuous and directory.is_remote)
+        parts = copier.copy(is_continuous and directory.is_remote)
         has_format_3 = generation.number or is_continuous
         backup = Backup(
             format=4 if copier.inline else 3 if has_format_3 else 2 if snapshot.erasures else 1,

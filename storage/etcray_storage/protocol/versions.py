@@ -5,10 +5,13 @@ The cluster version is replicated state, and only rises. A command or a format t
 used before the cluster is at N. So members of two releases apply the same log alike during a rolling upgrade,
 and the older release can still open every directory.
 
+No cluster serves below FLOOR. The lower versions remain as rules of the state machine, because every log
+begins at FIRST, and an entry is always applied by the rules of the version at which it was written.
+
     1   commit 7824fbb and earlier
     2   the command CLUSTER_VERSION; log segments with columns
     3   answers to commands hold references in place of values, in sessions and in the state hash
-    4   snapshots for lagging members are streams; only e5b45ba8 and earlier send files below it
+    4   snapshots for lagging members are streams
     5   commands are refused beyond `machine.budget`; sessions do not keep very large responses
     6   the command SOURCE_CHANGES, and the state that it leaves
     7   four times as many sessions are remembered
@@ -33,10 +36,11 @@ SOURCE_CHANGES: Final = 6
 MANY_GATEWAYS: Final = 7
 CLOCK_STEPS: Final = 8
 """The replicated clock follows a leader's clock that was set back."""
-INLINE_BACKUPS: Final = 8
-"""Backups of format 4, whose manifests may contain small parts."""
 CONTROL_RECORDS: Final = 9
 ADDITIONS: Final = 10
+FLOOR: Final = 10
+"""The lowest at which a cluster serves. Every release that may run beside this one supports it, so a quorum
+is enough to raise a cluster to it, and it cannot be held back."""
 NEWEST: Final = 10
 """The highest that this release supports."""
 

@@ -129,7 +129,7 @@ class Run(msgspec.Struct, frozen=True):
     """The timeline is empty unless the statement may use times."""
     part_rows: list[int] = []
     part_times: list[int] = []
-    """The number of rows and the latest time of each part. A history of an earlier release sends neither."""
+    """The number of rows and the latest time of each part."""
 
     @property
     def unknown(self) -> list[Gap]:

@@ -249,7 +249,6 @@ def test_another_cluster_is_refused(tmp_path, etcd, source):
         ({"follow": "a:1", "follow_cert": "c.pem"}, "given together"),
         ({"follow": "a:1", "follow_user": "reader"}, "given together"),
         ({"follow": "a:1", "history": False}, "needs the history"),
-        ({"follow": "a:1", "cluster_version": 5}, "needs --cluster-version"),
         ({"follow": "a:port"}, "--follow: "),
     ],
 )

@@ -17,7 +17,6 @@ from etcray.client.objects.queue_consumer import Consumer
 from etcray.client.objects.queue_items import Layout, id_in, item_in, new_item, stamp, unpacked
 from etcray.client.objects.rounds import Participant
 from etcray.maps import MapError, records
-from tests.client.objects import earlier
 from tests.client.objects.interleaving import World, retrying
 from tests.suites import seeds
 
@@ -84,8 +83,8 @@ def test_state_loses_no_save_and_takes_none_from_a_zombie(kv, seed):
     assert len(saved) >= 8
 
 
-def contend(world, use, use_as_before):
-    """Today's clients, of which some share their leases, and earlier ones. Some give up, and some die."""
+def contend(world, use):
+    """Clients, of which some share their leases. Some give up, and some die."""
 
     def repeat(use, context, patience):
         for _ in range(3):
@@ -99,11 +98,11 @@ def contend(world, use, use_as_before):
         if victims and world.random.random() < 0.02 and (victim := victims.pop()) in world.processes:
             world.kill(victim)
 
-    victims, shared = [start(one, world.context()) for one in (use, use_as_before, use)], world.context()
+    victims, shared = [start(use, world.context()) for _ in range(3)], world.context()
     for patience in (None, None, None, 0, 0.2, 0.5):
         start(use, shared, patience)
     for patience in (None, None, 0.2):
-        start(use_as_before, world.context(), patience)
+        start(use, world.context(), patience)
     world.run(kill_sometimes)
     assert world.now < WAIT_SECONDS_MAX
     assert not {pair.lease for pair in world.state.values()} & {*shared.receipts.spare_leases}
@@ -127,15 +126,6 @@ def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed, monkeypatch)
             yield from work(context, held)
             assert (yield from held.release())
 
-    def use_as_before(context, patience):
-        lease = yield from steps.kept_lease(context, TTL)
-        with suppress(LockTimeoutError):
-            held = yield from earlier.permits.acquire(
-                context, b"/p/", size, lease, context.deadline(patience)
-            )
-            yield from work(context, held)
-        yield from steps.revoke(context, lease)
-
     def check():
         nonlocal waiting, holding
         pairs = sorted(world.state.values(), key=lambda pair: pair.create_revision)
@@ -146,7 +136,7 @@ def test_a_semaphore_is_bounded_fair_and_misses_no_wakeup(kv, seed, monkeypatch)
         assert holding.isdisjoint(waiting)
 
     world.invariant = check
-    contend(world, use, use_as_before)
+    contend(world, use)
     assert len(set(tokens)) == len(tokens) >= 15
 
 
@@ -166,12 +156,7 @@ def test_a_lock_has_one_holder_in_order_of_arrival(kv, seed):
         yield from work(context, (yield from recipes.acquire(context, name, loan, patience)))
         assert (yield from loan.end(recipes.leave(name, loan.lease.id)))
 
-    def use_as_before(context, patience):
-        lease = yield from steps.kept_lease(context, TTL)
-        yield from work(context, (yield from earlier.recipes.acquire(context, "a", lease, patience)))
-        yield from steps.revoke(context, lease)
-
-    contend(world, use, use_as_before)
+    contend(world, use)
     assert all(one == sorted(set(one)) for one in tokens.values())
     assert sum(map(len, tokens.values())) >= 15
 
@@ -197,8 +182,7 @@ def test_participants_of_a_barrier_agree_on_every_round(kv, seed, is_deadly):
     world, arrived, passed, broken = World(kv, seed, faults=0.2), Counter(), {}, []
 
     def take_part(name, context):
-        kind = earlier.rounds.Participant if name == "c" else Participant
-        participant = kind(context, b"/b/", 3, (yield from steps.kept_lease(context, TTL)))
+        participant = Participant(context, b"/b/", 3, (yield from steps.kept_lease(context, TTL)))
         yield from participant.join()
         try:
             for number in range(4):
@@ -235,7 +219,7 @@ def test_each_item_of_a_queue_is_committed_once(kv, seed):
                 context, layout, items, context.random.choice([None, None, now + 10**8])
             )
 
-    def consume(context, consumer, queue_calls=queue_calls):
+    def consume(context, consumer):
         while sum(key.startswith(b"/done/") for key in world.state) < count:
             holder, deliveries = yield from consumer.get(context, context.random.randint(1, 6), 0.5)
             while deliveries:
@@ -274,11 +258,8 @@ def test_each_item_of_a_queue_is_committed_once(kv, seed):
     world.start(produce(world.context(skew=0.5), range(count // 2, count)))
     world.start(consume(*shared))
     world.start(consume(*shared))
-    victims = [world.start(consume(world.context(), Consumer(layout, TTL, 1_000, None))) for _ in range(2)]
-    for _ in range(2):
-        consumer = earlier.queue_consumer.Consumer(layout, TTL, 1_000, None)
-        last = world.start(consume(earlier.context(world), consumer, earlier.queue_calls))
-    victims.append(last)
+    victims = [world.start(consume(world.context(), Consumer(layout, TTL, 1_000, None))) for _ in range(3)]
+    world.start(consume(world.context(), Consumer(layout, TTL, 1_000, None)))
     world.invariant = check
     world.run(kill_sometimes)
     assert [pair.version for pair in kv.get_prefix("/done/")] == [1] * count

@@ -18,7 +18,7 @@ What is simulated
     *Faults* (`scenario`): actors and the supervisor crash; hosts pause, reboot, are renamed, drained and
     lost; volumes are mounted late, wiped, damaged, cloned or read-only; the whole Ray cluster is lost, and
     starts again before its disks are back. An operator resizes the cluster, changes its settings and
-    redactions, also by a start's options, and erases keys. Some clusters begin at an earlier cluster version.
+    redactions, also by a start's options, and erases keys. Some clusters begin with old disks.
     A start changes any of the `stored_options` while a host is away, and the next start finds only that host.
 
 What is checked

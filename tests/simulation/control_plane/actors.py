@@ -230,9 +230,6 @@ class History(Actor):
             self.control = ControlCache(self.cluster, Store(self.directory), self, bool)
         return self.status()
 
-    def configure(self, spec: bytes) -> None:
-        self.control.configure(decode_spec(spec))
-
     def read_settings(self, version: int) -> None:
         self.control.read_settings(version)
 
@@ -315,10 +312,7 @@ class Member(Actor):
         """The running members with which this one is connected."""
         name = self.cluster.name
         self._founders = Members(
-            [
-                ListedMember(one.id, one.name, (peer_url(name, one.name),), ())
-                for one in self.cluster.first_members
-            ]
+            [ListedMember(one.id, one.name, (peer_url(name, one.name),), ()) for one in self.cluster.founders]
         )
 
     @property
@@ -359,10 +353,6 @@ class Member(Actor):
     def set_overrides(self, overrides: bytes) -> None:
         self.overrides = decode_as(overrides, type=Overrides)
 
-    def configure(self, spec: bytes) -> None:
-        self.cluster = decode_spec(spec)
-        self.overrides = self.cluster.overrides
-
     @property
     def upkeep(self) -> Upkeep:
         """The quotas, the compaction and the cluster version that are in force."""
@@ -373,12 +363,11 @@ class Member(Actor):
 
     def store_hints(self, hints: bytes, overrides: bytes) -> None:
         parts = decode_as(hints, type=Hints), decode_as(overrides, type=Overrides)
-        self.store_spec("", encode_spec(copy_for_member(self.began_with, self.last.control, *parts)))
-
-    def store_spec(self, _directory: str, spec: bytes) -> None:
         if self.host.disk.is_read_only:
             raise DataDirectoryError("read-only file system")
-        self.directory.spec = decode_spec(spec)
+        self.directory.spec = decode_spec(
+            encode_spec(copy_for_member(self.began_with, self.last.control, *parts))
+        )
 
     def read_spec(self, _directory: str) -> bytes:
         found = self.host.disk.directories.get(self.name)
@@ -480,7 +469,9 @@ class Member(Actor):
             self.leader = 0
             return
         wanted = self.upkeep.cluster_version
-        is_supported = wanted <= self.cluster.founding_version or len(followers) + 1 == len(self.members.all)
+        is_supported = wanted <= max(versions.FLOOR, self.cluster.founding_version) or len(
+            followers
+        ) + 1 == len(self.members.all)
         if wanted > self.last.version and is_supported:
             self._commit(followers, version=wanted)
         if not self.world.has_clients and all(one.log is self.log for one in followers):

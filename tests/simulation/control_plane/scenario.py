@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import json
 from collections import Counter
 from collections.abc import Callable
@@ -19,15 +20,16 @@ from etcray.config.options import merged
 from etcray.config.settings import for_launch
 from etcray.errors import OptionsError
 from etcray.launching.supervisors import patience
+from etcray.protocol import logged_settings
 from etcray.protocol.goals import Goal, Lead, Resize
 from etcray.protocol.history_copies import copies_of
 from etcray.protocol.spec import (
-    DEFAULT_UPKEEP,
     ClientApi,
     ClusterSpec,
     HistorySpec,
     Placement,
     Transport,
+    as_founders,
     compose_members,
     derive_cluster_id,
 )
@@ -37,8 +39,10 @@ from etcray.supervisor.placement.matching import pin_of, pins_of, place_members
 from etcray.supervisor.settings import Request
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.lineage import Ancestor
+from etcray_storage.protocol import control, versions
+from etcray_storage.protocol.control import Control
 from tests.simulation.control_plane import launcher
-from tests.simulation.control_plane.actors import Disk, Gateway, History, Member, ViolationError
+from tests.simulation.control_plane.actors import Disk, Entry, Gateway, History, Member, ViolationError
 from tests.simulation.control_plane.stored_options import RESETS, STARTS
 from tests.simulation.control_plane.world import REPLACE_AFTER, Host, SupervisorLostError, World
 
@@ -66,9 +70,6 @@ class Scenario:
         self._was_resized = False
         self._is_restarted = False
         self._supervised_at = 0.0
-        self.founding_version = 0
-        self.upkeep = DEFAULT_UPKEEP
-        """That of a new cluster."""
         self._requests: list[tuple[Request, float, Callable[[], None]]] = []
         self._launch: Callable[[], None] | None = None
         """Called when a start with options serves."""
@@ -116,7 +117,7 @@ class Scenario:
         spec = self._with_options(spec)
         pins = pins_of(self._answering_nodes())
         spec = with_gateways(spec, pins[0], pins, planned_for=None)
-        spec = replace(spec, founders=spec.first_members, version=spec.version + 1)
+        spec = replace(spec, version=spec.version + 1)
         host.disk.spec = self.first_spec = spec
         self._is_restarted = False
         world.own_node, self.cluster_id = host.node, self.cluster_id or spec.cluster_id
@@ -147,19 +148,20 @@ class Scenario:
 
     def _new_spec(self) -> ClusterSpec:
         token = f"token{next(self.world.numbers)}"
+        members = compose_members(NAME, token, DIRECTORY, [None] * self.voters)
         spec = ClusterSpec(
             name=NAME,
             token=token,
             cluster_id=derive_cluster_id(NAME, token),
-            members=compose_members(NAME, token, DIRECTORY, [None] * self.voters),
+            founders=as_founders(members),
+            members=members,
             gateways=(),
             client_api=ClientApi(gateways=self._gateways),
             transport=Transport.DIRECT,
             replace_after_seconds=REPLACE_AFTER,
             replicas=self.replicas,
             placement=self.placement,
-            upkeep=self.upkeep,
-            founding_version=self.founding_version or self.upkeep.cluster_version,
+            founding_version=versions.NEWEST,
         )
         spec = place_members(spec, self._answering_nodes(), self.placement)
         return replace(spec, history=HistorySpec(directory=f"{DIRECTORY}/history", pin=spec.members[0].pin))
@@ -263,7 +265,7 @@ class Scenario:
                 is_current &= actor.directory.spec is not None and actor.directory.spec.upkeep == spec.upkeep
             if not is_current or actor.addresses != addresses:
                 return f"{actor.name} has outdated state"
-        if not (self.loop.settings.is_committed or spec.upkeep.is_version_held):
+        if not self.loop.settings.is_committed:
             return "the settings are not committed"
         for actor in (*members, *copies, *world.running(Gateway)):
             world.check_process(actor)
@@ -395,8 +397,8 @@ class Scenario:
         world = self.world
         self.configure(host)
         self.run(self.random.randint(1, 8))
-        if self.loop is None or not self.loop.spec_store.spec.settings_version:
-            return  # below cluster version 9, the spec's copies are all there is
+        if self.loop is None:
+            return
         lost = world.host_of(world.own_node)
         if lost is not None and lost is not self.head and not lost.bare:
             self.reboot(lost, 15)
@@ -448,7 +450,7 @@ class Scenario:
                 self._requests.remove(waiting)
         if self._launch is not None and self.loop.settings.are_known and self.loop.status().serving:
             self._launch, acknowledge = None, self._launch
-            if self.loop.spec_store.spec.settings_version:  # below cluster version 9 nothing is promised
+            if self.loop.spec_store.spec.settings_version:  # a new cluster serves before its first commit
                 acknowledge()
 
     def lose_ray(self, _host: Host) -> None:
@@ -535,6 +537,34 @@ class Scenario:
             self.world.halt(host)
         self.world.nodes.clear()
 
+    def stop_as_old_release(self, version: int, *, is_held: bool) -> None:
+        """All hosts go down, and their disks become what a release at this cluster version would leave."""
+        self.halt_all()
+        has_records, world = version >= versions.CONTROL_RECORDS, self.world
+
+        def old_spec(spec: ClusterSpec) -> ClusterSpec:
+            upkeep = replace(spec.upkeep, cluster_version=version, is_version_held=is_held)
+            settings_version = spec.settings_version * has_records
+            return replace(spec, upkeep=upkeep, founding_version=version, settings_version=settings_version)
+
+        @functools.cache
+        def old_entry(index: int) -> Entry:
+            entry, records = log[index], Control()
+            if has_records and entry.control.settings:
+                record = logged_settings.decode(entry.control.settings)
+                upkeep = replace(record.settings.upkeep, cluster_version=version, is_version_held=is_held)
+                record = replace(record, settings=replace(record.settings, upkeep=upkeep))
+                records = replace(entry.control, settings=control.encode(record))
+            return dataclasses.replace(entry, control=records, version=min(entry.version, version))
+
+        log = world.acknowledged[self.cluster_id]
+        world.acknowledged[self.cluster_id] = tuple(map(old_entry, range(len(log))))
+        for disk in (host.volume for host in world.hosts):
+            disk.spec = disk.spec and old_spec(disk.spec)
+            for directory in disk.directories.values():
+                directory.spec = directory.spec and old_spec(directory.spec)
+                directory.log = tuple(map(old_entry, range(len(directory.log))))
+
     def _wait_for_quiet(self) -> None:
         while not self.world.is_quiet:
             self._step()
@@ -586,9 +616,11 @@ def run_seed(seed: int, *, is_patient: bool = False) -> Scenario:
             scenario.placement = Placement(leader_on=(random.choice(world.hosts).name,))
         if random.random() < 0.2:
             scenario.counts["earlier cluster version"] += 1
-            scenario.upkeep = replace(
-                DEFAULT_UPKEEP, cluster_version=7, is_version_held=random.random() < 0.5
-            )
+            scenario.up()
+            scenario.heal()
+            scenario.stop_as_old_release(random.choice((7, 9)), is_held=random.random() < 0.5)
+            for host in world.hosts:
+                world.boot(host)
         scenario.has_launch_options = True
         scenario.up()
         scenario.run(random.randint(1, 12))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from etcray.config.option_types import SWITCH, Option
 from etcray.config.settings import SETTINGS
-from etcray_storage.protocol import versions
 
 _BY_TYPE = {
     "N": "3",
@@ -38,7 +37,6 @@ _BY_NAME = {
     "heartbeat-interval": "50",
     "election-timeout": "2000",
     "tune": "append_bytes=9000",
-    "cluster-version": str(versions.NEWEST),
     "quota-prefix": "/jobs/=1M",
     "auto-compaction-mode": "revision",
     "auto-compaction-retention": "2h",
@@ -57,7 +55,6 @@ RESETS = {
     "listen": ("advertise-client-urls",),
     "auto-tls": ("cert-file", "key-file"),
     "cert-file": ("auto-tls",),
-    "cluster-version": ("hold-cluster-version",),
 }
 """The other settings that an option changes."""
 
@@ -76,5 +73,7 @@ def _with_required(row: Option) -> list[str]:
     return sorted(names | {"follow": {"follow"}, "backup": {"backup-dir"}}.get(row.name.split("-")[0], set()))
 
 
-_VALUES = {row.name: _value(row) for row in SETTINGS}
-STARTS = {row.name: {name: _VALUES[name] for name in _with_required(row)} for row in SETTINGS}
+_ROWS = [row for row in SETTINGS if row.name != "cluster-version"]
+"""A cluster raises its version by itself, so that option would change nothing."""
+_VALUES = {row.name: _value(row) for row in _ROWS}
+STARTS = {row.name: {name: _VALUES[name] for name in _with_required(row)} for row in _ROWS}

@@ -5,26 +5,22 @@ from __future__ import annotations
 import json
 
 import pytest
-from msgspec.structs import replace
 
 from etcray.config.settings import settings_of
-from etcray.protocol.goals import Lead, Resize
+from etcray.protocol.goals import Lead
 from etcray.protocol.logged_settings import decode
-from etcray.protocol.spec import DEFAULT_UPKEEP, ClusterSpec, Hints, Identity, Launch, Settings
-from etcray.supervisor.membership.controller import PendingGoal
+from etcray.protocol.spec import ClusterSpec, Hints, Identity, Launch, Settings
 from etcray.supervisor.settings import REQUESTS_MAX, Request
 from etcray_storage.protocol import versions
-from tests.simulation.control_plane.actors import Actor, Gateway, Member
+from tests.simulation.control_plane.actors import Gateway, Member
 from tests.simulation.control_plane.scenario import Scenario
 from tests.simulation.control_plane.stored_options import STARTS
 
 GIB = 1 << 30
 
 
-def started(founding_version: int = 0, **upkeep) -> Scenario:
-    scenario = Scenario(0, 3)
-    scenario.founding_version = founding_version
-    scenario.upkeep = replace(DEFAULT_UPKEEP, **upkeep)
+def started(hosts: int = 3) -> Scenario:
+    scenario = Scenario(0, hosts)
     scenario.up()
     scenario.heal()
     return scenario
@@ -65,8 +61,7 @@ def start_from_stale_disk(scenario: Scenario, missed: dict[str, str], options: d
 @pytest.mark.slow
 @pytest.mark.parametrize("name", STARTS)
 def test_a_stale_disk_undoes_no_stored_option(name):
-    held = {"cluster_version": 7, "is_version_held": True} if name == "cluster-version" else {}
-    scenario = started(versions.NEWEST, **held)
+    scenario = started()
     start_from_stale_disk(scenario, STARTS[name], {})
     assert settings_of(scenario.first_spec).get(name) != STARTS[name][name]
     scenario.heal()
@@ -158,33 +153,34 @@ def test_without_a_quorum_a_quota_takes_effect_and_other_settings_wait(is_paused
     )
 
 
-def test_a_held_version_refuses_changes_and_says_how_to_raise_it():
-    scenario = started(cluster_version=7, is_version_held=True)
-    assert (
-        "is held back. `etcray config set cluster-version=" in ask(scenario, history_redact=["/s/"]).refusal
-    )
-    assert (last(scenario).version, scenario.loop.spec_store.spec.history.redact) == (7, ())
-    assert not ask(scenario, cluster_version=versions.NEWEST).refusal
-    assert ask(scenario, history_redact=["/s/"]).done.is_set()
-    assert (last(scenario).version, redacted(scenario)) == (versions.NEWEST, [b"/s/"])
+@pytest.mark.parametrize("is_held", [False, True])
+@pytest.mark.parametrize("version", [1, 8, 9])
+def test_an_old_cluster_with_a_dead_member_rises_to_the_floor_serves_and_heals(version, is_held):
+    scenario = started(hosts=4)
+    dead = next(one for one in scenario.world.running(Member) if one.host is not scenario.head)
+    scenario.stop_as_old_release(version, is_held=is_held)
+    scenario.world.hosts.remove(dead.host)
+    assert scenario.start_on(scenario.world.hosts, {}).upkeep.cluster_version == version
+    for _ in range(15):
+        assert last(scenario).version >= versions.FLOOR or not scenario.world.running(Gateway)
+        scenario.run(1)
+    status = scenario.loop.status()
+    assert (status.serving, status.cluster_version, status.is_version_held) == (True, versions.FLOOR, is_held)
+    assert dead.id in last(scenario).members.membership.voters
+    scenario.heal()
+    assert dead.id in last(scenario).members.removed
+    assert (ask(scenario, history_redact=["/s/"]).refusal, redacted(scenario)) == ("", [b"/s/"])
 
 
-@pytest.mark.parametrize("version", [7, versions.NEWEST])
-def test_an_intent_is_in_a_peer_url_only_if_the_log_cannot_hold_settings(version):
-    scenario = started(cluster_version=version, is_version_held=True)
-    scenario.loop.membership.submit(PendingGoal(Resize(4)))
-    scenario.run(30)
-    assert ("?voter" in str(scenario.world.events)) == (version < versions.CONTROL_RECORDS)
-    assert ["?" in one.peer_urls[0] for one in scenario.loop.membership.facts.voters] == [False] * 4
-
-
-def test_the_version_rises_only_once_the_gateways_support_it_too(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(Gateway, "supported_version", 1)
-    scenario = started(cluster_version=7, is_version_held=True)
+def test_above_the_floor_the_version_waits_for_the_end_of_a_hold_and_for_the_gateways(monkeypatch):
+    scenario = started()
+    ask(scenario, hold_cluster_version=True)
+    monkeypatch.setattr(versions, "NEWEST", versions.NEWEST + 1)
+    scenario.run(10)
+    assert last(scenario).version == versions.NEWEST - 1
     ask(scenario, hold_cluster_version=False)
-    assert "waits for the upgrade of gateway" in ask(scenario, history_redact=["/s/"]).refusal
-    assert last(scenario).version == 7
-    monkeypatch.undo()
+    assert last(scenario).version == versions.NEWEST - 1
+    monkeypatch.setattr(Gateway, "supported_version", versions.NEWEST)
     scenario.run(10)
     assert last(scenario).version == versions.NEWEST
 
@@ -194,19 +190,6 @@ def test_every_field_of_the_spec_belongs_to_one_part():
     assert {name for name in parts if parts.count(name) > 1} == {"launch_id", "launch_changes"}  # logged too
     of_file = {"settings_version", "history_before", "withholds_secrets"}
     assert set(ClusterSpec.__struct_fields__) == {*parts, *of_file}
-
-
-@pytest.mark.parametrize("reason", ["", "earlier release", "held version"])
-def test_a_whole_spec_is_pushed_only_to_actors_that_cannot_use_the_log(reason, monkeypatch):
-    if reason == "earlier release":
-        monkeypatch.setattr(Actor, "locate", lambda actor: (actor.process_id, actor.node, "0", b""))
-    scenario = started(cluster_version=7, is_version_held=True) if reason == "held version" else started()
-    ask(scenario, quota_backend_bytes=8 * GIB)
-    scenario.loop = None
-    scenario.heal()
-    assert {one.directory.spec.upkeep.quota_bytes for one in scenario.world.running(Member)} == {8 * GIB}
-    whole, parts = {"configure", "store_spec"}, {"set_overrides", "read_settings", "store_hints"}
-    assert {method for _, method in scenario.world.calls} & (whole | parts) == (whole if reason else parts)
 
 
 def test_overrides_outlast_an_earlier_proposal_and_too_many_are_refused():

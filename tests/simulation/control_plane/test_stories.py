@@ -64,6 +64,7 @@ def test_a_goal_does_not_wait_for_the_status_of_a_dead_process(seed, voters, ste
     scenario = Scenario(seed, 3, voters=voters)
     scenario.up()
     scenario.heal()
+    scenario.run(8)  # until the members' URLs are published, and no change is in flight
     leader = next(one for one in scenario.world.running(Member) if one.leader == one.id)
     pending = scenario.pursue(Resize(voters))
     scenario.run(steps_before_death)

@@ -53,8 +53,6 @@ REQUESTS_WITH_PART_MAX: Final = {"s3": 17, "gcs": 16, "azure": 37}
 class Cluster:
     """A history with continuous backups, whose steps the test takes."""
 
-    may_inline = True
-
     def __init__(self, location: AnyLocation, store: HistoryStore, model: Model) -> None:
         self.location, self.store, self.model = location, store, model
         self.revision, self.is_superseded = 55, False
@@ -310,12 +308,18 @@ def test_an_interrupted_upload_loses_nothing(location: RemoteLocation, store, mo
 
 
 @on_object_stores
-@pytest.mark.parametrize(("generation", "may_inline"), [(0, True), (1, True), (1, False)])
+@pytest.mark.parametrize(("generation", "is_small"), [(0, True), (1, True), (1, False)])
 def test_the_requests_of_a_continuous_backup(
-    cluster: Cluster, location: RemoteLocation, tmp_path: Path, generation: int, may_inline: bool
+    cluster: Cluster,
+    location: RemoteLocation,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    generation: int,
+    is_small: bool,
 ) -> None:
-    """Without `may_inline` each backup has a part, as below cluster version 8 or with many writes."""
-    cluster.may_inline = may_inline
+    """With many writes, each backup has a part."""
+    if not is_small:
+        monkeypatch.setattr("etcray_storage.backup.writing.INLINE_BYTES_MAX", 0)
     requests, backups = location.proxy.requests, 40
     if generation:
         with cluster.content() as content:
@@ -327,7 +331,7 @@ def test_the_requests_of_a_continuous_backup(
         assert cluster.step().revision == cluster.revision - 1
     average = len(requests) / backups
     print(location.kind, f"{average:.1f} requests a backup:", dict(Counter(one.method for one in requests)))
-    assert average <= (REQUESTS_MAX if may_inline else REQUESTS_WITH_PART_MAX)[location.kind]
+    assert average <= (REQUESTS_MAX if is_small else REQUESTS_WITH_PART_MAX)[location.kind]
     assert len([name for name in location.names() if "backup-" in name]) < 15
     cluster.check_current(tmp_path / "tables")
     requests.clear()

@@ -3,8 +3,7 @@
 1. the supervisor's status, through Ray;
 2. the supervisor's status, through a gateway;
 3. what that gateway finds out from the members and the history;
-4. what gateways tell anybody (conditions without their details), if the user cannot log in, or the gateway
-   runs the previous release.
+4. what gateways tell anybody (conditions without their details), if the user cannot log in.
 
 Each gives a list of conditions, from which alone the exit code follows.
 `--endpoints` skips the first. Without it, `survivors` finds the gateways.
@@ -33,7 +32,7 @@ from etcray.client.sql import answer_of
 from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, OptionsError, RayError
 from etcray.health import kinds, supervised, unsupervised
 from etcray.health.alarms import KIND_OF_ALARM
-from etcray.launching import survivors
+from etcray.launching import finding, survivors
 from etcray.launching.inspection import probing
 from etcray.launching.survivors import Survivors
 from etcray.operations import launchers, listing
@@ -134,7 +133,7 @@ def _through_gateways(left: Survivors, login: Login, *, is_missing_in_ray: bool)
         return _public(left, view, is_missing_in_ray=is_missing_in_ray)
     if view.supervised is None:
         return _unsupervised(left, view)
-    report = supervised.with_conditions(from_json(view.supervised))
+    report = finding.supported(from_json(view.supervised))
     if left.has_quorum:
         return _supervised(report, view.supervised, "")
     # The supervisor may reach the leader while these gateways do not.
@@ -194,13 +193,13 @@ def conditions_at(client: Client) -> Sequence[Condition]:
             problem = str(error)
             continue
         if view.supervised is None:
-            return unsupervised.conditions_of(view)
-        return supervised.with_conditions(from_json(view.supervised)).conditions
+            return view.conditions
+        return finding.supported(from_json(view.supervised)).conditions
     return [kinds.UNKNOWN.found(f"the conditions cannot be checked: {problem}")]
 
 
 def _unsupervised(left: Survivors, view: GatewayView) -> Answer:
-    conditions = _with_probes(left, unsupervised.conditions_of(view))
+    conditions = _with_probes(left, view.conditions)
     leading = f"{view.leader} leads" if view.leader else "no leader"
     rows = [("member", "id", "role", "term", "applied")]
     for member in view.members:

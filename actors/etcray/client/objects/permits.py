@@ -13,8 +13,9 @@
    `granted` has reached that ticket. If the predecessor gives up instead, a sorted range finds the next one.
 4. The first waiter exchanges its key for a free one in `holders/`. Deleting that releases the permit.
 
-Every step may be repeated. Clients up to 3668e8d9 always begin as waiters, and keep that key, with version 2,
-while they hold the permit. They know a predecessor only by its name, so no name is used twice.
+Every step may be repeated. A waiter knows its predecessor only by its name, so no name is used twice.
+Clients up to 3668e8d9 kept their key in `waiters/`, with version 2, while they held a permit. Such a key
+stays in the store until its lease ends, so only keys with version 1 count as waiters.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ import msgspec
 from etcray.gateway.grpc.tally import Tally
 from etcray.gateway.operations.overview import CALLS, Sample, build_overview, following
 from etcray.gateway.services.context import ServiceContext
-from etcray.health.supervised import conclude, with_conditions
+from etcray.health.supervised import conclude
 from etcray.protocol.conditions import Condition
 from etcray.protocol.counts import durations
 from etcray.protocol.gateway import GatewayCounters
@@ -171,7 +171,7 @@ class Feed:
         except (SupervisorUnreachableError, TimeoutError):
             return None
         # Another cluster may have taken the name.
-        return with_conditions(status) if status.cluster_id == self._context.cluster_id else None
+        return status if status.cluster_id == self._context.cluster_id else None
 
     async def _read_logs(self, status: ClusterStatus) -> None:
         if self.logs is None:

@@ -40,9 +40,6 @@ _TAKE_OVER: Final = "`etcray backup --take-over`"
 class Source(Protocol):
     """The cluster that is backed up."""
 
-    @property
-    def may_inline(self) -> bool: ...
-
     def content(self, *, is_continuous: bool) -> AbstractContextManager[Content]: ...
 
     def set_superseded(self, is_superseded: bool) -> None: ...
@@ -198,7 +195,6 @@ class Schedule:
             content,
             new_checker=SizeChecker if compares_sizes else Checker,
             is_continuous=not is_counted,
-            may_inline=self._source.may_inline,
             may_succeed=True,
         )
         if is_counted or is_last or not is_remote:

@@ -99,8 +99,6 @@ class Backups:
         self._reads = reads
         self._role = role
         self._receipts = receipts
-        self.may_inline = False
-        """Whether the cluster version allows backups of format 4."""
         self._plan: BackupPlan | None = None
         self._not_before = 0.0
         self._threads = threads

@@ -14,7 +14,7 @@ import math
 import threading
 import time
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 from etcray.history.cluster_reads import ClusterReads
 from etcray.history.links import NoAnswerError
@@ -22,7 +22,7 @@ from etcray.protocol.erasing import CONFIRMED_SECONDS
 from etcray.protocol.logged_settings import with_logged
 from etcray.protocol.spec import ClusterSpec, stored_history
 from etcray.support.tick_clock import wall_ms
-from etcray_storage.errors import NOT_CAPABLE, EtcdError, StorageFullError
+from etcray_storage.errors import EtcdError, StorageFullError
 from etcray_storage.history.erasing import adopt
 from etcray_storage.history.erasures import unlogged
 from etcray_storage.history.pruning import missed_prunings, read_prunings
@@ -36,14 +36,6 @@ CONFIRM_SECONDS: Final = 3.0
 """How long a confirmation may take, unless its caller has a deadline."""
 PROPOSED_ERASURES_MAX: Final = 500
 """The erasures in one command."""
-
-
-class NotLogged(NamedTuple):
-    """Why a copy's erasures and prunings could not be added to the log."""
-
-    reason: str
-    needs_version: bool = False
-    """The log cannot hold them until the cluster version is raised."""
 
 
 class ControlCache:
@@ -84,20 +76,6 @@ class ControlCache:
         if self.is_known and version > self.records.settings_version and (problem := self.confirm()):
             raise NoAnswerError(problem)
 
-    def configure(self, spec: ClusterSpec) -> None:
-        """Use the settings in `spec` while the log has none, and otherwise read the log's. Raises
-        StorageFullError or NoAnswerError."""
-        if spec.settings_version:
-            self.read_settings(spec.settings_version)
-            return
-        with self._applying:
-            if not self.spec.settings_version:
-                self.spec = spec
-            if not self.is_known:
-                return
-            self._apply(self.records)
-        self.on_change()
-
     def confirm(self, deadline: float | None = None, is_cancelled: Callable[[], bool] | None = None) -> str:
         """Read the records, and apply them. Returns why that failed, or an empty string."""
         asked_at, known = time.monotonic(), self.records
@@ -105,7 +83,7 @@ class ControlCache:
         try:
             deadline = asked_at + CONFIRM_SECONDS if deadline is None else deadline
             body = self._reads.read([question], True, deadline, is_cancelled or self._is_closing).bodies[0]
-            records = control.decode_control(body) if body else known  # the previous release has none
+            records = control.decode_control(body) if body else known
             with self._applying:
                 if is_new := records.version > self.records.version or not self.is_known:
                     self._apply(records)
@@ -124,18 +102,18 @@ class ControlCache:
         """Confirm the records like `confirm`, unless those of this version are already known."""
         return "" if self.is_known and version <= self.records.version else self.confirm()
 
-    def propose_own(self) -> NotLogged | None:
-        """Add this copy's erasures and prunings to the log. Returns None once the log has them all."""
+    def propose_own(self) -> str:
+        """Add this copy's erasures and prunings to the log. Returns why that failed, or an empty string."""
         while (change := self._unlogged()) is not None:
             try:
                 self._reads.propose(CommandKind.CONTROL, control.encode(change), self._is_closing)
             except NoAnswerError:
-                return NotLogged("there is no quorum")
+                return "there is no quorum"
             except EtcdError as error:
-                return NotLogged(str(error), needs_version=error.number == NOT_CAPABLE.number)
+                return str(error)
             if problem := self.confirm():
-                return NotLogged(problem)
-        return None
+                return problem
+        return ""
 
     def _unlogged(self) -> AddRemovals | None:
         """Return the command that logs this copy's removals, or None if it would not change the records. Each

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-import msgspec
 import pyarrow.compute as compute
 
 from etcray.history.cluster_reads import ClusterReads
@@ -44,7 +43,6 @@ BUILD_SECONDS: Final = 10.0
 """How long to wait for a copy that is being built."""
 POLL_SECONDS: Final = 0.02
 
-_UNLOGGED: Final = "other copies of the history, also those built later, until the cluster version is raised"
 _UNFINISHED: Final = "The erasure is recorded, and the history finishes it as soon as it can"
 
 
@@ -67,21 +65,15 @@ def erase_running(
     if not fetcher.wait_for(revision, deadline, is_closed):
         return EraseReply(problem=f"nothing was erased: {fetcher.why_not_at(revision)}")
 
-    places: list[str] = []
-
     def work() -> str:
         control.propose_own()  # the other copies begin at once
         if problem := _wait_until_removed(store, fetcher, is_closed):
             return problem
-        failure = control.propose_own()  # again, now that the number of erased values is known
-        if failure is None:
-            return ""
-        if not failure.needs_version:
-            return f"the values are erased in this copy, but the Raft log lacks the erasure: {failure.reason}"
-        places.append(_UNLOGGED)
+        if problem := control.propose_own():  # again, now that the number of erased values is known
+            return f"the values are erased in this copy, but the Raft log lacks the erasure: {problem}"
         return ""
 
-    return msgspec.structs.replace(_erase(request, store, work), other_places=places)
+    return _erase(request, store, work)
 
 
 def finish_erasures(

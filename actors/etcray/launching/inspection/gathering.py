@@ -18,10 +18,11 @@ from etcray.config.options import merged, restore_source
 from etcray.config.restore_options import DRILLS, BackupMoment
 from etcray.errors import OptionsError
 from etcray.launching.facts import Disks, Facts, Neighbour, Running
-from etcray.launching.finding import find_supervisor
+from etcray.launching.finding import find_supervisor, supported_status
 from etcray.launching.rules import deciding
 from etcray.protocol.spec import (
     ClusterSpec,
+    as_founders,
     cluster_directory,
     compose_members,
     decode_spec,
@@ -61,11 +62,13 @@ def of_options(options: LaunchOptions, directory: Path) -> Facts:
     token = secrets.token_hex(16)
     # On one machine, more members would not protect a copy, and its source has the data anyway.
     pins = [None] * (options.nodes or (1 if options.follow and not joins_ray(options) else NODES_DEFAULT))
+    members = compose_members(options.name, token, str(directory), pins)
     new = ClusterSpec(
         name=options.name,
         token=token,
         cluster_id=derive_cluster_id(options.name, token),
-        members=compose_members(options.name, token, str(directory), pins),
+        founders=as_founders(members),
+        members=members,
         gateways=(),
         founding_version=versions.NEWEST,
     )
@@ -80,13 +83,16 @@ def previous_launch(name: str) -> Running:
 
 
 def with_supervisor(facts: Facts) -> Facts:
-    """Needs a connection to Ray."""
+    """Needs a connection to Ray. Raises ClusterRunningError if the cluster runs a release that is too old."""
     running = Running(facts.running.record)
     if (supervisor := find_supervisor(facts.options.name)) is not None:
-        # No version of the supervisor has a method for this, and an earlier one may be running.
-        call = supervisor.__ray_call__.remote(lambda actor: (actor.spec(), actor._stopping.is_set()))
+        # The supervisor has no method for this, and one of the previous release may be running.
+        call = supervisor.__ray_call__.remote(
+            lambda actor: (actor.spec(), actor._stopping.is_set(), actor.status())
+        )
         running = running._replace(has_supervisor=True)
-        for spec, is_stopping in ray_runtime.wait_for([call], ray_runtime.STATUS_SECONDS):
+        for spec, is_stopping, status in ray_runtime.wait_for([call], ray_runtime.STATUS_SECONDS):
+            supported_status(facts.options.name, status)
             running = running._replace(spec=decode_spec(spec), is_stopping=is_stopping)
     return facts._replace(running=running)
 
@@ -246,10 +252,12 @@ def with_recency(facts: Facts, nodes: Nodes) -> Facts:
     is_behind = bool(furthest(reached.values()).lacks(enough))
     beat = facts.backups.heartbeat if facts.backups else None
     if len(nodes) > 1 and (is_behind or (beat and not beat.is_last and beat.time_ms > heartbeat_ms)):
-        call: list[Any] = [_read_machine, spec, paths, enough if is_behind else Recency()]
-        if facts.is_dry_run:  # a real start must also read nodes whose release lacks this parameter
-            call.append(True)
-        tasks = {node: ray_runtime.run_on(node, *call, is_last=True) for node in nodes if node != HERE}
+        call = spec, paths, enough if is_behind else Recency(), facts.is_dry_run
+        tasks = {
+            node: ray_runtime.run_on(node, _read_machine, *call, is_last=True)
+            for node in nodes
+            if node != HERE
+        }
         for answer in ray_runtime.outcomes(tasks, READ_SECONDS).values():
             if not isinstance(answer, Exception):
                 reached |= {id: furthest([one, reached.get(id, one)]) for id, one in answer[0].items()}

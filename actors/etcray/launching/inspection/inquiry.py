@@ -11,7 +11,7 @@ from etcray.errors import NotReadyError, RayError
 from etcray.launching import reasons
 from etcray.launching.decisions import Decision, Wait
 from etcray.launching.facts import Facts
-from etcray.launching.finding import find_supervisor, refuse_older_release
+from etcray.launching.finding import find_supervisor
 from etcray.launching.inspection import gathering
 from etcray.launching.nodes import awaiting_nodes, environments
 from etcray.launching.rules import deciding, wording
@@ -41,7 +41,6 @@ def join_ray(facts: Facts, undo: ExitStack, report: Reporter) -> RaySession | No
     undo.callback(ray_connection.leave, session)
     if facts.options.is_command:
         ray_runtime.omit_library_serializers()
-    refuse_older_release(facts.options.name)
     return session
 
 

@@ -63,8 +63,7 @@ def probe_all(endpoints: Sequence[str], options: TlsOptions) -> list[Probe]:
 
 
 def conditions_of(probes: Sequence[Probe]) -> list[Condition] | None:
-    """Return the public conditions from the best of these gateways, or None if it runs an earlier release or
-    no longer answers."""
+    """Return the public conditions from the best of these gateways, or None if it no longer answers."""
     best = max(probes, key=lambda probe: (probe.has_quorum, len(probe.members)))
     if best.tls is not None:
         with suppress(_NoAnswerError, msgspec.DecodeError):

@@ -74,7 +74,6 @@ def _placed(facts: Facts, start: Start, nodes: list[dict[str, Any]]) -> Start:
     spec = msgspec.structs.replace(
         with_gateways(spec, nodes, options.placed_gateways),
         authority=client_tls.authority_for(spec),
-        founders=spec.first_members,
         version=spec.version + 1,
     )
     spec = for_launch(facts.disks.stored, spec, options)

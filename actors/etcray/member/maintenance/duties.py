@@ -14,6 +14,7 @@ from etcray.protocol.logged_settings import decode
 from etcray.protocol.spec import ClusterSpec, Overrides
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.proto.rpc_pb2 import CompactionRequest
+from etcray_storage.protocol import versions
 from etcray_storage.protocol.commands import (
     CommandKind,
     PrefixQuotas,
@@ -42,10 +43,13 @@ class LeaderDuties:
         self._commands = commands
         self._clock = clock
         self._upkeep = cluster.upkeep
-        self._cached, self._overrides = cluster, cluster.overrides
+        self._cached = cluster
+        """Its settings stand in for the log's while that has none, or older ones."""
+        self._overrides = cluster.overrides
         self._lacks_settings = False
         """The log has newer settings than this member has applied, which may keep more revisions."""
-        self._founding_version = cluster.founding_version
+        self._known_to_all = max(versions.FLOOR, cluster.founding_version)
+        """A cluster version that every member supports, including one that is down."""
         self.compactor = Compactor(self._upkeep, clock())
 
     def poll(self) -> None:
@@ -60,10 +64,9 @@ class LeaderDuties:
             request = CompactionRequest(revision=at).SerializeToString()
             self._commands.propose("compaction", CommandKind.COMPACT, request)
 
-    def set_overrides(self, overrides: Overrides, cached: ClusterSpec) -> None:
-        """Take the supervisor's overrides, from any thread. The settings in `cached` stand in for the log's
-        while that has none, or older ones."""
-        self._cached, self._overrides = cached, overrides
+    def set_overrides(self, overrides: Overrides) -> None:
+        """Take the supervisor's overrides, from any thread."""
+        self._overrides = overrides
         self._follow_settings()
 
     def _follow_settings(self) -> None:
@@ -81,7 +84,7 @@ class LeaderDuties:
     def _raise_version(self, machine: StateMachine) -> None:
         if self._upkeep.cluster_version > machine.cluster_version and self._commands.leads:
             peers = [member.id for member in machine.members if member.id != self.member]
-            supported = max(self._founding_version, self.versions.supported(peers, self._clock()))
+            supported = max(self._known_to_all, self.versions.supported(peers, self._clock()))
             version = min(self._upkeep.cluster_version, supported)
             if version > machine.cluster_version:
                 self._commands.propose(

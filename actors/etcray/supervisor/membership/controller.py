@@ -39,7 +39,6 @@ from etcray.supervisor.spec_store import SpecStore
 from etcray.supervisor.supervision import Phase
 from etcray_storage import errors
 from etcray_storage.errors import error_by_number
-from etcray_storage.protocol import versions
 from etcray_storage.protocol.commands import encode_member_command
 from etcray_storage.protocol.types import NOBODY, MemberId
 
@@ -363,7 +362,6 @@ class MembershipController:
             replicas_wanted=settings.replicas,
             nodes=self._nodes(),
             node_count=len(self._machines.living),
-            are_intents_logged=newest.cluster_version >= versions.CONTROL_RECORDS,
             goal=pending.goal if (pending := self._first_pending()) else None,
         ).with_intents(settings.intents)
 

@@ -63,7 +63,7 @@ INTENTS_MAX: Final = 16
 """The most earlier intents that are kept. Only one change runs at a time, so nearly all of them are
 obsolete."""
 _INTENT_IN_URL: Final = re.compile(r"(ray://[^?]*)\?(?:voter|(replaces|moves|vacancy)=([0-9a-f]{1,16}))")
-"""Below cluster version 9, the log can hold an intent only in a peer URL."""
+"""How a log that was written below cluster version 9 holds an intent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,28 +164,16 @@ def _publication(facts: Facts) -> Propose | None:
 
 
 def _intent_from_url(facts: Facts) -> Change | None:
-    """Record an intent that is in a peer URL. Remove it there once it is fulfilled or the log has the
-    settings: until then, a start from an outdated `cluster.json` would lose it."""
+    """Record an intent that is in a peer URL. Then remove it there."""
     for member in facts.members:
         if found := _INTENT_IN_URL.fullmatch(" ".join(member.peer_urls)):
             url, kind, other = found[1], found[2], MemberId(int(found[3] or "0", 16))
             intent = Intent(member.id, moves=other) if kind == "moves" else Intent(member.id, other)
             intent = Intent(NOBODY, other) if kind == "vacancy" else intent
             reason = "recording the progress of a membership change"
-            if (recording := _recording(facts, intent.member, intent, reason)) is not None:
-                return recording
-            is_fulfilled = not member.is_learner and facts.member(other) is None
-            if is_fulfilled or facts.are_intents_logged:
-                return Propose(CommandKind.MEMBER_UPDATE, MemberUpdate(member.id, (url,)), reason)
+            removal = Propose(CommandKind.MEMBER_UPDATE, MemberUpdate(member.id, (url,)), reason)
+            return _recording(facts, intent.member, intent, reason) or removal
     return None
-
-
-def _url_with_intent(url: str, intent: Intent) -> str:
-    if intent.replaces:
-        return f"{url}?replaces={intent.replaces:x}"
-    if intent.moves:
-        return f"{url}?moves={intent.moves:x}"
-    return f"{url}?voter"
 
 
 def _unsettled(facts: Facts) -> str:
@@ -360,8 +348,6 @@ def _addition(
 ) -> Change:
     """Record the new member's intent, or that it has none, and then add it."""
     member, url = _id_of(facts, name), peer_url(facts.cluster, name)
-    if why is not None and not facts.are_intents_logged:
-        url = _url_with_intent(url, why)
     content = MemberAdd(member, name, (url,), True, is_replica)
     intent = why and Intent(member, why.replaces, why.moves)
     return _recording(facts, member, intent, reason) or Propose(CommandKind.MEMBER_ADD, content, reason)

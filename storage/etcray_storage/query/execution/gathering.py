@@ -83,7 +83,7 @@ class Gatherer:
         """Narrow the statement to the parts that it needs. None if it has to run over all parts; that run
         then reports any error in the statement."""
         run, relations, prepared = self._run, self._relations, self._prepared
-        if prepared.only_reader is None or run.query.only_columns or len(run.part_ranges) != len(run.parts):
+        if prepared.only_reader is None or run.query.only_columns:
             return None
 
         def ask(parts: Sequence[str], sql: str, *, with_tail: bool, **tables: pa.Table) -> pa.Table:
@@ -192,8 +192,6 @@ def local_times(engine: QueryEngine, texts: Set[str], parameters: QueryParameter
 def _parts_around_gaps(run: Run) -> list[str]:
     """The parts that `_GAP_TIMES` needs: those that touch a gap, and the next ones. Later parts have later
     times."""
-    if len(run.part_ranges) != len(run.parts):
-        return run.parts
     ends = [last for _, last in run.part_ranges]
     needed: set[int] = set()
     for gap in run.unknown:

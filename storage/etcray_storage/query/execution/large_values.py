@@ -62,8 +62,6 @@ def spill_for_joins(run: Run, tail: pa.Table) -> int:
 
 def _sizes(run: Run, tail: pa.Table) -> tuple[int, int]:
     """The bytes of the large values, and of everything else."""
-    if len(run.part_ranges) != len(run.parts):  # a history of an earlier release has started this worker
-        return 0, 0
     limit = run.memory_mib * MIB // (VECTORS_IN_MEMORY * VECTOR_ROWS)
     found = [_sizes_of_part(path, os.stat(path).st_mtime_ns, limit) for path in run.parts]
     found.append(_split(compute.binary_length(tail["value"]), limit))

@@ -160,10 +160,9 @@ _CHANGE_COLUMNS: Final = _PAIR_COLUMNS.format(op=", CASE WHEN tombstone THEN 'de
 _HISTORY_COLUMNS: Final = f"{_CHANGE_COLUMNS}, {_LEASE_EXPIRED} AS lease_expired, {_TIME_SOURCE}"
 
 EXPORT_COLUMNS: Final = f"""key, value, mod_revision, sub_revision, create_revision, version, lease, op,
-    committed_at, author, COLUMNS('^(lease_expired|time_source)$'),
+    committed_at, author, lease_expired, time_source,
     CASE WHEN {_IS_PROTOBUF} THEN value_json::VARCHAR END AS decoded"""
-"""What to select from `history` for an export, so that `statements` can define all tables over it. The
-history of an earlier release has no `time_source`, hence the pattern."""
+"""What to select from `history` for an export, so that `statements` can define all tables over it."""
 
 
 class Deletions(Enum):

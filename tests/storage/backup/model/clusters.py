@@ -101,7 +101,6 @@ class Copy:
         role = SimpleNamespace(wait_until_entitled=lambda *_: True)
         origin = Origin(spec.name, f"{spec.cluster_id:x}")
         self.backups = Backups(origin, self.store, self, members, role, self.receipts, Threads(_raise))
-        self.backups.may_inline = True
         self.backups.set_plan(spec.history.backups)
 
     def wait_for(self, *_: object) -> bool:
