@@ -219,3 +219,8 @@ def test_without_any_option_the_gateway_is_at_etcds_address(tmp_path, monkeypatc
     monkeypatch.setattr(preflight.gateways, "check_ports", lambda gateways: None)
     new = in_force(launch.checked(LaunchOptions(), tmp_path)[1], LaunchOptions(), tmp_path)
     assert [gateway.endpoint for gateway in preflight.with_gateways(new, []).gateways] == ["127.0.0.1:2379"]
+
+
+def test_a_pickle_keeps_the_place_of_a_removed_option():
+    values = LaunchOptions(cluster_version=10, quota_backend_bytes=7).__getstate__()
+    assert values[values.index(10) :][:3] == [10, None, 7]
