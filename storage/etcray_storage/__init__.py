@@ -9,6 +9,7 @@ Layers, from the disk up:
 - `mvcc`: the revisions of all keys: the in-memory index, and the tables that hold old values.
 - `machine`: the replicated state machine, without I/O.
 - `recovery`: restores that machine from the tables, and a cluster from one member after the loss of a quorum.
+- `migrations`: converts the files of earlier releases once, so that the other layers know one format.
 - `history`: the revisions that outlive compaction. `revisions` describes them without their rows.
 - `query`: users' SQL over the history, in sandboxed processes whose entry point is `query_worker`.
 - `backup`: copies of the history's files, and restoring a cluster from them.

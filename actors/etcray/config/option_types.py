@@ -291,7 +291,6 @@ class Option:
     """Whether `etcray config set` can change the option in a running cluster."""
     within: tuple[float, float] | None = None
     """The lowest and the highest value."""
-    hidden: bool = False
     if_too_low: str = ""
     """The remedy for a value below `within`."""
     listed_after: str = ""

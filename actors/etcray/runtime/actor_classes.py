@@ -5,8 +5,7 @@ loads that pickle for each handle, and when it restarts the supervisor. During a
 another version does the loading. If that version lacks one of the names, Ray substitutes a class whose
 methods take no positional arguments and cannot run.
 
-Classes from `portable` name no method, so new methods may be renamed. Those that earlier releases pickled by
-name must stay; tests/upgrade/test_surface.py lists them.
+Classes from `portable` name no method, so a method may be renamed unless the previous release calls it.
 """
 
 from __future__ import annotations

@@ -95,7 +95,7 @@ def _of_row(row: Option, text: str) -> Value:
 
 def _table() -> Iterator[tuple[str, Setting]]:
     for row in option_table.OPTIONS.values():
-        if not row.hidden and row.keyword not in RESERVED:
+        if row.keyword not in RESERVED:
             is_etcds_too = row.etcd is True and len(row.path) == 1  # without TLS and tokens
             yield row.keyword, Setting(CLUSTER, partial(_of_row, row), row.default, is_etcds_too)
     for name in KNOBS:

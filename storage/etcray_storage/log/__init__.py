@@ -44,7 +44,6 @@ Out of scope
 
 from etcray_storage.log.log import CompactedError, Log
 from etcray_storage.log.record import Record
-from etcray_storage.log.segment import SEGMENT_FORMAT_COLUMNS
 from etcray_storage.log.writer import LogWriter
 
-__all__ = ["SEGMENT_FORMAT_COLUMNS", "CompactedError", "Log", "LogWriter", "Record"]
+__all__ = ["CompactedError", "Log", "LogWriter", "Record"]

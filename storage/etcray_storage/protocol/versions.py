@@ -29,7 +29,6 @@ from typing import Final
 from etcray_storage.protocol.commands import CommandKind
 
 FIRST: Final = 1
-LOG_COLUMNS: Final = 2
 ANSWER_REFERENCES: Final = 3
 COMMAND_BUDGET: Final = 5
 SOURCE_CHANGES: Final = 6

@@ -103,7 +103,7 @@ def test_words_are_those_that_an_experiment_knows() -> None:
 
 def test_every_option_of_the_cluster_and_the_load_is_a_variable() -> None:
     shown = set(CliRunner().invoke(experiment_app, ["variables"]).output.split())
-    options = {row.keyword for row in OPTIONS.values() if not row.hidden}
+    options = {row.keyword for row in OPTIONS.values()}
     reserved = {"nodes", "name", "address", "listen", "endpoints", "tune"}
     assert {*options, *KNOBS, *Load.__struct_fields__} - shown <= reserved
 

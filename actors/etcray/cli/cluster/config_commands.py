@@ -156,7 +156,7 @@ def effective_settings(up: typer.Context) -> tuple[dict[str, Setting], OptionsEr
 
     name, data_dir = up.params["name"] or UNSET.name, up.params["data_dir"] or UNSET.data_dir
     directory = persistent_path(data_dir) / name
-    found = {row.name: Setting(row.default or "-", "default") for row in OPTIONS.values() if not row.hidden}
+    found = {row.name: Setting(row.default or "-", "default") for row in OPTIONS.values()}
     if (stored := state_file.load(directory, name)) is not None:
         source = str(directory / state_file.FILE_NAME)
         found |= {option: Setting(value or "-", source) for option, value in settings_of(stored).items()}

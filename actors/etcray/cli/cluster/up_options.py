@@ -17,9 +17,7 @@ def _field(row: Option) -> tuple[str, Any, Any]:
     kind: Any = bool if row.type is SWITCH else list[str] if row.type.is_repeated else str
     is_on = row.type is SWITCH and row.default == "true"
     flag = f"--{row.name}/--no-{row.name}" if is_on else f"--{row.name}"
-    declared = typer.Option(
-        None, flag, metavar=row.type.metavar, help=row.full_help, show_default=False, hidden=row.hidden
-    )
+    declared = typer.Option(None, flag, metavar=row.type.metavar, help=row.full_help, show_default=False)
     return row.keyword, kind | None, declared
 
 
