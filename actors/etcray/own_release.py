@@ -6,7 +6,7 @@ imports as usual. Afterwards etcray's remaining modules come from the copy in me
 
 The copy has the compiled modules too, because a process must have all of them or none: a plain class cannot
 inherit from a compiled one. For the same reason, a process that starts in the middle of an installation uses
-the copy if a compiled module is still missing, and ends if the copy is.
+the copy if a compiled module is still missing. If it found no copy, its next import fails once one appears.
 
 An editable install has no archive, and always imports the files that are there.
 """

@@ -181,7 +181,7 @@ def raise_warning(version: int) -> str:
 
 
 def check_cluster_version(options: LaunchOptions, stored: ClusterSpec) -> None:
-    """Raises OptionsError: only a new cluster may have an older version."""
+    """Raises OptionsError if the options would lower the version."""
     if options.cluster_version is not None and options.cluster_version < stored.upkeep.cluster_version:
         raise OptionsError(f"--cluster-version is {stored.upkeep.cluster_version}, and cannot be lowered")
 

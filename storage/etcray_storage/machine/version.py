@@ -11,8 +11,7 @@ PART = "version"
 
 
 class Version:
-    """Only `StateMachine` changes the version. At FIRST it stores nothing, so older releases open the
-    tables."""
+    """Only `StateMachine` changes the version. At FIRST it stores nothing."""
 
     def __init__(self) -> None:
         self.value: int = versions.FIRST

@@ -1,8 +1,8 @@
 # etcray: pure
 """Cluster versions: which commands and file formats all members of a cluster know.
 
-The cluster version is replicated state, and only rises. A command or a format that came with version N is not
-used before the cluster is at N. So members of two releases apply the same log alike during a rolling upgrade,
+The cluster version is replicated state, and only rises. A command that came with version N is not used before
+the cluster is at N. So members of two releases apply the same log alike during a rolling upgrade,
 and the older release can still open every directory.
 
 No cluster serves below FLOOR. The lower versions remain as rules of the state machine, because every log

@@ -23,10 +23,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from etcray_storage.protocol.types import MemberId
-
 from etcray.protocol.member import MemberStatus
 from etcray.protocol.spec import MinimumState
+from etcray_storage.protocol.types import MemberId
 
 ABSENT_SECONDS: Final = 60.0
 """How long a moved member waits for absent voters. A launch gives up after twice as long without progress."""
