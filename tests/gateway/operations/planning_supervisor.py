@@ -10,6 +10,7 @@ from etcray.protocol.goals import Goal, decode_goal, encode_forecast
 from etcray.protocol.status import ClusterStatus, GatewayReport, MemberReport, SupervisorReport, encode_status
 from etcray.supervisor.membership.forecast import forecast_for
 from etcray.supervisor.membership.reconciler import Facts, ObservedMember
+from etcray.support.release import VERSION
 from etcray_storage.protocol.types import NOBODY
 from tests.gateway.metrics.served_cluster import ServedCluster
 
@@ -70,7 +71,7 @@ class PlanningSupervisor:
                 ),
             ),
             history=None,
-            supervisor=SupervisorReport(process_id=2, ray_node="ab", node="here"),
+            supervisor=SupervisorReport(process_id=2, ray_node="ab", node="here", version=VERSION),
             membership=self.doing,
             next_name="member4",
         )
