@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from etcray_storage.migrations.value_sizes import add_value_sizes
 from etcray_storage.mvcc.columns import ROW_BYTES
 from etcray_storage.mvcc.rows import RevisionRow
 from etcray_storage.mvcc.tables.rewrite import Rewrite
@@ -148,7 +149,9 @@ def test_compressed_values_count_as_their_file_which_is_rewritten_near_the_quota
 def test_tables_of_released_versions_are_counted(archive: Path, tmp_path: Path) -> None:
     with tarfile.open(archive) as packed:
         packed.extractall(tmp_path, filter="data")
-    tables = Tables.open(min(tmp_path.glob("**/member*/tables")))
+    directory = min(tmp_path.glob("**/member*/tables"))
+    add_value_sizes(directory)
+    tables = Tables.open(directory)
     with tables.reading() as engine:
         rows = [RevisionRow(*row) for row in engine.query(f"{REVISIONS} true")]
     items = {(item.part, item.key): item.value for item in tables.load_items()}
