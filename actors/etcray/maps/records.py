@@ -23,7 +23,8 @@ committed    written with each change of `files/`
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
@@ -32,12 +33,16 @@ import msgspec
 from etcray.client.compare import Condition, CreateRevision, ModRevision, Value
 from etcray.client.core import steps
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range
-from etcray.client.core.steps import Context, Steps, as_range, when
+from etcray.client.core.steps import Context, Steps, as_range, as_txn, when
+from etcray.client.errors import EtcrayError
 from etcray.client.results import KeyValue, RangeResult, TxnResult
 from etcray.client.values import prefix_end
 from etcray.maps.errors import MapError
+from etcray_storage.errors import REQUEST_TOO_LARGE, TOO_MANY_OPS
 
 T = TypeVar("T")
+Result = tuple[bytes, bytes]
+"""An id and its encoded result."""
 
 MAPS: Final = b"/etcray/maps/"
 STORE_FORMAT: Final = 2
@@ -53,6 +58,9 @@ CHUNK_BYTES: Final = CHUNK_ITEMS * 8
 CHUNKS_PER_READ: Final = 1_000
 KEYS_PER_READ: Final = 1_000
 ERROR_CHARACTERS_MAX: Final = 8_000
+INDEX_DIGITS: Final = 10
+_OVER_A_LIMIT: Final = (TOO_MANY_OPS.message, REQUEST_TOO_LARGE.message, "message larger than max")
+"""Parts of the messages with which the store, or its gRPC server, refuses a request for its size."""
 
 
 class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -142,7 +150,7 @@ def prefix_of(name: str) -> bytes:
 
 
 def index_id(index: int) -> bytes:
-    return b"%010d" % index
+    return b"%0*d" % (INDEX_DIGITS, index)
 
 
 def decoded(pair: KeyValue | None, kind: type[T]) -> T | None:
@@ -163,6 +171,28 @@ def write(context: Context, job: Job, *operations: Operation) -> Steps[TxnResult
 
 def read(context: Context, job: Job, *ranges: Range) -> Steps[list[RangeResult]]:
     return list(map(as_range, (yield from write(context, job, *ranges)).responses))
+
+
+def _fitted(batches: Iterable[Sequence[T]], send: Callable[[Sequence[T]], Steps[object]]) -> Steps[None]:
+    """Send each batch. A store with lower limits than etcd's defaults gets it in parts, which are halved
+    until they fit or have one element."""
+    for batch in batches:
+        at, size = 0, len(batch)
+        while part := batch[at : at + size]:
+            try:
+                yield from send(part)
+                at += size
+            except EtcrayError as error:
+                if len(part) == 1 or not any(text in error.message for text in _OVER_A_LIMIT):
+                    raise
+                size = (len(part) + 1) // 2
+
+
+def _groups(things: Sequence[T]) -> list[Sequence[T]]:
+    """Split into nested transactions. Their number and the length of the longest count together against the
+    store's limit of operations, and that sum is least for a square."""
+    size = math.isqrt(len(things) - 1) + 1
+    return [things[at : at + size] for at in range(0, len(things), size)]
 
 
 def define(context: Context, before: Job, definition: Definition, *, discards: bool) -> Steps[Job]:
@@ -207,8 +237,9 @@ def write_digests(context: Context, job: Job, start: int, digests: bytes, stored
         for key in [job.prefix + b"items/" + index_id(start + at // CHUNK_BYTES * CHUNK_ITEMS)]
         for chunk in [digests[at : at + CHUNK_BYTES]]
     )
-    for batch in steps.batches(puts, lambda _: 2 * CHUNK_BYTES):
-        yield from write(context, job, *batch)
+    yield from _fitted(
+        steps.batches(puts, lambda _: 2 * CHUNK_BYTES), lambda some: write(context, job, *some)
+    )
 
 
 def discard_from(context: Context, job: Job, start: int, kept: bytes) -> Steps[None]:
@@ -232,8 +263,7 @@ def discard_unless(context: Context, job: Job, is_kept: Callable[[bytes], bool])
             context, job, Range(start, prefix_end(folder), limit=KEYS_PER_READ, keys_only=True)
         )
         keys = [pair.key for pair in page if not is_kept(pair.key[len(folder) :])]
-        for batch in steps.batches(keys, len):
-            yield from write(context, job, *map(Delete, batch))
+        yield from _fitted(steps.batches(keys, len), lambda some: write(context, job, *map(Delete, some)))
         deleted += len(keys)
         if not page.more:
             return deleted
@@ -246,31 +276,62 @@ def former_folder_put(job: Job, folder: str) -> Put:
     )
 
 
+def _are_consecutive(ids: Sequence[bytes]) -> bool:
+    """Whether the ids, in any order, are indexes without a gap."""
+    are_indexes = all(len(one) == INDEX_DIGITS and one.isdigit() for one in ids)
+    return are_indexes and int(max(ids)) - int(min(ids)) < len(ids)
+
+
 def fetch(context: Context, job: Job, ids: Sequence[bytes], *, has_keys: bool) -> Steps[dict[bytes, bytes]]:
-    """The stored results among at most 100 ids."""
+    """The stored results among the ids. The caller limits their number, and so the size of the answer."""
     folder = job.prefix + b"results/"
-    if not has_keys and int(max(ids)) - int(min(ids)) < len(ids):
+    pages: list[RangeResult] = []
+
+    def read_each(ranges: Sequence[Range]) -> Steps[None]:
+        if len(ranges) <= steps.BATCH_ITEMS_MAX:  # a nested transaction would go through the log
+            pages.extend((yield from read(context, job, *ranges)))
+        else:
+            answer = yield from write(context, job, *(Nested(when().then(*some)) for some in _groups(ranges)))
+            pages.extend(as_range(page) for group in answer.responses for page in as_txn(group).responses)
+
+    if not has_keys and _are_consecutive(ids):
         ranges = [Range(folder + min(ids), folder + max(ids) + b"\0")]
     else:
         ranges = [Range(folder + one) for one in ids]
-    pages = yield from read(context, job, *ranges)
+    yield from _fitted(steps.large_batches(ranges), read_each)
     return {pair.key[len(folder) :]: pair.value for page in pages for pair in page}
 
 
 def commit_results(
     context: Context,
     job: Job,
-    results: Sequence[tuple[bytes, bytes]],
+    results: Sequence[Result],
     timing: Timing,
     classes: Mapping[str, bytes],
 ) -> Steps[None]:
+    """Store each result unless its id has one. A group of results is stored only if all of them are new.
+    The results of any other group are sent again, each with its own condition."""
     for name, definition in classes.items():
-        yield from write(context, job, _put_if_new(job.prefix + b"classes/" + name.encode(), definition))
-    extra = [timing_put(job, results[0][0], timing)]
-    pairs = [(job.prefix + b"results/" + name, data) for name, data in results]
-    for batch in steps.batches(pairs, lambda pair: 2 * len(pair[0]) + len(pair[1])):
-        yield from write(context, job, *(_put_if_new(*pair) for pair in batch), *extra)
-        extra = []
+        yield from write(context, job, _put_if_new(job.prefix + b"classes/", [(name.encode(), definition)]))
+    folder, extra = job.prefix + b"results/", [timing_put(job, results[0][0], timing)]
+    refused: list[Result] = []
+
+    def size_of(result: Result) -> int:
+        return 2 * (len(folder) + len(result[0])) + len(result[1])
+
+    def in_groups(some: Sequence[Result]) -> Steps[None]:
+        groups = _groups(some)
+        answer = yield from write(context, job, *(_put_if_new(folder, group) for group in groups), *extra)
+        extra.clear()
+        for group, response in zip(groups, answer.responses, strict=False):
+            if len(group) > 1 and not as_txn(response).succeeded:
+                refused.extend(group)
+
+    def singly(some: Sequence[Result]) -> Steps[TxnResult]:
+        return write(context, job, *(_put_if_new(folder, [result]) for result in some))
+
+    yield from _fitted(steps.batches(sorted(results), size_of, items_max=steps.GROUPED_ITEMS_MAX), in_groups)
+    yield from _fitted(steps.batches(refused, size_of), singly)
 
 
 def timing_put(job: Job, first_id: bytes, timing: Timing) -> Put:
@@ -300,8 +361,14 @@ def read_files(context: Context, job: Job) -> Steps[dict[str, FileRecord]]:
     return files_in(page)
 
 
-def _put_if_new(key: bytes, value: bytes) -> Nested:
-    return Nested(when(CreateRevision(key) == 0).then(Put(key, value)))
+def _put_if_new(folder: bytes, values: Sequence[tuple[bytes, bytes]]) -> Nested:
+    """Put all the values, each under its id, or none if one of the keys exists."""
+    ids = [name for name, _ in values]
+    if len(ids) > 1 and _are_consecutive(ids):
+        are_new = [CreateRevision(folder + min(ids), folder + max(ids) + b"\0") == 0]
+    else:
+        are_new = [CreateRevision(folder + name) == 0 for name in ids]
+    return Nested(when(*are_new).then(*(Put(folder + name, value) for name, value in values)))
 
 
 def failure_put(key: bytes, failure: Failure) -> Put:

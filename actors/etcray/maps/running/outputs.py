@@ -12,6 +12,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -33,6 +34,8 @@ from etcray_storage.protocol.limits import MIB
 
 TASK_BYTES_MAX: Final = 8 * MIB
 """A task whose results have so many bytes starts no further call."""
+READ_BYTES_MAX: Final = 8 * MIB
+"""More than BATCH_ITEMS_MAX results are read at once only if they are expected to be no larger together."""
 HELD_BYTES_MAX: Final = 8 * MIB
 HELD_ITEMS_MAX: Final = 100_000
 """The most items and results in memory. At this limit the driver waits for them to be written, or reads
@@ -51,15 +54,23 @@ class StoreOutput:
     def __init__(self, opened: OpenJob) -> None:
         self._opened = opened
         self._budget = space.Budget(opened.client, opened.job)
+        self._largest = 0
+        """The bytes of the largest result that this run has read, or 0 before its first read."""
+
+    @property
+    def _read_items(self) -> int:
+        fitting = READ_BYTES_MAX // self._largest if self._largest else 0
+        return max(steps.BATCH_ITEMS_MAX, min(fitting, steps.GROUPED_ITEMS_MAX))
 
     def task_bytes(self, tasks: int) -> int:
         """Return the bytes that each of `tasks` tasks may commit. Raises MapError if the job has to stop."""
         return min(self._budget.share(tasks) or TASK_BYTES_MAX, TASK_BYTES_MAX)
 
     def look_up(self, entries: Iterable[Entry], *, are_new: bool = False) -> Missing:
-        missing, has_keys = [], self._opened.definition.has_keys
-        for some in steps.batches(entries, lambda _: 0):
+        missing, has_keys, unread = [], self._opened.definition.has_keys, iter(entries)
+        while some := list(islice(unread, self._read_items)):
             found = self._opened.run(records.fetch, [entry.id for entry in some], has_keys=has_keys)
+            self._largest = max(self._largest, 1, *map(len, found.values()))
             for entry in some:
                 if entry.id not in found:
                     missing.append(entry)
