@@ -60,11 +60,25 @@ def commit(kv, job, results):
 
 @with_and_without_keys
 def test_tiny_results_take_few_transactions(kv, transactions, key):
-    for most in (35, 20):  # the second run only reads
+    for most in (24, 16):  # the second run only reads
         transactions.clear()
         assert doubled(kv.endpoints, range(5_000), key=key) == list(range(0, 10_000, 2))
         assert 5 <= len(transactions) <= most
     assert [pair.version for pair in kv.get_prefix(RESULTS)] == [1] * 5_000
+
+
+@with_and_without_keys
+def test_a_job_returns_what_another_task_has_committed_first(kv, monkeypatch, key):
+    commit_results = records.commit_results
+
+    def committing(context, job, results, *others):
+        if taken in dict(results):
+            yield from commit_results(context, job, [(taken, b"-1")], *others)
+        return (yield from commit_results(context, job, results, *others))
+
+    taken = b"150" if key else records.index_id(150)
+    monkeypatch.setattr(records, "commit_results", committing)
+    assert doubled(kv.endpoints, range(300), key=key) == [-1 if n == 150 else 2 * n for n in range(300)]
 
 
 def test_large_results_are_read_a_hundred_at_a_time(local, monkeypatch):
@@ -100,9 +114,10 @@ def test_overlapping_and_repeated_commits_store_each_result_once(kv, seed, kind)
             context.random.shuffle(some)
             for attempt in range(context.random.randint(1, 2)):
                 results = [(one, b"%s %d %s" % (name, attempt, one)) for one in some]
-                yield from records.commit_results(context, job, results, records.Timing(), {})
+                known = yield from records.commit_results(context, job, results, records.Timing(), {})
                 found = yield from records.fetch(context, job, some, has_keys=kind != "indexes")
                 assert found.keys() == set(some)
+                assert set(known) <= found.items()
                 assert all(returned.setdefault(one, data) == data for one, data in found.items())
 
     def fenced(context):

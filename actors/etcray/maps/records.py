@@ -51,6 +51,7 @@ FOLDER_FORMAT: Final = 4
 """From this format on, the folder is the record of a job."""
 FILES_FORMAT: Final = 5
 HASH_FORMAT: Final = 3
+STATE_FORMAT: Final = 1
 FORMER_FOLDERS: Final = b"former/"
 CURRENT_FOLDER: Final = b"folders/current"
 CHUNK_ITEMS: Final = 100
@@ -79,6 +80,13 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_keys: bool = False
     parts: dict[str, str] = {}
     item_classes: dict[str, str] = {}
+    state_format: int = 0
+    """The rules by which the state of objects was hashed. It is 0 if that was not done."""
+    state_hash: str = ""
+    states: dict[str, str] = {}
+    """The hashes of the named values that hold objects, and of the state of the items' classes."""
+    singles: dict[str, tuple[str, str]] = {}
+    """For each imported global that may differ with each import, its hash and that of its module."""
     items: int = 0
     """Only format 1 uses this."""
     folder: str = ""
@@ -308,12 +316,15 @@ def commit_results(
     results: Sequence[Result],
     timing: Timing,
     classes: Mapping[str, bytes],
-) -> Steps[None]:
+) -> Steps[list[Result]]:
     """Store each result unless its id has one. A group of results is stored only if all of them are new.
-    The results of any other group are sent again, each with its own condition."""
+    The results of any other group are sent again, each with its own condition.
+
+    Returns the results of the stored groups. For any other id, only `fetch` tells what the store has."""
     for name, definition in classes.items():
         yield from write(context, job, _put_if_new(job.prefix + b"classes/", [(name.encode(), definition)]))
     folder, extra = job.prefix + b"results/", [timing_put(job, results[0][0], timing)]
+    stored: list[Result] = []
     refused: list[Result] = []
 
     def size_of(result: Result) -> int:
@@ -324,7 +335,9 @@ def commit_results(
         answer = yield from write(context, job, *(_put_if_new(folder, group) for group in groups), *extra)
         extra.clear()
         for group, response in zip(groups, answer.responses, strict=False):
-            if len(group) > 1 and not as_txn(response).succeeded:
+            if as_txn(response).succeeded:
+                stored.extend(group)
+            elif len(group) > 1:
                 refused.extend(group)
 
     def singly(some: Sequence[Result]) -> Steps[TxnResult]:
@@ -332,6 +345,7 @@ def commit_results(
 
     yield from _fitted(steps.batches(sorted(results), size_of, items_max=steps.GROUPED_ITEMS_MAX), in_groups)
     yield from _fitted(steps.batches(refused, size_of), singly)
+    return stored
 
 
 def timing_put(job: Job, first_id: bytes, timing: Timing) -> Put:

@@ -54,8 +54,10 @@ class StoreOutput:
     def __init__(self, opened: OpenJob) -> None:
         self._opened = opened
         self._budget = space.Budget(opened.client, opened.job)
+        self._committed: dict[bytes, bytes] = {}
+        """The results that tasks have reported as stored, from `accept` until `end_batch`."""
         self._largest = 0
-        """The bytes of the largest result that this run has read, or 0 before its first read."""
+        """The bytes of the largest result that this run has seen, or 0 before its first look-up."""
 
     @property
     def _read_items(self) -> int:
@@ -69,7 +71,9 @@ class StoreOutput:
     def look_up(self, entries: Iterable[Entry], *, are_new: bool = False) -> Missing:
         missing, has_keys, unread = [], self._opened.definition.has_keys, iter(entries)
         while some := list(islice(unread, self._read_items)):
-            found = self._opened.run(records.fetch, [entry.id for entry in some], has_keys=has_keys)
+            found = {one.id: self._committed.pop(one.id) for one in some if one.id in self._committed}
+            if unknown := [one.id for one in some if one.id not in found]:
+                found |= self._opened.run(records.fetch, unknown, has_keys=has_keys)
             self._largest = max(self._largest, 1, *map(len, found.values()))
             for entry in some:
                 if entry.id not in found:
@@ -87,7 +91,7 @@ class StoreOutput:
         return self.look_up([])
 
     def accept(self, batch: Sequence[Entry], outcome: Outcome) -> None:
-        pass
+        self._committed.update(outcome.committed)
 
     def discard_from(self, start: int) -> None:
         pass

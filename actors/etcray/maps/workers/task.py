@@ -62,6 +62,8 @@ class Outcome:
     result_bytes: int = 0
     rows: columns.Rows | None = None
     """The results for the driver to write to files, with their table serialized."""
+    committed: list[records.Result] = field(default_factory=list)
+    """Results that the task is known to have put into the store, so that the driver need not read them."""
     failures: dict[bytes, Failed] = field(default_factory=dict)
     suspects: set[bytes] = field(default_factory=set)
     """The ids of batches that raised. The driver sends each item again alone."""
@@ -144,9 +146,9 @@ class Handler:
                 if not goes_on or now - started >= TASK_SECONDS_MAX or outcome.result_bytes >= work.bytes_max:
                     break
                 if self._pending_bytes >= steps.VALUE_BYTES_MAX or now - committed_at >= COMMIT_SECONDS:
-                    self._commit()
+                    self._commit(outcome)
                     committed_at = time.monotonic()
-            self._commit()
+            self._commit(outcome)
             if self._rows and (rows := self._rows.take()):
                 outcome.rows = rows._replace(table=columns.serialized(rows.table))
         except (UnavailableError, NotAnsweredError) as error:
@@ -225,12 +227,13 @@ class Handler:
         )
         return may_retry or self._options.on_error == "collect"
 
-    def _commit(self) -> None:
+    def _commit(self, outcome: Outcome) -> None:
         self._verify()  # the function may have imported more
         if not self._pending:
             return
         pending, timing = self._pending, self._timing
         self._pending, self._pending_bytes, self._timing = [], 0, Timing()
         new = {name: data for name, data in self._classes.items() if name not in self._stored_classes}
-        run(self._client, records.commit_results(self._client._objects, self._job, pending, timing, new))
+        committing = records.commit_results(self._client._objects, self._job, pending, timing, new)
+        outcome.committed += run(self._client, committing)
         self._stored_classes.update(new)
