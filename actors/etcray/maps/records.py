@@ -52,6 +52,10 @@ FOLDER_FORMAT: Final = 4
 FILES_FORMAT: Final = 5
 HASH_FORMAT: Final = 3
 STATE_FORMAT: Final = 1
+PARTS_MAX: Final = 500
+"""Parts of a hash that are stored, to report which one has changed."""
+ITEM_CLASS: Final = "the items' class "
+"""How the name of such a class begins among `Definition.states`."""
 FORMER_FOLDERS: Final = b"former/"
 CURRENT_FOLDER: Final = b"folders/current"
 CHUNK_ITEMS: Final = 100
@@ -382,7 +386,12 @@ def _put_if_new(folder: bytes, values: Sequence[tuple[bytes, bytes]]) -> Nested:
         are_new = [CreateRevision(folder + min(ids), folder + max(ids) + b"\0") == 0]
     else:
         are_new = [CreateRevision(folder + name) == 0 for name in ids]
-    return Nested(when(*are_new).then(*(Put(folder + name, value) for name, value in values)))
+    nested = Nested(when(*are_new))
+    add = nested.message.request_txn.success.add
+    for name, value in values:  # in place: a `Put` for each would take several times as long
+        put = add().request_put
+        put.key, put.value = folder + name, value
+    return nested
 
 
 def failure_put(key: bytes, failure: Failure) -> Put:
