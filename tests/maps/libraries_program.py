@@ -6,6 +6,7 @@ The first argument is how many functions and classes are hashed at once, and the
 import importlib
 import json
 import os
+import re
 import sys
 from types import FunctionType
 
@@ -25,9 +26,12 @@ def main(size, packages):
     ]
     hashes, codes = {}, []
     for at in range(0, len(things), size):
-        codes.append(code.of_code(dict(things[at : at + size])))
+        some = dict(things[at : at + size])
+        # A pattern may have the order of a set. A job would find that out by importing its module again.
+        patterns = [name for name, one in code.of_code(some).singles.items() if type(one) is re.Pattern]
+        codes.append(code.of_code(some, dict.fromkeys(patterns, b"same")))
         hashes |= {**codes[-1].parts, f"all from {things[at][0]}": codes[-1].digest}
-    hashes |= {f"value {place}": one.hex() for place, one in imported.values_of(codes).digests.items()}
+    hashes |= {f"value {place}": b"".join(one).hex() for place, one in imported.values_of(codes).digests.items()}
     print(json.dumps(hashes))
 
 

@@ -11,10 +11,10 @@ from etcray.maps.opening.facts import Facts, OtherItem
 from etcray.maps.records import HASH_FORMAT, Definition
 
 WANTED = Definition(
-    format=2, id="new", function="f", function_hash="a", hash_format=HASH_FORMAT, codec="json"
+    format=2, id="new", function="f", function_hash="a", hash_format=HASH_FORMAT, state_format=1, codec="json"
 )
 EDITS = [{}, {"function_hash": "x"}, {"codec": "pickle"}, {"has_keys": True}]
-EDITS += [edit | {"hash_format": 2} for edit in EDITS]
+EDITS += [edit | {"hash_format": 2} for edit in EDITS] + [{"state_hash": "x"}]
 CHOICES = {
     "on_change": ["error", "keep", "restart"],
     "reported_results": [0, 3],
@@ -47,6 +47,8 @@ def test_results_are_discarded_only_on_request_and_kept_only_if_they_fit():
                 assert (facts.on_change, bool(is_same)) == ("restart", False)
                 assert facts.earlier is None or facts.earlier.hash_format == HASH_FORMAT
                 assert facts.earlier is None or facts.earlier.format > 1
+                has_same_items = facts.earlier and facts.difference is None and facts.count == 3
+                assert not (has_same_items and "state_hash" in edit)
             case Resume(definition):
                 assert (definition.id, facts.difference) == (facts.earlier.id, None)
                 assert (definition.hash_format, facts.earlier.format > 1) == (HASH_FORMAT, True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import json
 import os
+import pickle
 import random
 import re
 import subprocess
@@ -18,6 +19,7 @@ import pytest
 from etcray.maps import MapChangedError, MapError
 from etcray.maps.identity import imported
 from etcray.maps.identity.code import of_code
+from etcray.maps.identity.state import of_state, of_value
 from tests.maps.test_fingerprints import fingerprints
 from tests.maps.test_jobs import jobs
 
@@ -123,13 +125,15 @@ PROGRAM = """
 import dataclasses, enum, typing
 from typing import Annotated, Generic, Literal, Optional
 from etcray.maps.identity.code import of_code
+from etcray.maps.identity.state import of_state
 T = typing.TypeVar("T")
 {}
 code = of_code(work)
+state = of_state(work, code)
 work()
 assert of_code(work).parts == code.parts, "a call has changed the hash"
-assert [name for name in code.left_out if not name.startswith("PARSER ")] == [], code.left_out
-print(code.digest)
+assert of_state(work, code) == state, "a call has changed the state"
+print(f"{{code.digest}}/{{state[0]}}")
 """
 WITH_LIBRARIES = [
     """
@@ -228,7 +232,8 @@ def hashes_after_checking_edits(seed):
     edited = [one for text in PROGRAMS for one in edits_of(text)]
     found = fingerprints([(text, "") for text in PROGRAMS + edited], seed)
     before, after = found[: len(PROGRAMS)], found[len(PROGRAMS) :]
-    missed = [text for text, digest in zip(edited, after, strict=True) if digest in before]
+    codes = {one.partition("/")[0] for one in before}
+    missed = [text for text, one in zip(edited, after, strict=True) if one.partition("/")[0] in codes]
     assert [re.search(".*EDITED.*", text)[0] for text in missed] == []
     return before
 
@@ -248,7 +253,8 @@ def test_programs_keep_their_hash_with_older_libraries(monkeypatch, tmp_path):
     current = fingerprints(versions + [(text, "") for text in PROGRAMS], 1)
     monkeypatch.setenv("PYTHONPATH", str(older), prepend=os.pathsep)
     assert set(fingerprints(versions, 1)).isdisjoint(current)
-    assert hashes_after_checking_edits(2) == current[len(pins) :]
+    codes = [[one.partition("/")[0] for one in found] for found in (hashes_after_checking_edits(2), current)]
+    assert codes[0] == codes[1][len(pins) :]
 
 
 LIBRARY = """
@@ -264,11 +270,11 @@ class Options:
     session: bytes = dataclasses.field(default_factory=lambda: os.urandom(8))
 def retried(option):
     session = os.urandom(8)
-    return lambda function: functools.wraps(function)(lambda *given: session and function(*given))
+    return lambda function: functools.wraps(function)(lambda *given: session and option and function(*given))
 def clean(text): return text
 """
 USES_LIBRARY = """
-import logging, os, random, threading, numpy, library
+import logging, os, random, threading, library
 log, lock, rng = logging.getLogger("job"), threading.Lock(), random.Random("WORD")
 def hook(): return str("WORD")
 MODEL, PROMPT = str("WORD"), str("WORD")
@@ -285,42 +291,33 @@ class Answer(library.Schema):
 ANSWER = Answer(PROMPT)
 @library.retried("WORD")
 def ask(): return "WORD"
-def work(item): return len([rng, CLIENT, OPTIONS, ANSWER, ask(), library.clean(item), os.getenv("A")])
-def plain(item): return len([log, lock, numpy.ones(1), random.random(), os.sep])
+def work(item): return len([log, lock, rng, CLIENT, OPTIONS, ANSWER, ask(), library.clean(item)])
 """
 
 
-def test_of_any_library_only_what_the_user_wrote_counts(load):
-    load(LIBRARY, "library", "site-packages")
-    digests = [of_code(load(text).work).digest for text in (USES_LIBRARY, *edits_of(USES_LIBRARY))]
-    assert len(set(digests)) == len(digests)
+def both_hashes(function):
+    code = of_code(function)
+    return code.digest, of_state(function, code)[0]
+
+
+def test_of_any_library_the_users_code_counts_as_code_and_the_rest_as_state(load):
+    load(LIBRARY.replace("os.urandom(8)", "b'same'"), "library", "site-packages")
+    first, *edited = (both_hashes(load(text).work) for text in (USES_LIBRARY, *edits_of(USES_LIBRARY)))
+    assert both_hashes(load("# moved" + USES_LIBRARY).work) == first
+    # The generator is compared by itself, and the others are in the order of the program.
+    assert [(code != first[0], state != first[1]) for code, state in edited] == [
+        *((False, False), (True, True), (True, True), (True, True), (False, True), (False, True)),
+        *((True, True), (False, True), (False, True), (True, True)),
+    ]
     load(LIBRARY.replace("session", "connection"), "library", "site-packages")
-    assert of_code(load("# moved" + USES_LIBRARY).work).digest == digests[0]
+    code, state = both_hashes(load(USES_LIBRARY).work)
+    assert (code, state != first[1]) == (first[0], True)
 
 
-# --- what is left out is named --------------------------------------------------------------------
-
-
-def test_what_is_left_out_is_named_once(jobs, load, capsys):
-    def printed(function, name, **options):
-        jobs.map(function, [1], name=name, progress=False, **options)
-        return capsys.readouterr().err
-
-    library, module = load(LIBRARY, "library", "site-packages"), load(USES_LIBRARY)
-    (note,) = printed(module.work, "work").splitlines()
-    for name in (
-        "rng (",
-        "CLIENT (library.Client)",
-        "Answer (",
-        "ask (",
-        "library.clean",
-        "environment",
-        "version=",
-    ):
-        assert name in note
-    assert "the code of library.clean" in printed(partial(library.clean), "installed")
-    assert printed(module.work, "work") == printed(module.work, "labelled", version=1) == ""
-    assert printed(module.plain, "plain") == printed(abs, "builtin") == ""
+def test_a_job_prints_nothing_about_its_hash(jobs, load, capsys):
+    load(LIBRARY, "library", "site-packages")
+    jobs.map(load(USES_LIBRARY).work, [1], name="j", progress=False)
+    assert capsys.readouterr().err == ""
 
 
 # --- what is recorded is what ran -----------------------------------------------------------------
@@ -342,7 +339,7 @@ class Client:
     shared = None
     def __init__(self, url):
         self.url, self.__calls, self.seen = url, 0, []
-        self.id = os.urandom(8)
+        self.id = os.urandom(8).hex()
     @functools.cached_property
     def session(self): return os.urandom(8)
     def ask(self):
@@ -391,19 +388,88 @@ def test_caches_and_the_place_of_the_program_may_differ_in_a_worker(load, monkey
     assert not values.digests
 
 
-def test_a_global_that_differs_with_each_import_is_named_and_stops_nothing(load):
-    text = (
-        "import re, time, uuid\nSTART = time.time()\nRUN = f'WORD {uuid.uuid4()}'\n"
-        "STOP = set('a b WORD'.split())\nPATTERN = re.compile('|'.join(STOP))\n"
-        "DAY = int(time.time()) // 10**12\n"
-        "def work(): return START, RUN, PATTERN, DAY"
-    )
-    code = of_code(load(text).work)
-    values = imported.values_of([code])
-    assert [name.split()[0] for name in code.left_out] == ["PATTERN", "RUN", "START"]
-    assert of_code(load(text, folder="worker").work).digest == code.digest
-    values.verify()
-    assert code.digest not in [of_code(load(edited).work).digest for edited in edits_of(text)]
+VARYING = """
+import atexit, datetime, os, random, re, socket, tempfile, time, timeit, uuid, numpy
+START, SECOND, TIMER = time.time(), int(time.time()), timeit.default_timer()
+NOW, STAMP, PROCESS = datetime.datetime.today(), time.strftime("%H%M%S"), os.getpid()
+RUN, FOLDER = f"run {uuid.uuid4()}", tempfile.TemporaryDirectory()
+atexit.register(FOLDER.cleanup)
+STOP = {f"word{n}" for n in range(20)}
+PATTERN, LISTED = re.compile("|".join(STOP)), list(STOP)
+RANDOM, GENERATOR = random.Random(), numpy.random.default_rng()
+MODEL, SEEDED = os.environ.get("SETTING_MODEL", "small"), random.Random(os.environ.get("SETTING_SEED", "a"))
+def work(item):
+    [START, SECOND, TIMER, NOW, STAMP, PROCESS, RUN, FOLDER, PATTERN, LISTED, RANDOM, GENERATOR, SEEDED]
+    return [MODEL, os.urandom(8).hex()]
+"""
+
+
+@pytest.mark.parametrize(
+    ("edit", "setting", "outcome"),
+    [
+        ("", "", "resumes"),
+        ("# a comment", "", "resumes"),
+        ("", "MODEL", "restarts"),
+        ("import sys\nif 'pytest' in sys.modules: MODEL = 'assigned'", "", "restarts"),
+        ("", "SEED", "users_module.SEEDED"),
+        ("RUN += ' edited'", "", "another state of users_module"),
+        ("import sys\nassert 'pytest' in sys.modules", "MODEL", "another state of users_module"),
+    ],
+)
+def test_globals_that_differ_with_each_import_hide_no_setting(
+    jobs, load, monkeypatch, edit, setting, outcome
+):
+    def run(text):
+        return jobs.map(load(text).work, [1], name="j", on_change="restart", progress=False)
+
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    first = run(VARYING)
+    monkeypatch.setenv(f"SETTING_{setting}", "large")
+    if outcome in ("resumes", "restarts"):
+        assert (run(VARYING + edit) == first) == (outcome == "resumes")
+    else:
+        with pytest.raises(MapChangedError, match=outcome):
+            run(VARYING + edit)
+        assert [result for _, result in jobs.map_results("j")] == first
+
+
+def test_a_worker_that_is_a_process_of_its_own_stops_only_for_a_setting(load, monkeypatch):
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    extra = "import sys\nPROGRAM, ENVIRONMENT, HOST = sys.argv[0], dict(os.environ), socket.gethostname()\n"
+    work = load(VARYING + extra + "def more(): return work, PROGRAM, ENVIRONMENT, HOST").more
+    values = pickle.dumps(imported.values_of([of_code(work)]))
+    program = "import pickle, sys, users_module; pickle.load(sys.stdin.buffer).verify()"
+
+    def errors(**variables):
+        command, folder = [sys.executable, "-c", program], Path(work.__code__.co_filename).parent
+        done = subprocess.run(
+            command, input=values, cwd=folder, env=os.environ | variables, capture_output=True
+        )
+        return done.stderr.decode()
+
+    assert errors(OTHER="variable") == ""
+    assert "workers import users_module.MODEL," in errors(SETTING_MODEL="large")
+
+
+@pytest.mark.parametrize(
+    ("drivers", "workers", "is_setting"),
+    [
+        ("numpy.array([0.1 + 0.2])", "numpy.array([0.3])", False),
+        ("numpy.float32(1)", "numpy.float32(0.99999994)", False),
+        ("{'mean': 1 / 3, 'sum': 1.0}", "{'mean': 1 / 3 + 1e-16, 'sum': 1 - 1e-16}", False),
+        ("[1 / 3] * 5_000", "[1 / 3 + 1e-16] * 5_000", False),
+        ("{'threshold': 0.5}", "{'threshold': 0.55}", True),
+        ("1 / 3", "0.5", True),
+        ("numpy.ones(2)", "None", True),
+        ("[*range(5_000), 'a']", "[*range(5_000), 'b']", True),
+        ("{('a', 1), ('b', 2)}", "{('a', 2), ('b', 1)}", True),
+    ],
+)
+def test_arrays_and_computed_floats_are_no_settings(load, drivers, workers, is_setting):
+    text = "import numpy\nX = {}\ndef work(): return X"
+    values = imported.values_of([of_code(load(text.format(drivers)).work)])
+    load(text.format(workers), folder="worker")
+    assert bool(values.differing()) == is_setting
 
 
 ORDINARY = """
@@ -440,13 +506,13 @@ def test_times_temporary_paths_and_a_trial_call_in_the_driver_stop_nothing(load,
         "SEED = os.environ['SETTING']\nX = random.Random(SEED)",
         "args = argparse.Namespace(seed=os.environ['SETTING'])\nX = random.Random(args.seed)",
         "X = pa.record_batch({'a': [None] * 20_000 + [[os.environ['SETTING']]]})",
-        "FOLDER = tempfile.mktemp()\nX = os.path.join(FOLDER, 'WORD')",
     ],
 )
-def test_the_way_in_which_an_object_is_made_counts(load, monkeypatch, text):
+def test_what_an_imported_object_was_made_from_counts(load, monkeypatch, text):
     def digest(word):
         monkeypatch.setenv("SETTING", word)
-        return of_code(load(ORDINARY + text.replace("WORD", word)).work).digest
+        work = load(ORDINARY + text.replace("WORD", word)).work
+        return both_hashes(work), list(map(of_value, of_code(work).singles.values()))
 
     assert digest("a") == digest("a") != digest("b")
 

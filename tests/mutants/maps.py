@@ -8,7 +8,7 @@ _RULES = "tests/maps/test_rules.py::"
 _JOBS = "tests/maps/test_jobs.py::"
 _FILES = "tests/maps/test_files.py::"
 _TABLES = "tests/maps/test_tables.py::"
-_ANY_LIBRARY = _RULES + "test_of_any_library_only_what_the_user_wrote_counts"
+_ANY_LIBRARY = _RULES + "test_of_any_library_the_users_code_counts_as_code_and_the_rest_as_state"
 _OTHER_VALUE = _RULES + "test_a_worker_with_another_value_names_it"
 
 MUTANTS = (
@@ -19,15 +19,15 @@ MUTANTS = (
         (_RULES + "test_a_value_that_cannot_be_hashed_is_left_out_and_the_rest_counts",),
     ),
     Mutant(
-        "the state of a library's object is hashed",
+        "the state of a library's object counts as code",
         "J1",
-        (Edit("CodeHasher._instance", "self._library_object(thing)", "super()._instance(thing)"),),
+        (Edit("CodeHasher._object", "self._library_object(thing)", "super()._instance(thing)"),),
         (_ANY_LIBRARY,),
     ),
     Mutant(
         "a job with a version is refused for its older hash",
         "J1",
-        (Edit("deciding._has_older_hash", " and definition.version is None", ""),),
+        (Edit("deciding._has_older_hash", " or before.version is not None", ""),),
         (_JOBS + "test_jobs_of_format_2_resume",),
     ),
     Mutant(
@@ -57,7 +57,7 @@ MUTANTS = (
     Mutant(
         "a worker's values are not compared",
         "J2",
-        (Edit("Values.verify", "if place[0] in sys.modules", "if False"),),
+        (Edit("Values.differing", "own != self.digests[place]", "False"),),
         (_OTHER_VALUE,),
     ),
     Mutant(
@@ -73,10 +73,10 @@ MUTANTS = (
         (_JOBS + "test_without_keys_items_count_by_position_and_content",),
     ),
     Mutant(
-        "what the hash leaves out is not named",
-        "J3",
-        (Edit("jobs._name_left_out", "if call.left_out:", "if False:"),),
-        (_RULES + "test_what_is_left_out_is_named_once",),
+        "another model gets the results of the earlier one",
+        "J2",
+        (Edit("state.of_state", "if code.has_objects else", "if False else"),),
+        ("tests/maps/test_state.py::test_a_job_with_another_state_is_refused_and_keeps_its_results",),
     ),
     Mutant(
         "a restart does not count the results in the store",

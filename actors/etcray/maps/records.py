@@ -68,6 +68,16 @@ _OVER_A_LIMIT: Final = (TOO_MANY_OPS.message, REQUEST_TOO_LARGE.message, "messag
 """Parts of the messages with which the store, or its gRPC server, refuses a request for its size."""
 
 
+class Single(msgspec.Struct, frozen=True, array_like=True):
+    """The hashes of an imported global that may differ with each import."""
+
+    value: str
+    unordered: str
+    """That of its sorted items or characters."""
+    module: str
+    """That of its module's source."""
+
+
 class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     format: int = 1
     id: str = ""
@@ -89,8 +99,7 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     state_hash: str = ""
     states: dict[str, str] = {}
     """The hashes of the named values that hold objects, and of the state of the items' classes."""
-    singles: dict[str, tuple[str, str]] = {}
-    """For each imported global that may differ with each import, its hash and that of its module."""
+    singles: dict[str, Single] = {}
     items: int = 0
     """Only format 1 uses this."""
     folder: str = ""

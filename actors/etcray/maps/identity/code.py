@@ -4,8 +4,7 @@ A *definition* is a function or class that a module of the user's has under its 
 and others refer to it by that name, so neither the size of a program nor its cycles deepen the recursion.
 
 A library's function or class counts by name. Of its objects, only data counts: arrays, tables, containers and
-the fields of records. The rest is left out. The user's code in such an object, and the statement that creates
-it, count in its place.
+the fields of records, and the user's code in them. The rest is left to `state`.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ import inspect
 import sys
 import typing
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
@@ -24,9 +23,8 @@ from importlib.util import resolve_name
 from types import FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final
 
-from etcray.maps.identity import declarations, fingerprints, owners, sources
+from etcray.maps.identity import declarations, fingerprints, owners, sources, varying
 from etcray.maps.identity.fingerprints import SCALARS, hash_of
-from etcray.maps.identity.statements import Statements
 
 DEPTH_MAX: Final = 100
 """A value with more levels is left out. Python's own limit would depend on the caller's stack."""
@@ -37,11 +35,9 @@ _WITHOUT_EFFECT: Final = frozenset(
     {"logging", "threading", "_thread", "queue", "_queue", "asyncio", "concurrent", "multiprocessing"}
     | {"weakref", "_weakrefset", "_contextvars", "loguru", "structlog", "filelock", "tqdm"}
 )
-"""Packages whose objects are left out without a word."""
+"""Packages whose objects count in neither hash."""
 _OF_ONE_PROCESS: Final = frozenset({"random", "_random", "tempfile", "socket", "subprocess"})
 """Python's modules whose objects differ between runs of one program."""
-_COMMON: Final = (*declarations.SCHEMA_PACKAGES, "pydantic_core", "numpy", "pandas", "pyarrow", "ray")
-"""Libraries that are surely not the user's own, so that a call of their functions is not worth a word."""
 _URLS: Final = ("pydantic._BaseUrl", "pydantic_core.Url", "yarl.URL", "httpx.URL")
 _CACHED_FUNCTION: Final = type(cache(len))
 
@@ -51,30 +47,38 @@ class Code:
     digest: str
     parts: dict[str, str]
     """Hashes of the functions and values in it, by name, to tell the user what has changed."""
-    left_out: list[str]
+    has_objects: bool
+    """Whether it uses anything whose state the digest may not cover."""
+    is_partial: bool
+    """Whether the digest leaves out more than the details of tables and records."""
+    libraries: set[str]
+    """The full names of the libraries' functions and classes. The digest has only their last part."""
+    singles: dict[str, Any]
+    """The imported globals that may differ with each import, by `varying.name_of`."""
     imported: set[tuple[str, str]]
     """The module and name of each global and definition that a worker imports instead of receiving it."""
     functions: list[FunctionType]
 
 
-def of_code(thing: Any) -> Code:
-    return CodeHasher().code(thing)
+def of_code(thing: Any, assumed: Mapping[str, bytes] = MappingProxyType({})) -> Code:
+    """`assumed` has hashes that count in place of the values of some `Code.singles`."""
+    return CodeHasher(assumed).code(thing)
 
 
 class CodeHasher(fingerprints.Hasher):
-    def __init__(self) -> None:
+    def __init__(self, assumed: Mapping[str, bytes] = MappingProxyType({})) -> None:
         super().__init__()
+        self._assumed = assumed
         self._named_parts: dict[str, bytes] = {}
         self._functions: dict[int, FunctionType] = {}
         self._definitions: list[Any] = []
         self._references: dict[int, tuple[str, int]] = {}
         self._namesakes: Counter[str] = Counter()
-        self._left_out: list[str] = []
-        self._left_out_globals: set[str] = set()
+        self._has_objects = self._is_partial = False
+        self._libraries: set[str] = set()
+        self._singles: dict[str, Any] = {}
         self._names_in: Callable[[type], set[str]] = cache(declarations.names_in)
-        self._statements = Statements()
         self._packages: Callable[[type], set[str]] = cache(owners.packages_of)
-        self._by_name_only: set[str] = set()
         self._imported: set[tuple[str, str]] = set()
         self._globals: dict[tuple[str, str], tuple[Any, bytes]] = {}
         self._modules: dict[str, list[bytes]] = {}
@@ -83,28 +87,24 @@ class CodeHasher(fingerprints.Hasher):
         """Whether a worker gets the current object by an import."""
 
     def code(self, thing: Any) -> Code:
-        digests = [self._guarded(thing, self._root)]
+        digests = [self._guarded(thing, self.digest)]
         for one in self._definitions:  # grows
-            self._name, before = one.__qualname__, len(self._left_out)
+            self._name = one.__qualname__
             self._is_imported = sources.is_sent_by_name(one.__module__)
             if self._is_imported:
                 self._imported.add((one.__module__, one.__qualname__))
             parts = [self.digest(self._references[id(one)]), self._guarded(one, self._definition)]
-            if len(self._left_out) > before and not (type(one) is FunctionType and owners.is_users(one)):
-                written = self._statements.written(one.__name__, one)
-                parts.append(self._named(f"the definition of {one.__qualname__}", written))
             digests.append(hash_of(parts))
         return Code(
             hash_of([digests[0], *sorted(digests[1:])]).hex(),
             {name: part[:4].hex() for name, part in self._named_parts.items()},
-            sorted({*self._left_out, *self._left_out_globals}) + sorted(self._by_name_only),
+            self._has_objects or self._is_partial,
+            self._is_partial,
+            self._libraries,
+            self._singles,
             self._imported,
             list(self._functions.values()),
         )
-
-    def _root(self, thing: Any) -> bytes:
-        self._mention(thing.func if isinstance(thing, partial) else thing, unless=())
-        return self.digest(thing)
 
     # --- what is left out -------------------------------------------------------------------------
 
@@ -121,25 +121,11 @@ class CodeHasher(fingerprints.Hasher):
             self._lowest, self.cost = lowest, cost
             self._known.clear()
             self._globals.clear()
-            return hash_of(self._leave_out(type(thing)))
+            return hash_of(self._leave_out(thing))
 
-    def _leave_out(self, kind: type) -> list[bytes]:
-        self._left_out.append(f"{self._name} ({owners.package_of(kind)}.{kind.__name__})")
-        return [self._reference(kind) if _is_definition(kind) else b"left out"]
-
-    def _mention(self, thing: Any, unless: Iterable[str] = _COMMON) -> None:
-        """Note a function or class of an installed package."""
-        with suppress(Exception):
-            is_error = issubclass(type(thing), type) and issubclass(thing, BaseException)
-            if callable(thing) and not is_error and not owners.is_users(thing):
-                self._mention_name(f"{owners.package_of(thing)}.{thing.__name__}", unless)
-
-    def _mention_name(self, name: str, unless: Iterable[str] = _COMMON) -> None:
-        package = name.partition(".")[0]
-        if name in ("os.environ", "os.getenv"):
-            self._by_name_only.add("environment variables")
-        elif package and not owners.is_standard(package) and package not in (*unless, *_WITHOUT_EFFECT):
-            self._by_name_only.update([f"the code of {name}"] if owners.is_installed(package) else ())
+    def _leave_out(self, thing: Any) -> list[bytes]:
+        self._is_partial = True
+        return [self._reference(type(thing)) if _is_definition(type(thing)) else b"left out"]
 
     def _named(self, name: str, thing: Any) -> bytes:
         outer, self._name = self._name, name
@@ -160,7 +146,7 @@ class CodeHasher(fingerprints.Hasher):
         except RecursionError:
             raise
         except Exception:
-            return self._leave_out(type(thing))
+            return self._leave_out(thing)
         finally:
             self._depth -= 1
 
@@ -218,7 +204,11 @@ class CodeHasher(fingerprints.Hasher):
     def _by_name(self, thing: Any) -> list[bytes]:
         self.cost += fingerprints.REMEMBERED_COST_MIN  # each of many objects names the function that makes it
         package = owners.package_of(thing)
-        module = getattr(thing, "__module__", None) if package in sys.stdlib_module_names else package
+        module = getattr(thing, "__module__", None)
+        if package not in sys.stdlib_module_names:
+            if not owners.is_standard(package):
+                self._libraries.add(f"{module}.{getattr(thing, '__qualname__', thing.__name__)}")
+            module = package
         return self._all("typing" if package == "typing_extensions" else module, thing.__name__)
 
     def _function(self, function: FunctionType) -> list[bytes]:
@@ -227,7 +217,6 @@ class CodeHasher(fingerprints.Hasher):
         self._functions[id(function)] = function
         parts = self._body(function)
         for name, value in self._variables(function).items():
-            self._mention(value)
             parts += self.digest(name), self._named(name, value)
         return parts
 
@@ -246,10 +235,16 @@ class CodeHasher(fingerprints.Hasher):
         if fingerprints.is_exported(function) and not sources.is_users(sys.modules[function.__module__]):
             return self._by_name(function)
         package = function.__globals__.get("__name__", "").partition(".")[0]
-        if not owners.is_standard(package) and not function.__name__.endswith("model_post_init"):
-            self._left_out.append(f"{self._name} (what {package} adds to it)")
         overloads = vars(function).get("registry") if package == "functools" else None
-        return [*self._all(package, overloads), *self._users_code_in(function)]
+        parts = [*self._all(package, overloads), *self._users_code_in(function)]
+        if not owners.is_standard(package) and not function.__name__.endswith("model_post_init"):
+            parts += self._added_by_library(self._variables(function))
+        return parts
+
+    def _added_by_library(self, values: dict[str, Any]) -> list[bytes]:
+        """What a decorator or a base class has put into a function or a class of the user's."""
+        self._is_partial = True
+        return []
 
     def _users_code_in(self, thing: Any) -> list[bytes]:
         return sorted(set(self._all(*owners.users_code_in(thing))))
@@ -260,7 +255,6 @@ class CodeHasher(fingerprints.Hasher):
         chains, imports = fingerprints.references(code)
         parts += (self._global(names, *chain) for chain in chains if chain[0] in names)
         for name in imports:
-            self._mention_name(name.partition(".")[0])
             with suppress(ImportError):
                 parts += self._module(resolve_name(name, names.get("__package__")))
         return parts
@@ -271,29 +265,27 @@ class CodeHasher(fingerprints.Hasher):
         while sources.is_users(value := names[chain[at]]) and vars(value).keys() & chain[at + 1 : at + 2]:
             names, at = vars(value), at + 1
         place, is_module = (names.get("__name__", ""), chain[at]), issubclass(type(value), ModuleType)
-        if is_module:
-            self._mention_name(".".join([value.__name__, *chain[at + 1 : at + 2]]))
-        self._mention(value)
         self._is_imported = (was_imported or at > 0) and sources.is_sent_by_name(place[0])
         if self._is_imported and not is_module and not self._packages(type(value)) & _WITHOUT_EFFECT:
             self._imported.add(place)
         known, digest = self._globals.get(place, (None, b""))
         if not digest or known is not value:
-            name, before, height = ".".join(chain[: at + 1]), len(self._left_out), len(self._stack)
-            is_data = self._is_imported and not is_module and not callable(value)
-            stable = self._statements.stable_part(chain[at], value) if is_data else []
-            digest = self._named(name, stable or value)
-            if stable:
-                self._left_out.append(f"{name} (it differs in each process)")
-            if len(self._left_out) > before:
-                written = self._statements.written(chain[at], value)
-                digest += self._named(f"the definition of {name}", written)
-                self._left_out_globals.update(self._left_out[before:])
-                del self._left_out[before:]  # so that the statement of whatever uses it does not count too
+            name, height = ".".join(chain[: at + 1]), len(self._stack)
+            if self._is_imported and varying.is_single(value):
+                digest = self._single(name, varying.name_of(place), value)
+            else:
+                digest = self._named(name, value)
             if len(self._stack) == height and id(value) not in self._positions:  # it is in no open cycle
                 self._globals[place] = value, digest
         self._is_imported = was_imported
         return digest
+
+    def _single(self, name: str, full_name: str, value: Any) -> bytes:
+        self._singles[full_name] = value
+        if full_name in self._assumed and not varying.is_generator(value):
+            self._named_parts.setdefault(name, self._assumed[full_name])
+            return self._assumed[full_name]
+        return self._named(name, value)
 
     def _declared(self, thing: FunctionType | type, names: dict[str, Any]) -> bytes:
         def read(thing: FunctionType | type) -> bytes:
@@ -317,8 +309,6 @@ class CodeHasher(fingerprints.Hasher):
             return self._all(generic["origin"], generic["args"])
         if not owners.is_users(kind):
             return self._by_name(kind)
-        for base in declarations.unknown_bases(kind)[:1]:
-            self._left_out.append(f"{kind.__name__} (what {owners.package_of(base)} adds to it)")
         names = {**vars(kind), **getattr(sys.modules.get(kind.__module__), "__dict__", {})}
         parts = self._all(kind.__bases__, type(kind) if owners.is_users(type(kind)) else None)
         parts.append(self._declared(kind, names))
@@ -326,6 +316,10 @@ class CodeHasher(fingerprints.Hasher):
         # The order of data can show in a prompt. Libraries change that of methods.
         for name in sorted(members, key=lambda name: name if hasattr(type(members[name]), "__get__") else ""):
             parts += self.digest(name), self._named(f"{kind.__name__}.{name}", members[name])
+        if declarations.unknown_bases(kind):
+            others = (name for name in vars(kind) if name not in members and name != "_abc_impl")
+            added = {name: vars(kind)[name] for name in others if not fingerprints.is_special(name)}
+            parts += self._added_by_library(added)
         return parts
 
     def _hint(self, hint: Any) -> list[bytes] | None:
@@ -365,17 +359,21 @@ class CodeHasher(fingerprints.Hasher):
         is_volatile = bool(packages & _OF_ONE_PROCESS) or kind.__name__ == "_Environ"
         if isinstance(thing, Enum) or (all(map(owners.is_standard, packages)) and not is_volatile):
             return super()._instance(thing)
+        return self._object(thing)
+
+    def _object(self, thing: Any) -> list[bytes]:
+        """An instance of a library's class, or of the user's subclass of one."""
+        kind, numpy = type(thing), sys.modules.get("numpy")
+        self._has_objects |= numpy is None or not (kind is numpy.ndarray or issubclass(kind, numpy.generic))
         data = self._array(thing) or self._data(thing)
         if not owners.is_users(kind):
             return data or self._library_object(thing)
-        if is_volatile or declarations.unknown_bases(kind):
-            self._leave_out(kind)
+        self._is_partial |= bool(self._packages(kind) & _OF_ONE_PROCESS or declarations.unknown_bases(kind))
         return [*self._of_subclass(thing), *(data or ())]
 
     def _bound(self, thing: Any) -> list[bytes] | None:
         """Hash a function apart from what is bound to it, so that it counts even if that is left out."""
         if type(thing) is partial:
-            self._mention(thing.func)
             given = [*enumerate(thing.args, 1), *thing.keywords.items()]
             parts = [self._named(f"argument {name}", one) for name, one in given]
             return [*self._all(thing.func, list(thing.keywords)), *parts]
@@ -394,7 +392,7 @@ class CodeHasher(fingerprints.Hasher):
     def _unpicklable(self, thing: Any, error: Exception) -> list[bytes]:
         if owners.is_users(type(thing)):
             return self._all(type(thing), self._attributes(type(thing), owners.attributes(thing)))
-        return [*self._leave_out(type(thing)), *self._users_code_in(thing)]
+        return [*self._leave_out(thing), *self._users_code_in(thing)]
 
     def _fetched(self, value: Any) -> bytes:
         known, self._known = self._known, {}  # so that the value is freed
@@ -418,7 +416,7 @@ class CodeHasher(fingerprints.Hasher):
         constants = [name for name, one in vars(sys.modules[package]).items() if one is thing]
         if constants and all(map(fingerprints.is_special, owners.attributes(thing))):  # such as `pandas.NA`
             return self._all(package, min(constants))
-        return [*self._leave_out(type(thing)), *users_code, *self._all(*declarations.given_fields(thing))]
+        return [*self._leave_out(thing), *users_code, *self._all(*declarations.given_fields(thing))]
 
     def _data(self, thing: Any) -> list[bytes] | None:
         """Hash the content of a library's container, as its public methods give it."""
@@ -445,7 +443,7 @@ class CodeHasher(fingerprints.Hasher):
             return [b"arrow", *(self._fetched(_arrow_values(one)) for one in pieces)]
         if "torch.Module" in kinds:
             layers = [self._of_subclass(one) for one in thing.modules()]
-            return [*self._leave_out(type(thing)), *self._all(dict(thing.state_dict()), layers)]
+            return [*self._leave_out(thing), *self._all(dict(thing.state_dict()), layers)]
         plain = (one for one in (dict, list, tuple, str, bytes, int, float) if isinstance(thing, one))
         return self._all(*(one(thing) for one in plain)) or None
 

@@ -191,7 +191,7 @@ class Hasher:
 
     def _module(self, name: str) -> list[bytes]:
         """A module that is used as a whole, so that any of its source may matter."""
-        return [self.digest(name), self._named(f"module {name}", _source_of(name))]
+        return [self.digest(name), self._named(f"module {name}", source_of(name))]
 
     def _function(self, function: FunctionType) -> list[bytes]:
         code, module = function.__code__, function.__globals__.get("__name__", "")
@@ -380,7 +380,7 @@ def _imported(level: int, module: str, names: Iterable[str]) -> list[str]:
     return ["." * level + module, *("." * level + f"{module}.{name}".lstrip(".") for name in names)]
 
 
-def _source_of(name: str) -> list[tuple[str, str]]:
+def source_of(name: str) -> list[tuple[str, str]]:
     """The syntax of a module of the user's, and of those that it imports. Nothing is imported for it."""
     found: dict[str, str] = {}
     waiting = [name, *(other for other in list(sys.modules) if other.startswith(name + "."))]

@@ -1,29 +1,41 @@
-"""Makes sure that a worker has the values that the driver has hashed.
+"""Makes sure that a worker has the settings that the driver has hashed.
 
 A worker imports the user's modules itself, so it lacks what the main program has put into them, and it reads
-its own environment. Both sides hash those values, without their *state*: the variables and attributes that
-the job's own code writes, such as a cache, or a model that is loaded on first use.
+its own environment. Both sides hash the texts, integers, flags and short floats in those modules' globals.
+They pass over *state*: the variables and attributes that the job's own code writes, such as a cache, or a
+model that is loaded on first use.
 """
 
 from __future__ import annotations
 
 import ast
 import os
+import re
 import sys
+import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import cache, cached_property
+from datetime import datetime
+from functools import cache, cached_property, partial
+from itertools import zip_longest
 from pathlib import PurePath
+from socket import gethostname
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from etcray.maps.errors import MapError
-from etcray.maps.identity import declarations, sources
+from etcray.maps.identity import declarations, sources, varying
 from etcray.maps.identity.code import Code, CodeHasher
-from etcray.maps.identity.fingerprints import hash_of, is_special
-from etcray.maps.identity.statements import Statements
+from etcray.maps.identity.fingerprints import SCALARS, hash_of, is_special
 
+Place: TypeAlias = tuple[str, str]
+"""A module's name, and that of a global in it."""
+
+SETTINGS_MAX: Final = 1_000
+"""The settings of one global that are compared one by one. Further ones are a part of its shape."""
+TYPED_DIGITS_MAX: Final = 7
+_NO_SETTINGS: Final = (bytes, datetime, time.struct_time)
 _CHANGING_METHODS: Final = ("append", "appendleft", "extend", "insert", "add", "update", "setdefault", "pop")
 _DEFAULTS: Final = (int, float, str, list, set, dict)
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init", "__setstate__")
@@ -33,22 +45,41 @@ _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__", "mod
 class Values:
     state: set[str] = field(default_factory=set)
     """Names such as `CACHE`, `stats.calls` or `Client.session`."""
-    digests: dict[tuple[str, str], bytes] = field(default_factory=dict)
-    """By module and name."""
+    digests: dict[Place, list[bytes]] = field(default_factory=dict)
+    """For each global, the hash of its shape, and then that of each setting in it."""
+
+    def differing(self) -> dict[Place, list[bytes]]:
+        """This worker's hashes of the globals that it has loaded, where they are not the driver's."""
+        # A module may be installed on this node.
+        loaded = [place for place in self.digests if sources.is_users(sys.modules.get(place[0]))]
+        found = _settings_in(loaded, self.state)
+        return {place: own for place, own in found.items() if own != self.digests[place]}
 
     def verify(self) -> None:
-        """Compare each value once, as soon as this worker has loaded its module. Raises MapError."""
-        for module, name in [place for place in self.digests if place[0] in sys.modules]:
-            if not sources.is_users(sys.modules[module]):  # it is installed on this node
-                continue
-            if _ValueHasher(sys.modules[module], self.state).of(name) != self.digests[module, name]:
-                raise MapError(
-                    f"workers import {module}.{name}, and it has another value there than in the driver. "
-                    "Pass the value to the function, for example by functools.partial, or set environment "
-                    "variables in the runtime_env of ray_options. If the difference does not matter, pass "
-                    'version= and on_change="keep"'
-                )
-            del self.digests[module, name]
+        """Compare each global once, as soon as this worker has loaded its module. Raises MapError."""
+        if differing := self.differing():
+            modules = sorted({module for module, _ in self.digests if module in sys.modules})
+            again = varying.after_new_import(modules, partial(_settings_in, list(differing), self.state))
+            for place, own in differing.items():
+                if again is None or not _only_varies(self.digests[place], own, again[place]):
+                    raise MapError(
+                        f"workers import {varying.name_of(place)}, and it has another value there than in "
+                        "the driver. Pass the value to the function, for example by functools.partial, or "
+                        "set environment variables in the runtime_env of ray_options. If the difference "
+                        'does not matter, pass version= and on_change="keep"'
+                    )
+        self.digests = {place: one for place, one in self.digests.items() if place[0] not in sys.modules}
+
+
+def _only_varies(drivers: list[bytes], own: list[bytes], again: list[bytes]) -> bool:
+    """Whether all that differs from the driver's also differs between two imports in the worker."""
+    return all(
+        first == second or second != third for first, second, third in zip_longest(drivers, own, again)
+    )
+
+
+def _settings_in(places: list[Place], state: set[str]) -> dict[Place, list[bytes]]:
+    return {(module, name): _SettingsHasher(sys.modules[module], state).of(name) for module, name in places}
 
 
 def values_of(codes: Sequence[Code]) -> Values:
@@ -59,14 +90,7 @@ def values_of(codes: Sequence[Code]) -> Values:
     state = _state_of([function.__code__ for code in codes for function in code.functions])
     places = [(one, name) for one, name in places if not {name, f"{one.rpartition('.')[2]}.{name}"} & state]
     sources.check_constants(places)
-    statements = Statements()
-    found: dict[tuple[str, str], Any] = {at: vars(sys.modules[at[0]]).get(at[1]) for at in places}
-    for kind in {id(one): one for one in found.values() if issubclass(type(one), type)}.values():
-        state.update(f"{kind.__name__}.{name}" for name in statements.volatile_attributes(kind))
-    places = [at for at, one in found.items() if callable(one) or not statements.is_volatile(at[1], one)]
-    return Values(
-        state, {(one, name): _ValueHasher(sys.modules[one], state).of(name) for one, name in places}
-    )
+    return Values(state, _settings_in(places, state))
 
 
 def _state_of(codes: list[CodeType]) -> set[str]:
@@ -143,7 +167,17 @@ def _path(node: ast.AST) -> list[str]:
     return []
 
 
-class _ValueHasher(CodeHasher):
+def _is_computed(value: Any) -> bool:
+    """Nobody types as many digits as a clock or a product has."""
+    return type(value) is float and float(f"{value:.{TYPED_DIGITS_MAX}g}") != value
+
+
+def _is_environment(thing: dict[Any, Any]) -> bool:
+    """Whether this is a copy of `os.environ`, which has a worker's own variables, like the original."""
+    return "PATH" in thing and thing["PATH"] == os.environ.get("PATH")
+
+
+class _SettingsHasher(CodeHasher):
     """Hashes one global without code, which `sources` compares, and without the globals that it uses."""
 
     def __init__(self, module: ModuleType, state: set[str]) -> None:
@@ -153,14 +187,36 @@ class _ValueHasher(CodeHasher):
         root = str(PurePath(*file.parts[: -1 - module.__name__.count(".") - (file.stem == "__init__")]))
         self._roots = [one for one in (os.path.realpath(root), root) if len(one) > 1]
         """Where the program lies. Ray copies a working directory to another place."""
+        self._settings: list[bytes] = []
+        self._is_in_set = False
 
-    def of(self, name: str) -> bytes:
-        self._name = name
-        return self._guarded(vars(self._home).get(name), self._value)
+    def of(self, name: str) -> list[bytes]:
+        self._name, value = name, vars(self._home).get(name)
+        program = sys.argv[0] if sys.argv else ""
+        if type(value) is str and value and value in (program, os.path.basename(program), gethostname()):
+            return [b"of this process"]
+        return [self._guarded(value, self._value), *self._settings]
 
     def _value(self, value: Any) -> bytes:
         is_defined_here = callable(value) and getattr(value, "__module__", None) == self._home.__name__
         return self._definition(value) if is_defined_here else self.digest(value)
+
+    def digest(self, thing: Any) -> bytes:
+        if type(thing) is float:  # a product may be a round number, but for its last bits
+            thing = round(thing, 12) + 0.0
+        digest = b"computed" if _is_computed(thing) else super().digest(thing)
+        is_leaf = type(thing) in SCALARS or issubclass(type(thing), PurePath)
+        if not is_leaf or self._is_in_set or len(self._settings) >= SETTINGS_MAX:
+            return digest
+        self._settings.append(digest)
+        return b"setting"
+
+    def _unordered(self, things: Iterable[Any]) -> list[bytes]:
+        was_in_set, self._is_in_set = self._is_in_set, True
+        try:
+            return super()._unordered(things)
+        finally:
+            self._is_in_set = was_in_set
 
     def _text(self, text: str) -> bytes:
         for root in self._roots:
@@ -168,12 +224,27 @@ class _ValueHasher(CodeHasher):
         return super()._text(text)
 
     def _parts_by_type(self, thing: Any) -> list[Any]:
-        if type(thing) is str or isinstance(thing, PurePath):
+        kind = type(thing)
+        if kind is str or issubclass(kind, PurePath):
             return [self._text(str(thing))]
-        if type(thing) is defaultdict:  # reading adds keys
+        if (
+            issubclass(kind, _NO_SETTINGS)
+            or hasattr(kind, "__array__")
+            or hasattr(kind, "__arrow_c_stream__")
+        ):
+            return [b"no setting"]
+        if kind is re.Pattern:  # these two are often made from a set, whose order differs between processes
+            return self._all(thing.flags, "".join(sorted(str(thing.pattern))))
+        if kind in (list, tuple) and set(map(type, thing)) == {str}:
+            thing = sorted(thing)
+        if kind in (list, tuple):
+            if len(thing) <= SETTINGS_MAX:
+                return self._all(*thing)
+            thing = [one for one in thing if type(one) is not float]  # as in an array
+        if kind is defaultdict:  # reading adds keys
             thing = {key: one for key, one in thing.items() if type(one) not in _DEFAULTS or one}
         if type(thing) is dict and set(map(type, thing)) == {str}:  # a registry has the order of the imports
-            thing = {key: thing[key] for key in sorted(thing)}
+            thing = {} if _is_environment(thing) else {key: thing[key] for key in sorted(thing)}
         return super()._parts_by_type(thing)
 
     def _variables(self, function: FunctionType) -> dict[str, Any]:

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
 from functools import partial
-from importlib.machinery import PathFinder
 from types import FunctionType, MemberDescriptorType, MethodType
 from typing import Any, Final
 
@@ -33,13 +32,6 @@ def is_generated(thing: Any) -> bool:
     if is_special and code.co_qualname != thing.__qualname__:
         return is_text or is_foreign or code.co_filename.startswith("<attrs")
     return (is_text and is_foreign) or code.co_filename.startswith("<attrs")
-
-
-def is_installed(package: str) -> bool:
-    if package in sys.modules:
-        return not sources.is_users(sys.modules[package])
-    spec = PathFinder.find_spec(package)
-    return spec is None or sources.is_installed(spec.origin or "")
 
 
 def is_users(thing: Any) -> bool:

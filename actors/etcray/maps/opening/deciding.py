@@ -6,6 +6,7 @@
 3. Results that may only be out of reach are not computed again without being asked for.
 4. A hash of an older format says nothing about the code. Only `on_change="keep"` resumes such a job, and no
    run discards it. In format 1 that is also true of the hash of the items, so no run resumes it either.
+5. The same holds if only the state of objects differs, or if the earlier run did not hash it.
 """
 
 from __future__ import annotations
@@ -17,7 +18,15 @@ from msgspec.structs import replace
 
 from etcray.maps.opening.facts import Facts, OtherItem
 from etcray.maps.options import OnChange
-from etcray.maps.records import FILES_FORMAT, FOLDER_FORMAT, HASH_FORMAT, STORE_FORMAT, Definition
+from etcray.maps.records import (
+    FILES_FORMAT,
+    FOLDER_FORMAT,
+    HASH_FORMAT,
+    ITEM_CLASS,
+    PARTS_MAX,
+    STORE_FORMAT,
+    Definition,
+)
 
 # --- reasons ------------------------------------------------------------------------------------
 
@@ -72,6 +81,12 @@ class OlderHash:
 
 
 @dataclass(frozen=True, slots=True)
+class OtherState:
+    names: tuple[str, ...]
+    is_in_folder: bool
+
+
+@dataclass(frozen=True, slots=True)
 class TwoJobs:
     """The folder has one job, and the store has the results of another with the same name."""
 
@@ -85,7 +100,7 @@ class MissingFiles:
     results: int
 
 
-Reason = Change | NewerFormat | ReadOnlyFormat | OlderHash | TwoJobs | MissingFiles
+Reason = Change | NewerFormat | ReadOnlyFormat | OlderHash | OtherState | TwoJobs | MissingFiles
 
 # --- outcomes -----------------------------------------------------------------------------------
 
@@ -137,6 +152,8 @@ def decide(facts: Facts) -> Decision:
     if (change := _change(facts, facts.on_change)) is not None:
         return Restart(change) if facts.on_change == "restart" else Refuse(change)
     assert facts.earlier is not None, "a missing definition is a change"
+    if facts.on_change != "keep" and (names := _changed_state(facts.earlier, facts)) is not None:
+        return Refuse(OtherState(names, facts.in_folder is not None))
     if _are_all_files_missing(facts) and facts.on_change == "error":
         return Refuse(MissingFiles(facts.earlier.folder, facts.reported_results))
     return Resume(_continued(facts.earlier, facts.wanted), _source(facts))
@@ -156,14 +173,26 @@ def _obstacle(facts: Facts) -> NewerFormat | TwoJobs | ReadOnlyFormat | None:
     return None
 
 
-def _has_older_hash(definition: Definition | None) -> bool:
-    return definition is not None and definition.version is None and definition.hash_format < HASH_FORMAT
+def _has_older_hash(before: Definition | None, facts: Facts) -> bool:
+    if before is None or before.version is not None:
+        return False
+    if before.hash_format < HASH_FORMAT:
+        return True
+    if before.state_format or facts.wanted.version is not None:
+        return False
+    # In place of an object or a time, that run hashed the statements that define it. An edit still shows.
+    if any(name.startswith("function ") for name in changed_names(before.parts, facts.wanted.parts)):
+        return False
+    if _is_same_code(before, facts.wanted):
+        return facts.is_partial
+    had_statements = any(name.startswith("the definition of ") for name in before.parts)
+    return facts.is_partial or had_statements or len(before.parts) >= PARTS_MAX
 
 
 def _needs_older_hash(facts: Facts) -> bool:
     """An interrupted copy has the present hash in the new folder, and other results still in the old one."""
     is_copying = _source(facts) is Source.OTHER_FOLDER
-    return _has_older_hash(facts.earlier) or (is_copying and _has_older_hash(facts.stored))
+    return _has_older_hash(facts.earlier, facts) or (is_copying and _has_older_hash(facts.stored, facts))
 
 
 def _change(facts: Facts, on_change: OnChange) -> Change | None:
@@ -193,7 +222,19 @@ def count_change(before: int | None, now: int, on_change: OnChange, *, may_grow:
 
 def accepts_code_of(stored: Definition, facts: Facts) -> bool:
     """Whether a resumed run may add the results that the store names to those in its folder."""
-    return facts.on_change == "keep" if _has_older_hash(stored) else _is_same_code(stored, facts.wanted)
+    if _has_older_hash(stored, facts):
+        return facts.on_change == "keep"
+    return _is_same_code(stored, facts.wanted) and _changed_state(stored, facts) is None
+
+
+def _changed_state(before: Definition, facts: Facts) -> tuple[str, ...] | None:
+    """The names of the objects that differ, as far as they are known. None if none does."""
+    now = facts.wanted
+    if not before.state_format or not now.state_format:
+        return None
+    singles = ({name: one.value for name, one in side.singles.items()} for side in (before, now))
+    names = (*changed_names(before.states, now.states), *changed_names(*singles), *facts.unclear)
+    return tuple(dict.fromkeys(names)) if names or before.state_hash != now.state_hash else None
 
 
 def _is_same_code(before: Definition, now: Definition) -> bool:
@@ -214,8 +255,15 @@ def _are_all_files_missing(facts: Facts) -> bool:
 
 def _continued(earlier: Definition, wanted: Definition) -> Definition:
     comparable = earlier.item_classes if earlier.hash_format == wanted.hash_format else {}
-    classes = comparable | wanted.item_classes
-    return replace(wanted, format=earlier.format, id=earlier.id, folder=earlier.folder, item_classes=classes)
+    class_states = {name: one for name, one in earlier.states.items() if name.startswith(ITEM_CLASS)}
+    return replace(
+        wanted,
+        format=earlier.format,
+        id=earlier.id,
+        folder=earlier.folder,
+        item_classes=comparable | wanted.item_classes,
+        states=class_states | wanted.states,
+    )
 
 
 def _source(facts: Facts) -> Source:

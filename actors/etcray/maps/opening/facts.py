@@ -19,6 +19,10 @@ class OtherItem:
 class Facts:
     # The call.
     wanted: Definition
+    is_partial: bool = False
+    """Whether the hash of its code alone would miss another model."""
+    unclear: tuple[str, ...] = ()
+    """Imported globals that differ from the earlier run's, perhaps only because they always do."""
     on_change: OnChange = "error"
     folder: str = ""
     """The folder of `storage`, or else the one that the job had. Empty if results go into the store."""

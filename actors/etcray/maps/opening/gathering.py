@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import islice
-from typing import Any, Final
-
-import msgspec
+from typing import Any
 
 from etcray.client import Client, Range
 from etcray.client.core import steps
@@ -18,15 +14,13 @@ from etcray.maps import records
 from etcray.maps.folder import files, folders
 from etcray.maps.folder.files import Catalog
 from etcray.maps.folder.writer import Writer
-from etcray.maps.identity import code, imported
-from etcray.maps.opening import admitting
+from etcray.maps.identity import imported
+from etcray.maps.opening import admitting, hashing
 from etcray.maps.opening.facts import Facts
+from etcray.maps.opening.hashing import Hashed
 from etcray.maps.opening.inputs import Inputs, Piece
 from etcray.maps.options import Options
 from etcray.maps.records import FILES_FORMAT, FOLDER_FORMAT, Definition, Job
-
-PARTS_MAX: Final = 500
-"""Parts of a fingerprint that are stored, to report which one has changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,11 +30,12 @@ class Call:
     options: Options
     inputs: Inputs
     first: Piece
-    definition: Definition
+    hashed: Hashed
     folder: str
-    left_out: Sequence[str] = ()
-    """What the hash of the code does not cover."""
-    values: imported.Values | None = None
+
+    @property
+    def values(self) -> imported.Values | None:
+        return self.hashed.values
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,23 +65,11 @@ def call_of(name: str, function: Any, inputs: Inputs, options: Options) -> Call:
         has_keys=options.key is not None,
         version=None if options.version is None else str(options.version),
     )
-    call = Call(name, function, options, inputs, first, definition, folder)
-    return _with_hashes(call) if options.version is None else call
-
-
-def _with_hashes(call: Call) -> Call:
-    function = code.of_code(call.function)
-    classes = [(kind.__qualname__, code.of_code(kind)) for kind in call.inputs.classes]
-    definition = msgspec.structs.replace(
-        call.definition,
-        function_hash=function.digest,
-        hash_format=records.HASH_FORMAT,
-        parts=dict(islice(function.parts.items(), PARTS_MAX)),
-        item_classes=dict(sorted((name, one.digest) for name, one in classes)[:PARTS_MAX]),
-    )
-    codes = [function, *(one for _, one in classes)]
-    left_out = list(dict.fromkeys(name for one in codes for name in one.left_out))
-    return replace(call, definition=definition, left_out=left_out, values=imported.values_of(codes))
+    if options.version is None:
+        hashed = hashing.hashed(definition, function, inputs.classes, assumed={})
+    else:
+        hashed = Hashed(definition)
+    return Call(name, function, options, inputs, first, hashed, folder)
 
 
 def gather(client: Client, call: Call) -> Found:
@@ -97,7 +80,14 @@ def gather(client: Client, call: Call) -> Found:
         return found
     if found.facts.folder:
         found = _with_files(found)
-    return replace(found, facts=_compared(client, call, found))
+    return replace(found, facts=_with_hashes(call, _compared(client, call, found)))
+
+
+def _with_hashes(call: Call, facts: Facts) -> Facts:
+    hashed = call.hashed
+    if facts.earlier is not None and facts.on_change != "keep":
+        hashed = hashing.beside(facts.earlier, hashed, call.function, call.inputs.classes)
+    return replace(facts, wanted=hashed.definition, is_partial=hashed.is_partial, unclear=hashed.unclear)
 
 
 def _in_store(client: Client, call: Call) -> Found:
@@ -110,7 +100,7 @@ def _in_store(client: Client, call: Call) -> Found:
     needs_count = folder or call.options.on_change == "restart"
     summary = run(client, records.summarize(context, call.name)) if needs_count else None
     facts = Facts(
-        wanted=call.definition,
+        wanted=call.hashed.definition,
         on_change=call.options.on_change,
         folder=folder,
         items_read=call.first.end,
@@ -138,7 +128,7 @@ def _with_files(found: Found) -> Found:
 def _compared(client: Client, call: Call, found: Found) -> Facts:
     """Adds how the first items differ from those of the earlier run. Items with keys may differ freely."""
     facts, earlier = found.facts, found.facts.earlier
-    if earlier is None or earlier.has_keys or call.definition.has_keys:
+    if earlier is None or earlier.has_keys or facts.wanted.has_keys:
         return facts
     if found.catalog is not None:
         return replace(facts, difference=admitting.difference_from_files(call.first, found.catalog))

@@ -39,17 +39,11 @@ def open_job(client: Client, call: Call) -> OpenJob:
 
 
 def _begin(client: Client, call: Call, found: Found) -> OpenJob:
-    opened = OpenJob(client, call.options, found.job, call.definition, found.writer)
+    opened = OpenJob(client, call.options, found.job, call.hashed.definition, found.writer)
     if found.writer is not None:
-        found.writer.take_over(call.definition, None, discards=True)
+        found.writer.take_over(opened.definition, None, discards=True)
     _record(opened, found.facts.stored, discards=True)
-    _name_left_out(call)
     return opened
-
-
-def _name_left_out(call: Call) -> None:
-    if call.left_out:
-        tell(call.name, wording.left_out(call.left_out))
 
 
 def _resume(client: Client, call: Call, found: Found, decision: Resume) -> OpenJob:
@@ -67,8 +61,6 @@ def _resume(client: Client, call: Call, found: Found, decision: Resume) -> OpenJ
             case Source.OLDER_FORMAT:
                 _move_from_older_format(opened, writer, facts)
     _record(opened, facts.stored, discards=decision.source is Source.FOLDER_ALONE)
-    if facts.earlier is not None and facts.earlier.function_hash != call.definition.function_hash:
-        _name_left_out(call)
     return opened
 
 

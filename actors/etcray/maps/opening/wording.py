@@ -1,9 +1,8 @@
 # etcray: pure
-"""The error for each reason to refuse a run, and the notes on one that begins."""
+"""The error for each reason to refuse a run, and the note on one that discards results."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from etcray.maps import records
@@ -14,7 +13,6 @@ from etcray.maps.records import Definition
 from etcray_storage.files import urls
 
 NAMES_SHOWN_MAX: Final = 5
-LEFT_OUT_SHOWN_MAX: Final = 20
 
 _DISCARD: Final = 'use another name, or pass on_change="restart" to discard its results'
 _USE_KEYS: Final = "To add, remove or reorder items, start a job with key="
@@ -34,6 +32,14 @@ def error_for(name: str, reason: deciding.Reason) -> MapError:
             )
         case deciding.OlderHash():
             return _older_hash(name, reason)
+        case deciding.OtherState(names, is_in_folder):
+            shown = ", ".join(names[:NAMES_SHOWN_MAX]) or "the function, or an object that it uses"
+            return MapChangedError(
+                f"the job {name!r} has the same code as before, but another state of {shown}. That may be "
+                "another model, or only an upgraded library or a time in the object. To keep the results, "
+                'pass on_change="keep", and version= if this happens in every run. '
+                + _deleting(name, is_in_folder=is_in_folder)
+            )
         case deciding.TwoJobs(folder, results):
             return MapError(
                 f"{urls.shown(folder)} has a job {name!r}, and the store has another one with {results:,} "
@@ -50,33 +56,27 @@ def error_for(name: str, reason: deciding.Reason) -> MapError:
     return MapChangedError(f"{problem}. {advice}")
 
 
+def _deleting(name: str, *, is_in_folder: bool) -> str:
+    storage = ", with the job's storage=" if is_in_folder else ""
+    return f'To discard its results, call delete_map({name!r}){storage}: on_change="restart" does not do that'
+
+
 def _older_hash(name: str, reason: deciding.OlderHash) -> MapError:
-    storage = ", with the job's storage=" if reason.is_in_folder else ""
-    discard = (
-        f'To discard its results, call delete_map({name!r}){storage}: on_change="restart" does not do that'
-    )
+    discard = _deleting(name, is_in_folder=reason.is_in_folder)
     if reason.change is not None:
         return MapChangedError(
             f"{_change(name, reason.change)[0]}. The job is from an earlier release of etcray: repeat its "
             f'original call with on_change="keep" to resume it, or use another name. {discard}'
         )
     return MapError(
-        f"the job {name!r} is from an earlier release of etcray, so map cannot tell whether its code has "
-        f'changed. Pass on_change="keep" once, to resume it with the present code. {discard}'
+        f"the job {name!r} is from an earlier release of etcray, so map cannot tell whether its code or "
+        f'its objects have changed. Pass on_change="keep" once, to resume it with the present code. {discard}'
     )
 
 
 def discarding(name: str, results: int, change: deciding.Change) -> str:
     counted = "1 result" if results == 1 else f"{results:,} results"
     return f'on_change="restart" discards {counted}, because {_change(name, change)[0]}'
-
-
-def left_out(names: Sequence[str]) -> str:
-    shown, more = ", ".join(names[:LEFT_OUT_SHOWN_MAX]), len(names) - LEFT_OUT_SHOWN_MAX
-    return (
-        f"the hash of the code leaves out {shown}{f' and {more:,} more' if more > 0 else ''}. "
-        "A change there may go unnoticed: pass version= to say yourself when the code has changed"
-    )
 
 
 def _change(name: str, change: deciding.Change) -> tuple[str, str]:
@@ -109,7 +109,7 @@ def _changed_code(before: Definition, now: Definition) -> str:
     if before.version != now.version:
         return f"version={before.version!r} then, {now.version!r} now"
     classes = deciding.changed_names(before.item_classes, now.item_classes)
-    names = [f"the items' class {name}" for name in classes] + deciding.changed_names(before.parts, now.parts)
+    names = [records.ITEM_CLASS + name for name in classes] + deciding.changed_names(before.parts, now.parts)
     return (
         ", ".join(names[:NAMES_SHOWN_MAX])
         or "it is another one, or has other arguments, attributes or values"

@@ -1,0 +1,67 @@
+"""Finds the globals of the user's modules that differ with each import, such as a time or a run's ID.
+
+Nothing in a value or its source tells those from a setting, so a new process imports the module again. That
+takes a second or more, and is done only when a difference would otherwise stop or restart a job.
+"""
+
+from __future__ import annotations
+
+import pickle
+import random
+import re
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from datetime import datetime
+from pathlib import PosixPath
+from tempfile import TemporaryDirectory
+from typing import Any, Final, TypeVar
+from uuid import UUID
+
+T = TypeVar("T")
+
+IMPORT_SECONDS_MAX: Final = 300.0
+_SINGLE: Final = frozenset({int, float, str, bytes, PosixPath, UUID, datetime, re.Pattern})
+_PROGRAM: Final = """
+import importlib, os, pickle, sys, time
+answer = os.fdopen(os.dup(1), "wb")
+os.dup2(2, 1)
+sys.path[:], sys.argv[:], modules, start = pickle.load(sys.stdin.buffer)
+time.sleep(max(0, start - time.time()))
+for module in modules:
+    importlib.import_module(module)
+pickle.dump(pickle.load(sys.stdin.buffer)(), answer)
+answer.close()
+"""
+
+
+def name_of(place: tuple[str, str]) -> str:
+    return ".".join(place)
+
+
+def is_generator(value: Any) -> bool:
+    """Whether the value makes random numbers or has a random name."""
+    kind = type(value)
+    is_of_numpy = kind.__name__ in ("Generator", "RandomState") and kind.__module__.startswith("numpy.")
+    return is_of_numpy or kind in (random.Random, TemporaryDirectory)
+
+
+def is_single(value: Any) -> bool:
+    """Only such a value may be passed over. A dictionary or an object may also hold a setting."""
+    is_flat = type(value) in (list, tuple) and set(map(type, value)) in ({str}, {int})  # in a set's order?
+    return type(value) in _SINGLE or is_flat or is_generator(value)
+
+
+def after_new_import(modules: list[str], read: Callable[[], T]) -> T | None:
+    """Call `read` in a new process that has imported the modules. Returns None if that fails.
+
+    The import begins in another second than any before it, so that a time also differs as a text."""
+    given = pickle.dumps((sys.path, sys.argv, modules, int(time.time()) + 1)) + pickle.dumps(read)
+    command = [sys.executable, "-c", _PROGRAM]
+    try:
+        done = subprocess.run(command, input=given, capture_output=True, timeout=IMPORT_SECONDS_MAX)
+    except (OSError, subprocess.TimeoutExpired):
+        return None
+    found: T | None = pickle.loads(done.stdout) if done.stdout and done.returncode == 0 else None
+    return found
