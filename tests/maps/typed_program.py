@@ -45,6 +45,56 @@ def described(words: list[str]) -> dict[str, list[int]]:
     return {"length": [len(word) for word in words]}
 
 
+async def asked(word: str, model: str = "small") -> int:
+    return len(word + model)
+
+
+async def embedded(words: list[str]) -> list[float]:
+    return Scorer()(words)
+
+
+async def tabled(words: list[str]) -> dict[str, list[int]]:
+    return described(words)
+
+
+class Asker:
+    def __init__(self, model: str = "small") -> None:
+        self.model = model
+
+    async def __call__(self, word: str) -> str:
+        return self.model + word
+
+
+class Embedder:
+    async def __call__(self, words: list[str]) -> list[float]:
+        return await embedded(words)
+
+
+def with_async_functions(cluster: Cluster, words: list[str]) -> None:
+    assert_type(cluster.map(asked, words, name="a", concurrency=8, rate=0.5), list[int])
+    assert_type(cluster.map(partial(asked, model="large"), words, name="a"), list[int])
+    assert_type(cluster.map(asked, words, name="a", on_error="collect"), list[int | MapError])
+    assert_type(cluster.map(Asker, words, name="a"), list[str])
+    assert_type(cluster.map(Asker(), words, name="a"), list[str])
+    assert_type(cluster.map(partial(Asker, "large"), words, name="a"), list[str])
+    assert_type(cluster.map(Asker, words, name="a", on_error="collect"), list[str | MapError])
+    assert_type(cluster.map(embedded, words, name="a", batch_size=8), list[float])
+    assert_type(cluster.map(Embedder, words, name="a", batch_size=8), list[float])
+    assert_type(
+        cluster.map(embedded, words, name="a", batch_size=8, on_error="collect"), list[float | MapError]
+    )
+    assert_type(cluster.map(tabled, words, name="a", batch_size=8), list[Any])
+    assert_type(cluster.imap(asked, words, name="a", rate=10), Generator[tuple[str, int], None, None])
+    assert_type(cluster.imap(Asker, words, name="a"), Generator[tuple[str, str], None, None])
+    assert_type(
+        cluster.imap(Embedder, words, name="a", batch_size=8), Generator[tuple[str, float], None, None]
+    )
+
+    cluster.map(asked, [1], name="a")  # type: ignore
+    cluster.map(asked, words, name="a", batch_size=8)  # type: ignore
+    cluster.map(asked, words, name="a", rate="fast")  # type: ignore
+
+
 def main(words: list[str]) -> None:
     cluster = Cluster.launch(nodes=1, quota_backend_bytes="8G", history=False)
     assert_type(cluster.map(length, words, name="a", key=lambda word: word.lower()), list[int])

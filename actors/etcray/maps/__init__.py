@@ -13,6 +13,7 @@ What it promises
 - A result is committed only if it reads back, with no conversion but those of `json_values.exact`, `values`
   and `batches`.
 - A result that the store takes is returned equal with `storage`.
+- With `rate`, the calls keep the bound of `workers.pacing`, also from one run to the next.
 - A worker runs the code that the driver has, with the values that it has hashed, or the job stops.
 
 Modules

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
 from os import PathLike
 from typing import (
@@ -28,11 +28,13 @@ if TYPE_CHECKING:
 
 Item = TypeVar("Item")
 R = TypeVar("R")
+Async: TypeAlias = Coroutine[Any, Any, R]
 Class: TypeAlias = Callable[[], Callable[[Item], R]]
 """A class has its own overloads. They come first, because a `partial`, or a class with defaults, would also
-match those of a function."""
-BatchClass: TypeAlias = Class[list[Item], Iterable[R]]
-BatchFunction: TypeAlias = Callable[[list[Item]], Iterable[R]]
+match those of a function. For the same reason, async ones come before plain ones."""
+Rows: TypeAlias = Iterable[R] | Async[Iterable[R]]
+BatchClass: TypeAlias = Class[list[Item], Rows[R]]
+BatchFunction: TypeAlias = Callable[[list[Item]], Rows[R]]
 
 
 class Table(Protocol):
@@ -40,7 +42,7 @@ class Table(Protocol):
     def columns(self) -> Any: ...
 
 
-Columns: TypeAlias = Mapping[str, Any] | Table
+Columns: TypeAlias = Mapping[str, Any] | Table | Async[Mapping[str, Any] | Table]
 TableFunction: TypeAlias = Callable[[list[Item]], Columns] | Class[list[Item], Columns]
 """Tried first, since a dictionary and a DataFrame also iterate over strings. Its results have the type `Any`,
 because a function that returns `Any` fits too."""
@@ -64,6 +66,8 @@ class MapKeywords(TypedDict, Generic[Item], total=False):
     retry_delay: float
     timeout: float | None
     max_tasks: int | None
+    concurrency: int | None
+    rate: float | None
     ray_options: Mapping[str, Any] | None
     progress: bool
     client: Client | None
@@ -101,7 +105,17 @@ class Programs:
 
     @overload
     def map(
+        self, function: Class[Item, Async[R]], items: Iterable[Item], **options: Unpack[Raise[Item]]
+    ) -> list[R]: ...
+
+    @overload
+    def map(
         self, function: Class[Item, R], items: Iterable[Item], **options: Unpack[Raise[Item]]
+    ) -> list[R]: ...
+
+    @overload
+    def map(
+        self, function: Callable[[Item], Async[R]], items: Iterable[Item], **options: Unpack[Raise[Item]]
     ) -> list[R]: ...
 
     @overload
@@ -111,7 +125,17 @@ class Programs:
 
     @overload
     def map(
+        self, function: Class[Item, Async[R]], items: Iterable[Item], **options: Unpack[Collect[Item]]
+    ) -> list[R | MapError]: ...
+
+    @overload
+    def map(
         self, function: Class[Item, R], items: Iterable[Item], **options: Unpack[Collect[Item]]
+    ) -> list[R | MapError]: ...
+
+    @overload
+    def map(
+        self, function: Callable[[Item], Async[R]], items: Iterable[Item], **options: Unpack[Collect[Item]]
     ) -> list[R | MapError]: ...
 
     @overload
@@ -163,6 +187,8 @@ class Programs:
         timeout: float | None = None,
         batch_size: int | None = None,
         max_tasks: int | None = None,
+        concurrency: int | None = None,
+        rate: float | None = None,
         ray_options: Mapping[str, Any] | None = None,
         progress: bool = True,
         client: Client | None = None,
@@ -173,6 +199,10 @@ class Programs:
 
         `function` may be a class with `__call__`: each worker makes one instance. With `batch_size`, it takes
         a list of at most so many items, and returns as many results or a table with as many rows.
+
+        If `function` is async, at most `concurrency` calls (64 by default) are in flight, in `max_tasks`
+        actors (one by default). For any function, `rate` limits the calls a second of the whole job, retries
+        included: in any T seconds, at most `rate * (T + 0.1) + 1` start.
 
         `key(item)` names an item, so that items can be added, removed and reordered; `version` names the
         code. By default, items and code are identified by their hashes. If they have changed since the job
@@ -207,6 +237,8 @@ class Programs:
             timeout=timeout,
             batch_size=batch_size,
             max_tasks=max_tasks,
+            concurrency=concurrency,
+            rate=rate,
             progress=progress,
         )
         results: list[Any] = []
@@ -218,7 +250,17 @@ class Programs:
 
     @overload
     def imap(
+        self, function: Class[Item, Async[R]], items: Iterable[Item], **options: Unpack[Raise[Item]]
+    ) -> Generator[tuple[Item, R], None, None]: ...
+
+    @overload
+    def imap(
         self, function: Class[Item, R], items: Iterable[Item], **options: Unpack[Raise[Item]]
+    ) -> Generator[tuple[Item, R], None, None]: ...
+
+    @overload
+    def imap(
+        self, function: Callable[[Item], Async[R]], items: Iterable[Item], **options: Unpack[Raise[Item]]
     ) -> Generator[tuple[Item, R], None, None]: ...
 
     @overload
@@ -228,7 +270,17 @@ class Programs:
 
     @overload
     def imap(
+        self, function: Class[Item, Async[R]], items: Iterable[Item], **options: Unpack[Collect[Item]]
+    ) -> Generator[tuple[Item, R | MapError], None, None]: ...
+
+    @overload
+    def imap(
         self, function: Class[Item, R], items: Iterable[Item], **options: Unpack[Collect[Item]]
+    ) -> Generator[tuple[Item, R | MapError], None, None]: ...
+
+    @overload
+    def imap(
+        self, function: Callable[[Item], Async[R]], items: Iterable[Item], **options: Unpack[Collect[Item]]
     ) -> Generator[tuple[Item, R | MapError], None, None]: ...
 
     @overload
@@ -303,6 +355,7 @@ class Programs:
         from etcray.maps.running import driver
 
         check_function(function, ray_options or {})
+        options = options.for_function(function)
         records.prefix_of(name)
         inputs = Inputs(items, options.key, is_stream=is_stream)
 
@@ -365,10 +418,12 @@ class Programs:
         letters. `function` may be a class, and the options are those of `map`."""
         from etcray.client import Queue
         from etcray.client.core import steps
-        from etcray.maps.options import check_function
+        from etcray.maps.options import DEFERRED, check_function, is_async
         from etcray.maps.running import draining
 
         check_function(function, ray_options or {})
+        if is_async(function):
+            raise TypeError(DEFERRED)
         if not isinstance(queue, Queue):
             kind = type(queue).__name__
             raise TypeError(f"queue must come from a blocking client's queue(), not be a {kind}")

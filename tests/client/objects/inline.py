@@ -12,7 +12,7 @@ from etcray.maps.options import is_worker_class
 class InlinePool:
     size = 1
 
-    def __init__(self, access, label, function, make_handler, most, values=None):
+    def __init__(self, access, label, function, make_handler, most, values=None, concurrency=None):
         self._handler = make_handler(function() if is_worker_class(function) else function, lambda: None)
         self._tasks = []
 

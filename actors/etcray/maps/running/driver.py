@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import heapq
+import math
 import random
 import time
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
 from importlib.util import find_spec
@@ -33,7 +34,7 @@ from etcray.maps.opening.opened import OpenJob
 from etcray.maps.options import Options
 from etcray.maps.records import Failure, RunStats
 from etcray.maps.running.outputs import FileOutput, Finished, StoreOutput
-from etcray.maps.workers import causes, task
+from etcray.maps.workers import causes, pacer, task
 from etcray.maps.workers.arguments import Packer
 from etcray.maps.workers.pool import WAIT_SECONDS, Lost, Pool, RayAccess
 from etcray.maps.workers.task import Failed, Outcome
@@ -57,12 +58,16 @@ def run_map(
     call = gathering.call_of(name, function, inputs, options)
     space.free_if_full(client)
     try:
-        with as_only_driver(client, name):
+        with as_only_driver(client, name), ExitStack() as stack:
             opened = jobs.open_job(client, call)
+            turns = stack.enter_context(pacer.started(access, client, opened.job, options.rate))
             # Only the driver needs `key`, which may not be picklable, and `storage`.
-            handler = partial(task.Handler, client, opened.job, replace(options, key=None, storage=None))
+            sent = replace(options, key=None, storage=None)
+            handler = partial(task.Handler, client, opened.job, sent, turns)
             output = FileOutput(opened, opened.writer) if opened.writer else StoreOutput(opened)
-            pool = Pool(access, f"map:{name}", function, handler, options.max_tasks, call.values)
+            pool = Pool(
+                access, f"map:{name}", function, handler, options.max_tasks, call.values, options.concurrency
+            )
             driver = _Run(opened, output, pool, inputs, call.first)
             del call  # so that the first items can be freed
             with closing(pool), closing(driver.finish()) as finished, _progress_bar(name, options) as bar:
@@ -132,6 +137,12 @@ class _Run:
         self._waiting: deque[Entry] = deque()
         self._suspects: deque[list[Entry]] = deque()
         """Parts of batches that raised, or whose worker died."""
+        self._is_async = opened.options.concurrency is not None
+        self._lost: list[tuple[list[Entry], Lost]] = []
+        """Async calls whose worker died. Once no other call is in flight, they count as one lost batch."""
+        self._crashed: deque[list[Entry]] = deque() if self._is_async else self._suspects
+        """Parts of lost batches. Async calls share a worker, so each part of those runs by itself."""
+        self._runs_crashed = False
         self._delayed: list[tuple[float, Entry]] = []
         self._step = opened.options.batch_size or 1
         self._batch_items = self._step
@@ -152,9 +163,11 @@ class _Run:
 
     @property
     def _has_work(self) -> bool:
-        return bool(
-            self._has_unread or self._waiting or self._suspects or self._delayed or self._pool.running
-        )
+        return self._has_unread or self._has_entries
+
+    @property
+    def _has_entries(self) -> bool:
+        return bool(self._waiting or self._suspects or self._crashed or self._delayed or self._pool.running)
 
     def finish(self) -> Generator[Finished, None, None]:
         try:
@@ -191,14 +204,20 @@ class _Run:
         if all(isinstance(outcome, Outcome) and not outcome.failures for _, outcome in ended):
             self._submit()  # workers need not wait for the reads below
         for (batch, _), outcome in ended:
-            yield from self._end_batch(batch, outcome)
+            if self._is_async and isinstance(outcome, Lost):
+                self._lost.append((batch, outcome))
+            else:
+                yield from self._end_batch(batch, outcome)
+        if self._lost and not self._pool.running:
+            calls, self._lost = self._lost, []
+            yield from self._end_batch([entry for batch, _ in calls for entry in batch], calls[-1][1])
         lost = yield from self._output.advance(is_last=not self._has_work)
         self._waiting += lost
         if time.monotonic() - self._reported_at > REPORT_SECONDS:
             self._write()
 
     def _seconds_to_wait(self) -> float:
-        if self._shortage or not (self._pool.running or self._waiting or self._suspects or self._delayed):
+        if self._shortage or not self._has_entries:
             return 0.0
         due = self._delayed[0][0] - time.monotonic() if self._delayed else WAIT_SECONDS
         return min(max(due, 0.0), WAIT_SECONDS)
@@ -224,6 +243,8 @@ class _Run:
     def _submit(self) -> None:
         while self._delayed and self._delayed[0][0] <= time.monotonic():
             self._waiting.appendleft(heapq.heappop(self._delayed)[1])
+        if self._is_async and self._isolate_crashed():
+            return
         while self._suspects or len(self._waiting) >= (self._step if self._shortage else 1):
             calls = -(-len(self._waiting) // self._step)
             if not self._pool.has_room(len(self._suspects) + calls):
@@ -233,18 +254,38 @@ class _Run:
             else:  # smaller towards the end, so that all workers finish together
                 size = min(self._batch_items, -(-calls // self._pool.size) * self._step, len(self._waiting))
                 batch = [self._waiting.popleft() for _ in range(size)]
-            self._task_bytes = self._output.task_bytes(self._pool.size)
-            started = time.thread_time()
-            tag = [batch, 0.0]
-            items = [(one.id, one.digest, one.argument or self._packer.pack(one.item)) for one in batch]
-            self._pool.submit(task.Work(items, self._task_bytes, self._output.schema), tag)
-            tag[1] = time.thread_time() - started
+            self._send(batch)
+
+    def _isolate_crashed(self) -> bool:
+        """Submit the next part of the lost async calls. Returns whether all other calls have to wait."""
+        if self._pool.running:
+            return bool(self._runs_crashed or self._lost or self._crashed)
+        self._runs_crashed = bool(self._crashed)
+        if self._crashed:
+            part = self._crashed.popleft()
+            while part and self._pool.has_room(1):
+                self._send(part[: self._step])
+                del part[: self._step]
+            if part:
+                self._crashed.appendleft(part)
+        return self._runs_crashed or bool(self._lost)
+
+    def _send(self, batch: list[Entry]) -> None:
+        self._task_bytes = self._output.task_bytes(self._pool.size)
+        started = time.thread_time()
+        tag = [batch, 0.0]
+        items = [(one.id, one.digest, one.argument or self._packer.pack(one.item)) for one in batch]
+        self._pool.submit(task.Work(items, self._task_bytes, self._output.schema), tag)
+        tag[1] = time.thread_time() - started
 
     def _resize(self, outcome: Outcome, submit_seconds_per_item: float) -> None:
         timing = outcome.timing
         self._stats.items += timing.items
         self._stats.item_seconds += timing.seconds
+        if self._is_async:  # one call in each task, so that none waits for another
+            return
         fitting = min(
+            (self._options.rate or math.inf) * BATCH_SECONDS * self._step / self._pool.size,
             timing.items * BATCH_SECONDS / max(timing.seconds, 1e-6),
             timing.items * self._task_bytes / max(outcome.result_bytes, 1),
             SUBMIT_SECONDS / max(submit_seconds_per_item, 1e-9),
@@ -269,12 +310,12 @@ class _Run:
                 if entry.id in failures and not self._retry(entry, may_retry=failures[entry.id].may_retry):
                     given_up.append((entry, failures[entry.id]))
         elif len(batch) > 1:  # in halves, so that only an item that crashes by itself uses up its retries
-            self._suspects.extend(filter(None, (missing[: len(missing) // 2], missing[len(missing) // 2 :])))
+            self._crashed.extend(filter(None, (missing[: len(missing) // 2], missing[len(missing) // 2 :])))
         elif missing:
             (entry,) = missing
             entry.failures += 1
             if entry.failures <= self._options.retries:
-                self._suspects.append(missing)
+                self._crashed.append(missing)
             else:
                 cause = "" if self._options.timeout is None else " (by a crash, or ended after its timeout)"
                 text = f"its task was lost {entry.failures} times{cause}, last with {outcome.reason}"

@@ -3,6 +3,9 @@
 pool       Ray tasks or actors
 actor      their entry points
 task       computes some items, and commits or returns their results
+calling    makes one call, plain or async, within its time limit
+pacing     the rule that spaces the calls of a job with a rate (pure)
+pacer      the actor that applies it, and the workers' side of it
 arguments  serializes each item by itself
 batches    divides the return value for a batch into results
 causes     sends exceptions to the driver

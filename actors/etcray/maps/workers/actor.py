@@ -4,6 +4,7 @@ once, so that what it keeps in globals or attributes lasts from one batch to the
 from __future__ import annotations
 
 import sys
+import threading
 import time
 import traceback
 from collections.abc import Callable
@@ -16,7 +17,8 @@ import ray
 from etcray.maps.errors import MapError
 from etcray.maps.identity import imported, sources
 from etcray.maps.options import is_worker_class
-from etcray.maps.workers import causes, printing
+from etcray.maps.workers import calling, causes, printing
+from etcray.maps.workers.task import Outcome, Work
 
 RUNS_MAX: Final = 4
 IDLE_SECONDS: Final = 10.0
@@ -95,14 +97,10 @@ def _drop_changed(program: Program, values: imported.Values) -> bool:
         return False
     if not all(module in sys.modules for module, _ in values.digests):
         ray.get(program.parts)  # the other modules may add to those values
-    wanted = dict(values.digests)
-    try:
-        values.verify()
-    except MapError:
-        values.digests = wanted
-        sources.drop_all()
-        return True
-    return False
+    if not values.differing():
+        return False
+    sources.drop_all()
+    return True
 
 
 def _load(program: Program, values: imported.Values) -> Callable[[Any], Any]:
@@ -124,4 +122,21 @@ class Worker:
         """Returns once Ray has started the actor."""
 
     def execute(self, program: Program, work: Any) -> Any:
+        return execute(program, work)
+
+
+class AsyncWorker(Worker):
+    """Takes many tasks at once, each in a thread. The function is imported, created and called on one event
+    loop, so that it can keep a client that belongs to that loop."""
+
+    def __init__(self) -> None:
+        self._loop = calling.EventLoop()
+        self._loading = threading.Lock()
+
+    def execute(self, program: Program, work: Work) -> Any:
+        with self._loading:
+            if program.run_id not in _loaded:
+                result = self._loop.run(lambda: execute(program, work._replace(items=())))
+                if not isinstance(result, Outcome):
+                    return result
         return execute(program, work)

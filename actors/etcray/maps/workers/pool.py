@@ -1,7 +1,8 @@
 """Runs the tasks of a run on Ray.
 
 A function runs in Ray tasks, which give up their CPU while they wait for nested tasks. A class, or a function
-that needs a GPU, runs in actors: Ray ends a GPU worker after each task, and the model with it.
+that needs a GPU, runs in actors: Ray ends a GPU worker after each task, and the model with it. An async
+function runs in actors too, each of which takes many tasks at once.
 
 The actors of an `imap` keep their resources while nobody iterates over it, for example while a second job
 works on its results. So a pool that gets nothing done makes the paused pools of its process end actors.
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import math
 import secrets
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -22,7 +24,7 @@ from weakref import WeakSet
 from etcray.errors import ClusterNotFoundError
 from etcray.maps.errors import MapError, warn
 from etcray.maps.identity import imported, sources
-from etcray.maps.options import is_worker_class
+from etcray.maps.options import WORKER_CALLS_MAX, is_worker_class
 from etcray.maps.workers import actor, causes, printing
 
 TASKS_PER_CPU: Final = 2
@@ -63,7 +65,7 @@ class Pool:
 
     Each worker calls `make_handler(function, verify)` once. The handler is called with the work of each task,
     and has a `close` method. `verify()` raises MapError if the worker's code or `values` differ from the
-    driver's.
+    driver's. `concurrency` is the most tasks at once if the function is async, and else None.
     """
 
     def __init__(
@@ -74,21 +76,25 @@ class Pool:
         make_handler: Callable[..., Any],
         most: int | None,
         values: imported.Values | None = None,
+        concurrency: int | None = None,
     ) -> None:
         self._access = access
         self._label = label
         self._most = most
+        self._concurrency = concurrency
+        self._actor_tasks_max = min(concurrency or 1, WORKER_CALLS_MAX)
         options = dict(access.options)
         self._name = options.pop("name", label)
         needs_gpu = bool(options.get("num_gpus")) and "max_calls" not in options
-        self._has_actors = is_worker_class(function) or needs_gpu
+        self._has_actors = is_worker_class(function) or needs_gpu or concurrency is not None
         self._running: dict[Any, tuple[Any, Any]] = {}
         """For each task: its tag, and its actor unless that is known to have finished it."""
         self._uncollected: set[Any] = set()
         """The tasks that had ended when `collect` raised. They are not cancelled: Ray can abort a process
         that cancels a task just after its result has arrived."""
         self._starting: dict[Any, Any] = {}
-        self._idle: list[Any] = []
+        self._actors: dict[Any, int] = {}
+        """The actors that have started, each with the number of its tasks."""
         self._start_failures = 0
         self._size, self._sized_at, self._shown_at = 1, -math.inf, 0.0
         self._has_warned = False
@@ -104,7 +110,7 @@ class Pool:
         """Another thread's pool holds it while it ends actors of this one."""
         self._used_at = time.monotonic()
         self._has_promised = False
-        """`has_room` has found an idle actor, and `submit` is about to use it."""
+        """`has_room` has found an actor with room, and `submit` is about to use it."""
         self._limits: dict[Pool, int] = {}
         """The most actors, for as long as each pool that has taken resources from this one is open."""
         self._stalled_seconds, self._patience = 0.0, STALLED_SECONDS_FIRST
@@ -118,7 +124,9 @@ class Pool:
                 ray.put(values) if values and values.digests else None,
             )
             if self._has_actors:
-                self._remote = ray.remote(**{"num_cpus": 1, **options, "max_restarts": 0})(actor.Worker)
+                kind = actor.Worker if concurrency is None else actor.AsyncWorker
+                own = {"max_restarts": 0, "max_concurrency": self._actor_tasks_max}
+                self._remote = ray.remote(**{"num_cpus": 1, **options, **own})(kind)
             else:
                 self._remote = ray.remote(**{**options, "name": self._name, "max_retries": 0})(actor.execute)
         if self._has_actors:
@@ -140,6 +148,10 @@ class Pool:
     @property
     def size(self) -> int:
         """The most tasks at once."""
+        return min(self._workers * self._actor_tasks_max, self._concurrency or sys.maxsize)
+
+    @property
+    def _workers(self) -> int:
         if time.monotonic() - self._sized_at > RESIZE_SECONDS:
             with self._access.calls() as ray:
                 nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
@@ -166,20 +178,22 @@ class Pool:
         if not self._has_actors:
             return self.running < self.size
         with self._in_use():
-            for _ in range(min(self.size - self.running, backlog) - len(self._idle) - len(self._starting)):
+            wanted = min(self._workers, sum(self._actors.values()) + backlog)
+            for _ in range(wanted - len(self._actors) - len(self._starting)):
                 worker = self._remote.remote()
                 self._starting[worker.ready.remote()] = worker
-            self._has_promised = bool(self._idle)
+            is_full = self._concurrency is not None and self.running >= self._concurrency
+            self._has_promised = not is_full and any(n < self._actor_tasks_max for n in self._actors.values())
             return self._has_promised
 
     def submit(self, work: Any, tag: Any) -> None:
         with self._in_use():
             self._has_promised = False
-            worker = self._idle[-1] if self._has_actors else None
+            worker = min(self._actors, key=self._actors.__getitem__) if self._has_actors else None
             entry = self._remote if worker is None else worker.execute.options(name=self._name)
             self._running[entry.remote(self._program, work)] = tag, worker
             if worker is not None:
-                self._idle.pop()
+                self._actors[worker] += 1
 
     def collect(self, seconds: float = WAIT_SECONDS) -> list[tuple[Any, Any]]:
         """Tags and results of the tasks that have ended, after waiting at most so long for the first."""
@@ -200,15 +214,16 @@ class Pool:
                     self._start_failures = self._start_failures + 1 if isinstance(result, Lost) else 0
                     if self._start_failures >= START_FAILURES_MAX:
                         raise MapError(f"the actors of {self._label} cannot start: {result.reason}")
+                    if not isinstance(result, Lost):
+                        self._actors[worker] = 0
                 else:
                     tag, worker = self._running.pop(reference)
                     ended.append((tag, result))
-                if worker is not None and not isinstance(result, Lost):
-                    self._idle.append(worker)
+                    self._release(worker, is_lost=isinstance(result, Lost))
             if self._access.forwards_output and time.monotonic() - self._shown_at > printing.SEND_SECONDS:
                 printing.show(self._program.run_id, self._label)
                 self._shown_at = time.monotonic()
-            is_working = ended or (self._has_actors and (self._running or self._idle))
+            is_working = ended or (self._has_actors and (self._running or self._actors))
         if is_working:
             self._stalled_seconds, self._patience = 0.0, STALLED_SECONDS_FIRST
         else:  # or its tasks are slow: Ray does not tell whether one has started
@@ -216,6 +231,13 @@ class Pool:
             if self._stalled_seconds >= self._patience:
                 self._take_resources()
         return ended
+
+    def _release(self, worker: Any, *, is_lost: bool) -> None:
+        """Note that a task of this actor, if it has one, has ended."""
+        if is_lost:
+            self._actors.pop(worker, None)
+        elif worker in self._actors:
+            self._actors[worker] -= 1
 
     def _take_resources(self) -> None:
         wanted, is_patient = set(self._needed), self._patience < STALLED_SECONDS_MAX
@@ -244,14 +266,17 @@ class Pool:
             for reference, (tag, worker) in list(self._running.items()):
                 if worker is not None and ray.wait([reference], timeout=0)[0]:
                     self._running[reference] = tag, None
-                    with suppress(ray.exceptions.RayError):  # `collect` reports it
+                    try:
                         ray.get(reference)
-                        self._idle.append(worker)
-            count = len(self._idle) + sum(worker is not None for _, worker in self._running.values())
+                        self._release(worker, is_lost=False)
+                    except ray.exceptions.RayError:  # `collect` reports it
+                        self._release(worker, is_lost=True)
+            count = len(self._actors)
             while self._starting:  # they would take what is freed
                 ray.kill(self._starting.popitem()[1])
-            for _ in range(min(-(-count // 2), len(self._idle))):
-                ray.kill(self._idle.pop())
+            for worker in [one for one, tasks in self._actors.items() if not tasks][: -(-count // 2)]:
+                del self._actors[worker]
+                ray.kill(worker)
             self._limits[other] = max(1, count // 2)
 
     def _result(self, ray: Any, reference: Any) -> Any:
@@ -280,12 +305,10 @@ class Pool:
             with other._lock:
                 other._limits.pop(self, None)
         with suppress(ClusterNotFoundError), self._in_use() as ray:
-            for reference, (_, worker) in self._running.items():
-                if worker is not None:
-                    ray.kill(worker)
-                elif not self._has_actors and reference not in self._uncollected:
+            for reference in self._running:
+                if not self._has_actors and reference not in self._uncollected:
                     ray.cancel(reference)
-            for worker in (*self._idle, *self._starting.values()):
+            for worker in (*self._actors, *self._starting.values()):
                 ray.kill(worker)
             if self._access.forwards_output:
                 printing.show(self._program.run_id, self._label)

@@ -24,14 +24,35 @@ _STREAMS: Final = ("stdout", "stderr")
 
 
 class _Capture:
-    """The output of one task."""
+    """The output of one task, or of several that overlap in a worker."""
 
     def __init__(self, put: Callable[..., Any], run_id: str) -> None:
         self._put = put
         self._run_id = run_id
         self._lock = threading.RLock()
         self._texts: dict[str, list[str]] = {stream: [] for stream in _STREAMS}
-        self._left = TASK_CHARACTERS_MAX
+        self._left = 0
+        self._tasks = 0
+        self._ended = threading.Event()
+        self._sender = threading.Thread(target=self._keep_sending, name="etcray-output", daemon=True)
+        self._sender.start()
+
+    def _keep_sending(self) -> None:
+        while not self._ended.wait(SEND_SECONDS):
+            self.send(is_last=False)
+
+    def enter(self) -> None:
+        with self._lock:
+            self._tasks, self._left = self._tasks + 1, TASK_CHARACTERS_MAX
+
+    def leave(self) -> bool:
+        """Returns whether that was the last task."""
+        self._tasks -= 1
+        if self._tasks:
+            return False
+        self._ended.set()
+        self._sender.join()
+        return True
 
     def add(self, stream: str, text: str) -> None:
         with self._lock:
@@ -56,6 +77,7 @@ class _Capture:
 
 
 _capture: _Capture | None = None
+_capture_lock: Final = threading.Lock()
 
 
 class _Tee:
@@ -86,25 +108,19 @@ def forwarded(run_id: str) -> Iterator[None]:
     if (store := ray_private.head_store()) is None:  # the output stays in Ray's log files
         yield
         return
-    for name in _STREAMS:
-        if not isinstance(getattr(sys, name), _Tee):
-            setattr(sys, name, _Tee(name, getattr(sys, name)))
-    capture = _capture = _Capture(store[0], run_id)
-    ended = threading.Event()
-
-    def send() -> None:
-        while not ended.wait(SEND_SECONDS):
-            capture.send(is_last=False)
-
-    sender = threading.Thread(target=send, name="etcray-output", daemon=True)
-    sender.start()
+    with _capture_lock:
+        for name in _STREAMS:
+            if not isinstance(getattr(sys, name), _Tee):
+                setattr(sys, name, _Tee(name, getattr(sys, name)))
+        capture = _capture = _capture or _Capture(store[0], run_id)
+        capture.enter()
     try:
         yield
     finally:
-        _capture = None
-        ended.set()
-        sender.join()
-        capture.send(is_last=True)
+        with _capture_lock:
+            if capture.leave():
+                _capture = None
+                capture.send(is_last=True)
 
 
 def show(run_id: str, label: str) -> None:

@@ -3,15 +3,15 @@ driver, which writes the files."""
 
 from __future__ import annotations
 
-import faulthandler
-import signal
-import sys
+import asyncio
+import math
+import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, NoReturn
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 from etcray.client import Client, CodecError, ExhaustedError, NotAnsweredError, UnavailableError
 from etcray.client.core import steps
@@ -22,15 +22,15 @@ from etcray.maps.options import Options
 from etcray.maps.records import Job, Timing
 from etcray.maps.tables import columns
 from etcray.maps.tables.schemas import Type
-from etcray.maps.workers import arguments, batches, causes
+from etcray.maps.workers import arguments, batches, calling, causes
+from etcray.maps.workers.calling import Called
+from etcray.maps.workers.pacer import Turns
 from etcray_storage.errors import Code
 
 COMMIT_SECONDS: Final = 1.0
 """The approximate interval between commits of results."""
 TASK_SECONDS_MAX: Final = 2.0
 """A task that turns out slower starts no further call, and the driver spreads the rest."""
-TIMEOUT_GRACE_SECONDS: Final = 5.0
-"""A call that does not react to its timeout for so long ends its worker."""
 RESULT_OVERHEAD_BYTES: Final = 80
 """The approximate size of a result in the store, without its value, its id and the name of its job."""
 
@@ -70,41 +70,6 @@ class Outcome:
     store_error: str = ""
 
 
-class _Expired(BaseException):
-    """Signals a timeout. It is not an Exception, so that the function's own handlers do not catch it."""
-
-
-def _expire(*_: object) -> NoReturn:
-    raise _Expired
-
-
-@contextmanager
-def _time_limit(seconds: float) -> Iterator[None]:
-    """Raise TimeoutError in the block after `seconds`. SIGALRM interrupts Python code and system calls; for
-    any other code, faulthandler's watchdog ends the process after a grace period. The clock decides, so a
-    block that catches the interruption times out too, whatever it then returns or raises."""
-    before = signal.signal(signal.SIGALRM, _expire)
-    faulthandler.dump_traceback_later(seconds + TIMEOUT_GRACE_SECONDS, exit=True, file=sys.__stderr__ or 2)
-    deadline = time.monotonic() + seconds
-    try:
-        try:
-            signal.setitimer(signal.ITIMER_REAL, seconds)
-            yield
-        finally:
-            signal.setitimer(signal.ITIMER_REAL, 0)
-        if time.monotonic() >= deadline:
-            raise _Expired
-    except (_Expired, Exception, BaseExceptionGroup) as error:
-        if not isinstance(error, _Expired) and time.monotonic() < deadline:
-            raise
-        raise TimeoutError(f"the call took longer than {seconds:g} s").with_traceback(
-            error.__traceback__
-        ) from None
-    finally:
-        faulthandler.cancel_dump_traceback_later()
-        signal.signal(signal.SIGALRM, before)
-
-
 def store_is_full(name: str, error: ExhaustedError, *, has_storage: bool = False) -> MapError:
     return MapError(
         f"the store refuses the writes of the job {name!r}: {error}. Its results so far are kept, and "
@@ -113,22 +78,40 @@ def store_is_full(name: str, error: ExhaustedError, *, has_storage: bool = False
 
 
 class Handler:
-    """Computes the batches that one worker gets of one run."""
+    """Computes the batches that one worker gets of one run. For an async function, it is created on the
+    event loop, and then called by many threads at once."""
 
     def __init__(
-        self, client: Client, job: Job, options: Options, function: Any, verify: Callable[[], None]
+        self,
+        client: Client,
+        job: Job,
+        options: Options,
+        pacer: Any,
+        function: Any,
+        verify: Callable[[], None],
     ) -> None:
         self._client = client
         self._job = job
         self._options = options
-        self._function = function
+        self._turns = None if pacer is None else Turns(pacer)
+        self._function = (
+            partial(calling.plain, function)
+            if options.concurrency is None
+            else partial(calling.on_loop, asyncio.get_running_loop(), function)
+        )
         self._verify = verify
         self._classes: dict[str, bytes] = {}
         self._stored_classes: set[str] = set()
         self._pending: list[tuple[bytes, bytes]] = []
+        self._owners: dict[bytes, Outcome] = {}
+        """For each pending result, the outcome of its task."""
         self._pending_bytes = 0
         self._timing = Timing()
-        self._rows: columns.Builder | None = None
+        self._keeping = threading.Lock()
+        """Guards the pending results, their timing and the classes."""
+        self._committing = threading.Lock()
+        self._commits = 0
+        """How often the pending results were taken for a commit."""
         self._knows_shape = False
         """A batch has shown that the function does not exchange rows and columns."""
 
@@ -138,78 +121,95 @@ class Handler:
     def __call__(self, work: Work) -> Outcome:
         outcome, step, codec = Outcome(), self._options.batch_size or 1, self._options.codec
         started = committed_at = time.monotonic()
-        self._rows = None if work.schema is None else columns.Builder(codec, self._classes, work.schema)
+        builder = None if work.schema is None else columns.Builder(codec, self._classes, work.schema)
         try:
             for at in range(0, len(work.items), step):
-                goes_on = self._compute(work.items[at : at + step], outcome)
+                goes_on = self._compute(work.items[at : at + step], builder, outcome)
                 now = time.monotonic()
                 if not goes_on or now - started >= TASK_SECONDS_MAX or outcome.result_bytes >= work.bytes_max:
                     break
                 if self._pending_bytes >= steps.VALUE_BYTES_MAX or now - committed_at >= COMMIT_SECONDS:
-                    self._commit(outcome)
+                    self._commit()
                     committed_at = time.monotonic()
-            self._commit(outcome)
-            if self._rows and (rows := self._rows.take()):
-                outcome.rows = rows._replace(table=columns.serialized(rows.table))
+            self._commit()
+            with self._keeping:
+                if builder and (rows := builder.take()):
+                    outcome.rows = rows._replace(
+                        table=columns.serialized(rows.table), classes=dict(rows.classes)
+                    )
         except (UnavailableError, NotAnsweredError) as error:
             outcome.store_error = f"its result could not be committed: {error}"
         except ExhaustedError as error:
             raise store_is_full(self._job.name, error) from None
         return outcome
 
-    def _call(self, work: Items) -> Any:
-        items, timeout = [arguments.unpack(argument) for _, _, argument in work], self._options.timeout
-        with nullcontext() if timeout is None else _time_limit(timeout * len(items)):
-            return self._function(items if self._options.batch_size else items[0])
-
-    def _compute(self, work: Items, outcome: Outcome) -> bool:
-        """Call the function once. Returns False if the job is about to stop."""
-        started, is_batch = time.monotonic(), self._options.batch_size is not None
+    def _call(self, work: Items) -> Called:
         try:
-            returned = self._call(work)
+            items = [arguments.unpack(argument) for _, _, argument in work]
         except Exception as error:
-            return self._raised(work, error, outcome)
+            return Called(error=error)
+        argument = items if self._options.batch_size else items[0]
+        timeout = self._options.timeout and self._options.timeout * len(items)
+        called = None
+        while called is None:  # a call that has missed its turn takes another
+            called = self._function(argument, timeout, self._turns.wait() if self._turns else math.inf)
+        return called
+
+    def _compute(self, work: Items, builder: columns.Builder | None, outcome: Outcome) -> bool:
+        """Call the function once. Returns False if the job is about to stop."""
+        returned, raised, seconds = self._call(work)
+        if raised is not None:
+            return self._raised(work, raised, outcome)
+        returned_at, is_batch = time.monotonic(), self._options.batch_size is not None
         values = batches.results_of(returned, len(work)) if is_batch else [returned]
         if len(work) > 1 and not self._knows_shape:
             if batches.may_be_transposed(returned, len(work)):
-                return self._check_shape(work, outcome)
+                return self._check_shape(work, builder, outcome)
             self._knows_shape = True
         goes_on, kept = True, 0
-        for (item_id, digest, _), value in zip(work, values, strict=True):
-            try:
-                outcome.result_bytes += self._keep(item_id, digest, value)
-                kept += 1
-            except CodecError as error:
-                goes_on &= self._fail(item_id, error, str(error), False, outcome)
-        seconds = time.monotonic() - started
-        timing = Timing(kept, seconds, work[0][0].decode(), seconds / len(work))
-        outcome.timing.add(timing)
-        self._timing.add(timing)
+        with self._keeping:
+            for (item_id, digest, _), value in zip(work, values, strict=True):
+                try:
+                    outcome.result_bytes += self._keep(item_id, digest, value, builder, outcome)
+                    kept += 1
+                except CodecError as error:
+                    goes_on &= self._fail(item_id, error, str(error), False, outcome)
+            seconds += time.monotonic() - returned_at
+            timing = Timing(kept, seconds, work[0][0].decode(), seconds / len(work))
+            outcome.timing.add(timing)
+            self._timing.add(timing)
         return goes_on
 
-    def _check_shape(self, work: Items, outcome: Outcome) -> bool:
+    def _check_shape(self, work: Items, builder: columns.Builder | None, outcome: Outcome) -> bool:
         """Check that the function returns rows and not columns, by calling it with a single item, for which
         the two shapes differ. Then compute the batch again, because that call may have changed the objects
         that the first one returned."""
-        try:
-            returned = self._call(work[:1])
-        except Exception as error:
-            return self._raised(work, error, outcome)
+        returned, raised, _ = self._call(work[:1])
+        if raised is not None:
+            return self._raised(work, raised, outcome)
         batches.results_of(returned, 1)
         self._knows_shape = True
-        return self._compute(work, outcome)
+        return self._compute(work, builder, outcome)
 
     def _raised(self, work: Items, error: Exception, outcome: Outcome) -> bool:
         if len(work) == 1:
             may_retry = isinstance(error, self._options.retried)
-            return self._fail(work[0][0], error, traceback.format_exc(), may_retry, outcome)
+            text = "".join(traceback.format_exception(error))
+            return self._fail(work[0][0], error, text, may_retry, outcome)
         outcome.suspects.update(item_id for item_id, _, _ in work)
         return True
 
-    def _keep(self, item_id: bytes, digest: bytes | None, value: Any) -> int:
+    def _keep(
+        self,
+        item_id: bytes,
+        digest: bytes | None,
+        value: Any,
+        builder: columns.Builder | None,
+        outcome: Outcome,
+    ) -> int:
         """Returns about the result's bytes. Raises CodecError."""
-        if self._rows is not None:
-            return self._rows.add(item_id, digest, value)
+        if builder is not None:
+            return builder.add(item_id, digest, value)
         data = encoding.encode(value, self._options.codec, self._classes)
         if len(data) > steps.VALUE_BYTES_MAX:
             raise CodecError(
@@ -218,6 +218,7 @@ class Handler:
                 f"{steps.VALUE_BYTES_MAX:,}: pass storage=, a directory or URL for the results",
             )
         self._pending.append((item_id, data))
+        self._owners[item_id] = outcome
         self._pending_bytes += len(data)
         return len(self._job.name) + len(item_id) + len(data) + RESULT_OVERHEAD_BYTES
 
@@ -227,13 +228,23 @@ class Handler:
         )
         return may_retry or self._options.on_error == "collect"
 
-    def _commit(self, outcome: Outcome) -> None:
+    def _commit(self) -> None:
+        """Threads that wait here share the next commit. If it fails, the driver misses their results."""
+        commits = self._commits
+        with self._committing:
+            if self._commits == commits:
+                self._commit_pending()
+
+    def _commit_pending(self) -> None:
         self._verify()  # the function may have imported more
-        if not self._pending:
-            return
-        pending, timing = self._pending, self._timing
-        self._pending, self._pending_bytes, self._timing = [], 0, Timing()
-        new = {name: data for name, data in self._classes.items() if name not in self._stored_classes}
+        with self._keeping:
+            if not self._pending:
+                return
+            pending, owners, timing = self._pending, self._owners, self._timing
+            self._pending, self._owners, self._pending_bytes, self._timing = [], {}, 0, Timing()
+            self._commits += 1
+            new = {name: data for name, data in self._classes.items() if name not in self._stored_classes}
         committing = records.commit_results(self._client._objects, self._job, pending, timing, new)
-        outcome.committed += run(self._client, committing)
+        for result in run(self._client, committing):
+            owners[result[0]].committed.append(result)
         self._stored_classes.update(new)
