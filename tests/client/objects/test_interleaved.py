@@ -50,7 +50,9 @@ def test_a_write_to_a_dictionary_is_never_repeated_after_a_later_one(kv, seed):
             if name == "c":
                 yield from updates.set_many(world.context(), b"/d/", [put])
             else:
-                yield from updates.overwrite(world.context(), b"/d/k", put)
+                yield from updates.overwrite(
+                    world.context(), b"/d/", b"/d/k", put.message.request_put.value, 0
+                )
 
     for name in "abc":
         world.start(write(name))
@@ -60,6 +62,27 @@ def test_a_write_to_a_dictionary_is_never_repeated_after_a_later_one(kv, seed):
         own = [value for value in values if value.startswith(name)]
         assert own == sorted(set(own))
     assert values[-1].endswith(b"7")
+
+
+def test_an_entry_is_created_once_and_a_deletion_happens_once(kv, seed):
+    world, calls = World(kv, seed), Counter()
+
+    def create(context):
+        for number in range(20):
+            yield from updates.overwrite(context, b"/d/", b"/d/k%d" % number, b"1", 0)
+
+    def delete(context):
+        for _ in range(3):
+            yield from updates.clear_entries(context, b"/d/")
+            yield from steps.delete_object(context, b"/d/")
+            calls.update(["clear", "delete"])
+
+    world.start(create(world.context()))
+    world.start(delete(world.context()))
+    world.run()
+    created = [event.key for event in world.events if not event.is_delete]
+    assert len(created) == len(set(created)) == 20
+    assert len({event.revision for event in world.events if event.is_delete}) <= calls.total()
 
 
 def test_state_loses_no_save_and_takes_none_from_a_zombie(kv, seed):

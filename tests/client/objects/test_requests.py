@@ -110,7 +110,7 @@ def test_a_waiter_takes_one_watch_and_one_request_more(kv, sent, takes, kind):
 
 def test_dictionaries_counters_and_states(kv, takes):
     entries, many = kv.dict("/d/"), {f"{n:04}": n for n in range(1_001)}
-    takes(2, entries.set, "k", 1)
+    takes(1, entries.set, "k", 1)
     for read in (entries.get, entries.contains, entries.setdefault):
         takes(1, read, "k")
     for read in (entries.size, entries.sorted_keys, entries.snapshot):
@@ -118,10 +118,10 @@ def test_dictionaries_counters_and_states(kv, takes):
     takes(2, entries.modify, "k", abs)
     for write in (entries.pop, entries.setdefault, entries.delete):
         takes(2, write, "k")
-    takes(3, entries.set, "k", 1, ttl=TTL)
-    takes(5, entries.set, "k", 1, ttl=TTL)
+    takes(2, entries.set, "k", 1, ttl=TTL)
+    takes(4, entries.set, "k", 1, ttl=TTL)
     takes(4, entries.delete, "k")
-    takes(4, entries.update, [*many.items()][:2])
+    takes(2, entries.update, [*many.items()][:2])
     takes(1, entries.set_many, [*many.items()][:1_000])
     takes(2, entries.set_many, many)
     takes(1, entries.get_many, [*many][:128])

@@ -35,7 +35,8 @@ def test_a_dictionary_is_a_mutable_mapping_of_plain_keys(kv):
     config["b"] = {"größe": [1, None]}
     config.update({"a": None, "": 2**70})
     del config[""]
-    assert [(pair.key_text, pair.text) for pair in kv.get_prefix("/config/")] == [
+    stored = [pair for pair in kv.get_prefix("/config/") if not pair.key.startswith(b"/config/.etcray/")]
+    assert [(pair.key_text, pair.text) for pair in stored] == [
         ("/config/a", "null"),
         ("/config/b", '{"größe":[1,null]}'),
     ]
@@ -69,7 +70,6 @@ def test_many_entries_are_written_together_and_read_at_one_revision(kv, monkeypa
     assert len({pair.mod_revision for pair in kv.get_prefix("/many/")}) == 1
     monkeypatch.setattr(kv, "_call", call_and_disturb)
     assert entries.get_many(["missing", *many, "0"]) == many
-    monkeypatch.setattr(kv, "_call", call_and_disturb)
     entries.update({"299": None}, other=2)
     with closing(entries.cached()) as cached:
         assert cached.get_many(["299", "missing", "other"]) == {"299": None, "other": 2}
@@ -212,6 +212,11 @@ def test_one_permission_on_its_prefix_covers_an_object():
                 kv.dict("/config/").set_many(kv.dict("/config/").get_many(["k"]))
             with pytest.raises(AccessDeniedError):
                 kv.queue("mine/other").put(1)
+            assert kv.counter("mine").add() == 2
+            admin.close()
+            with Client(serving.address, user="root", password="r") as root:
+                root.auth.revoke_permission("work", "/etcray/counters/mine/", prefix=True)
+            kv.dict("/config/")["k"] = 2  # its receipt would share a lease with the counter's
 
 
 def test_the_asyncio_handles_do_the_same(server):

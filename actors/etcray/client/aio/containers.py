@@ -72,7 +72,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         full, data = self._key(key), codecs.encode(value, self._codec)
         lease = await self._run(updates.lease_for(self._context, full, ttl))
         await self._drop_lease(
-            await self._run(updates.overwrite(self._context, full, Put(full, data, lease=lease)))
+            await self._run(updates.overwrite(self._context, self._prefix, full, data, lease))
         )
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
@@ -97,7 +97,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     async def delete(self, key: str) -> bool:
         """Returns whether the entry existed."""
         full = self._key(key)
-        previous = await self._run(updates.overwrite(self._context, full, Delete(full)))
+        previous = await self._run(updates.remove(self._context, full))
         await self._drop_lease(previous)
         return previous is not None
 

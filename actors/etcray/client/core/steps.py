@@ -21,6 +21,7 @@ from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
 from etcray.client.core.watching import WatchEvent
 from etcray.client.errors import (
+    AccessDeniedError,
     EtcrayError,
     ExhaustedError,
     NotAnsweredError,
@@ -115,6 +116,8 @@ class Receipts:
         transactions."""
         self.lease = (0, 0.0)
         """The id of the receipts' lease, and the time until which new receipts are attached to it."""
+        self.first_prefix, self.is_shared = b"", False
+        """The object that first used that lease, and whether another has used it too."""
         self.is_granting = False
         self.lacks_add_until = 0.0
         """Until then, counters do not try the command ADD."""
@@ -279,8 +282,16 @@ def object_names(context: Context, folder: bytes) -> Steps[list[str]]:
 
 def delete_object(context: Context, prefix: bytes) -> Steps[None]:
     """Delete an object's keys except its receipts, which a retry in progress needs. Receipts sort before all
-    letters. The transaction has no put, so it works when the store is full."""
-    yield from commit(context, TxnParts().then(Delete(prefix + b"a", prefix_end(prefix))))
+    letters."""
+    return delete_once(context, prefix, [Delete(prefix + b"a", prefix_end(prefix))])
+
+
+def delete_once(context: Context, prefix: bytes, deletes: Sequence[Delete]) -> Steps[None]:
+    """A full store refuses the receipt. It refuses new keys too, so a repetition finds none to delete."""
+    try:
+        yield from once(context, prefix, [], deletes)
+    except ExhaustedError:
+        yield from commit(context, TxnParts().then(*deletes))
 
 
 def kept_lease(context: Context, ttl: int, *, has_standby: bool = False) -> Steps[OwnedLease]:
@@ -352,8 +363,12 @@ def with_receipt(context: Context, prefix: bytes, write: Callable[[Receipt], Ste
         try:
             return (yield from write((yield from _next_receipt(context, prefix, slot))))
         except NotFoundError:  # nothing was applied; the missing lease may be that of the receipts
-            context.receipts.lease = (0, 0.0)
-            return (yield from write((yield from _next_receipt(context, prefix, slot))))
+            pass
+        except AccessDeniedError:  # a put needs the permission to write every key of its lease
+            if not context.receipts.is_shared:
+                raise
+        context.receipts.lease = (0, 0.0)
+        return (yield from write((yield from _next_receipt(context, prefix, slot))))
     finally:
         context.receipts.free_slots.append(slot)
 
@@ -372,13 +387,16 @@ def _receipt_lease(context: Context) -> Steps[int]:
         ttl = RECEIPT_LEASE_USE_SECONDS + 2 * int(context.retry_seconds + 1)
         lease = (yield from send(context, calls.grant_lease(ttl, 0))).id
         receipts.lease = (lease, context.clock() + RECEIPT_LEASE_USE_SECONDS)
+        receipts.first_prefix, receipts.is_shared = b"", False
     finally:
         receipts.is_granting = False
     return lease
 
 
 def _next_receipt(context: Context, prefix: bytes, slot: int) -> Steps[Receipt]:
-    lease = yield from _receipt_lease(context)
+    lease, receipts = (yield from _receipt_lease(context)), context.receipts
+    receipts.first_prefix = receipts.first_prefix or prefix
+    receipts.is_shared |= prefix != receipts.first_prefix
     return Receipt(prefix + RECEIPTS + b"%x-%d" % (lease, slot), b"%016d" % next(context.numbers), lease)
 
 

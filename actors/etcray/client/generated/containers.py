@@ -72,7 +72,7 @@ class Dict(Handle, Operators[V]):
         """With `ttl`, the entry is deleted after so many seconds; without, it loses any TTL that it had."""
         full, data = self._key(key), codecs.encode(value, self._codec)
         lease = self._run(updates.lease_for(self._context, full, ttl))
-        self._drop_lease(self._run(updates.overwrite(self._context, full, Put(full, data, lease=lease))))
+        self._drop_lease(self._run(updates.overwrite(self._context, self._prefix, full, data, lease)))
 
     def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """The entries of any number of keys, at one revision. Missing keys are left out."""
@@ -96,7 +96,7 @@ class Dict(Handle, Operators[V]):
     def delete(self, key: str) -> bool:
         """Returns whether the entry existed."""
         full = self._key(key)
-        previous = self._run(updates.overwrite(self._context, full, Delete(full)))
+        previous = self._run(updates.remove(self._context, full))
         self._drop_lease(previous)
         return previous is not None
 

@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeVar
 
 from etcray.client.compare import Condition, ModRevision
 from etcray.client.core import calls, steps
-from etcray.client.core.requests import Delete, Operation, Put, Range, TxnParts
+from etcray.client.core.requests import Delete, Operation, Put, Range
 from etcray.client.core.steps import RECEIPTS, Context, Pause, Steps, as_range, when
 from etcray.client.errors import (
     AccessDeniedError,
@@ -21,7 +21,7 @@ from etcray.client.errors import (
     PreconditionError,
 )
 from etcray.client.objects.errors import CodecError, FencedError
-from etcray.client.results import KeyValue
+from etcray.client.results import KeyValue, PutResult
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code
 
@@ -67,16 +67,23 @@ def update(
     return current
 
 
-def overwrite(context: Context, key: bytes, operation: Put | Delete) -> Steps[KeyValue | None]:
-    """Put or delete without a receipt; returns the previous pair.
+def overwrite(context: Context, prefix: bytes, key: bytes, data: bytes, lease: int) -> Steps[KeyValue | None]:
+    """Put exactly once. Returns the previous pair, unless the answer was lost."""
+    applied = yield from steps.once(context, prefix, [], [Put(key, data, lease=lease, prev_kv=True)])
+    result = applied.responses[0] if applied.responses else None
+    return result.prev_kv if isinstance(result, PutResult) else None
 
-    If a resent copy finds the key changed, then either the first copy changed it, or another writer did
-    during this call and this write counts as overwritten. It is not repeated in either case."""
+
+def remove(context: Context, key: bytes) -> Steps[KeyValue | None]:
+    """Delete without a receipt, so that it works when the store is full. Returns the previous pair.
+
+    If a resent copy finds the key changed, then either the first copy deleted it, or another writer changed
+    it during this call and this deletion counts as overwritten. It is not repeated in either case."""
     current = yield from steps.get(context, key)
     conflicts = 0
-    while current is not None or isinstance(operation, Put):
+    while current is not None:
         answer, is_resent = yield from steps.commit(
-            context, when(_is_unchanged(key, current)).then(operation)
+            context, when(_is_unchanged(key, current)).then(Delete(key))
         )
         if answer.succeeded or is_resent:
             break
@@ -140,7 +147,7 @@ def clear_entries(context: Context, prefix: bytes) -> Steps[None]:
             _lease_tag(pair.key): pair.key for pair in (yield from snapshot(context, prefix, keys_only=True))
         }
     parts = (prefix, prefix + RECEIPTS), (prefix_end(prefix + RECEIPTS), prefix_end(prefix))
-    yield from steps.commit(context, TxnParts().then(*(Delete(*part) for part in parts)))
+    yield from steps.delete_once(context, prefix, [Delete(*part) for part in parts])
     with suppress(EtcrayError):
         for lease in (yield calls.leases()) if keys else ():
             if lease >> 32 in keys:
