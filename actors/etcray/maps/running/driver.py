@@ -34,9 +34,10 @@ from etcray.maps.opening.opened import OpenJob
 from etcray.maps.options import Options
 from etcray.maps.records import Failure, RunStats
 from etcray.maps.running.outputs import FileOutput, Finished, StoreOutput
-from etcray.maps.workers import causes, pacer, task
+from etcray.maps.workers import causes, task
 from etcray.maps.workers.arguments import Packer
-from etcray.maps.workers.pool import WAIT_SECONDS, Lost, Pool, RayAccess
+from etcray.maps.workers.pacer import Pacer
+from etcray.maps.workers.pool import WAIT_SECONDS, Lost, Pool, RayAccess, shared_actor
 from etcray.maps.workers.task import Failed, Outcome
 
 BATCH_SECONDS: Final = 0.5
@@ -60,10 +61,12 @@ def run_map(
     try:
         with as_only_driver(client, name), ExitStack() as stack:
             opened = jobs.open_job(client, call)
-            turns = stack.enter_context(pacer.started(access, client, opened.job, options.rate))
+            pacer = None
+            if options.rate is not None:
+                pacer = stack.enter_context(shared_actor(access, Pacer, client, opened.job, options.rate))
             # Only the driver needs `key`, which may not be picklable, and `storage`.
             sent = replace(options, key=None, storage=None)
-            handler = partial(task.Handler, client, opened.job, sent, turns)
+            handler = partial(task.Handler, client, opened.job, sent, pacer)
             output = FileOutput(opened, opened.writer) if opened.writer else StoreOutput(opened)
             pool = Pool(
                 access, f"map:{name}", function, handler, options.max_tasks, call.values, options.concurrency

@@ -5,20 +5,14 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from etcray.client import Client, NotAnsweredError, UnavailableError
 from etcray.client.generated.object_base import run
-from etcray.errors import ClusterNotFoundError
 from etcray.maps import records
 from etcray.maps.errors import MapError
 from etcray.maps.records import Job
 from etcray.maps.workers.pacing import LATE_SECONDS, Answer, Schedule
-
-if TYPE_CHECKING:
-    from etcray.maps.workers.pool import RayAccess
 
 ASKING_MAX: Final = 8
 """The most threads of one worker that ask at once."""
@@ -45,25 +39,6 @@ class Pacer:
             except (UnavailableError, NotAnsweredError):
                 pass  # no turn is granted, and the driver reports a store that stays away
         return self._schedule.reserve(time.monotonic())
-
-
-@contextmanager
-def started(access: RayAccess, client: Client, job: Job, rate: float | None) -> Iterator[Any]:
-    """Yields the handle of a `Pacer`, or None without a rate."""
-    if rate is None:
-        yield None
-        return
-    options = {"num_cpus": 0, "max_restarts": -1, "max_task_retries": -1}
-    placement = {
-        name: value for name, value in access.options.items() if name in ("runtime_env", "label_selector")
-    }
-    with access.calls() as ray:
-        pacer = ray.remote(**options, **placement)(Pacer).remote(client, job, rate)
-    try:
-        yield pacer
-    finally:
-        with suppress(ClusterNotFoundError), access.calls() as ray:
-            ray.kill(pacer)
 
 
 class Turns:

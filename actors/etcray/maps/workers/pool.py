@@ -60,6 +60,20 @@ class Lost:
     reason: str
 
 
+@contextmanager
+def shared_actor(access: RayAccess, kind: type, *arguments: Any) -> Iterator[Any]:
+    """Yields an actor that serves a run's workers. It holds no resources, and Ray restarts it."""
+    own = {"num_cpus": 0, "max_restarts": -1, "max_task_retries": -1}
+    shared = {name: one for name, one in access.options.items() if name in ("runtime_env", "label_selector")}
+    with access.calls() as ray:
+        handle = ray.remote(**own, **shared)(kind).remote(*arguments)
+    try:
+        yield handle
+    finally:
+        with suppress(ClusterNotFoundError), access.calls() as ray:
+            ray.kill(handle)
+
+
 class Pool:
     """The Ray tasks or actors of one run.
 
