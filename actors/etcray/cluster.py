@@ -211,9 +211,8 @@ class Cluster(Membership, Programs):
 
         Every option of `etcray up` is a keyword, with underscores for dashes. Its value is the flag's text or
         a Python value: `quota_backend_bytes="8G"`, `history=False`, `backup_every=3600`,
-        `tune={"append_bytes": 65536}`. Omitted options keep their stored values, except `history`, which
-        defaults to True; pass None to keep its stored value. `client_tls`, `client_auth`, `backups` and
-        `from_backup` also take several options as one object.
+        `tune={"append_bytes": 65536}`. Omitted options keep their stored values. `client_tls`,
+        `client_auth`, `backups` and `from_backup` also take several options as one object.
 
         If this program already runs the cluster with the same options, as when a notebook's cell is run
         again, that handle is returned. If an earlier run of the program has left the cluster running in a Ray
@@ -222,7 +221,7 @@ class Cluster(Membership, Programs):
         Raises ClusterError (see `etcray.errors`) or DataDirectoryError; nothing is left running then."""
         first = {"nodes": nodes, "gateways": gateways, "name": name, "data_dir": data_dir}
         with naming_parameters():
-            chosen = options_from({**first, "listen": listen, "address": address, "history": True, **options})
+            chosen = options_from({**first, "listen": listen, "address": address, **options})
         comparable = dataclasses.replace(chosen, data_dir=os.path.abspath(chosen.data_dir))
         if (running := _running_as(comparable)) is not None:
             running._wait_warning(timeout)
@@ -233,8 +232,6 @@ class Cluster(Membership, Programs):
             outcome = cluster._launched.outcome
             if chosen.auto_restore:
                 logging.getLogger("etcray").warning("auto-restore: %s", outcome.summary)
-            if outcome.has_turned_history_on and "history" not in options:  # it now keeps old values
-                _warn("warning: the history was off, and is on now: pass history=None to keep it off")
             cluster._wait_warning(timeout)
         except BaseException:
             cluster._give_up()

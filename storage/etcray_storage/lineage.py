@@ -15,6 +15,13 @@ import msgspec
 ANCESTORS_MAX: Final = 64
 """The most ancestors in a lineage. Older ones are forgotten, and then count as unrelated clusters."""
 
+REVISIONS_PER_GENERATION: Final = 10**12
+"""A generation's revisions last 115 days at 100,000 writes a second."""
+REVISIONS_PER_MS: Final = 100
+"""This is more than a cluster can issue."""
+EPOCH_MS: Final = 1_798_761_600_000
+"""The start of 2027, from which `first_revision` counts time."""
+
 ALL_REVISIONS: Final = 2**63 - 1
 NO_TIME_MS: Final = 1 << 62
 """This is later than any real time, and its negation is earlier than any."""
@@ -28,6 +35,15 @@ NULL, as for a redacted value."""
 
 BEHIND_SOURCE: Final = "this copy may lack recent changes of its source: see `etcray status`"
 """The warning of a query under `--follow`. An export looks for it."""
+
+
+def first_revision(highest: int, now_ms: int) -> int:
+    """Where a cluster begins that continues from data whose highest known revision is `highest`.
+
+    A step of at least half a generation passes the revisions that were lost, whatever the clock says. The
+    time passes those of earlier restores of the same data, which may have left no trace."""
+    step = REVISIONS_PER_GENERATION
+    return ((highest + step // 2) // step + 1) * step + max(0, now_ms - EPOCH_MS) * REVISIONS_PER_MS
 
 
 class Ancestor(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -71,6 +87,15 @@ class Lineage(msgspec.Struct, frozen=True):
         """The ancestors of a cluster that continues this one from a revision."""
         cut = (_cut(one, revision) for one in self.ancestors)
         return (*cut, Ancestor(self.cluster_id, revision, known_ms, restored_ms, bump))[-ANCESTORS_MAX:]
+
+    def recovered(self, shared: int, last: int, now_ms: int, bump: int) -> tuple[Ancestor, ...]:
+        """The ancestors of a cluster that continues from a member which has the revisions up to `last`, and
+        certainly shares them up to `shared`. The bump follows `last`, so it may need a record of its own. Of
+        two records with one ID, the later says what is shared."""
+        *earlier, own = self.restored(shared, now_ms, now_ms)
+        bumped = msgspec.structs.replace(own, revision=last, bump=bump)
+        records = [own] if not bump else [bumped] if shared == last else [bumped, own]
+        return (*earlier, *records)[-ANCESTORS_MAX:]
 
     def skipping(self, revision: int) -> Ancestor | None:
         """The ancestor whose restore skipped this revision; None if the cluster has had it, or may yet."""

@@ -11,13 +11,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from typer.testing import CliRunner
 
+from etcray import Cluster
 from etcray.cli.main import app
-from etcray.config.option_table import BLANK_SPEC, OPTIONS, options_from
+from etcray.config.option_table import BLANK_SPEC, OPTIONS, LaunchOptions, options_from
 from etcray.config.options import check_cluster_version, check_options, merged
-from etcray.config.settings import changed, settings_of
+from etcray.config.settings import changed, encode_changes, settings_of
 from etcray.errors import OptionsError
 from etcray.protocol.spec import ClusterSpec, compose_members, decode_spec, encode_spec
 from etcray.support.quantities import with_fields
+from tests.config.test_configuration import options as options_of_up
 from tests.config.test_option_table import start
 
 DIRECTORY = Path("/data/a")
@@ -101,6 +103,51 @@ def test_giving_one_option_changes_no_other(base: ClusterSpec, earlier: list[tup
         if OPTIONS[name].changeable:
             assert settings_of(changed(stored, options_from({OPTIONS[name].keyword: value}))) == after
     assert accepted > len(PAIRS) / 2
+
+
+class LaunchedError(Exception):
+    """Carries the options of a launch."""
+
+
+def options_of_launch(monkeypatch: pytest.MonkeyPatch, **keywords: None) -> LaunchOptions:
+    def launch_with(options: LaunchOptions, **_: object) -> None:
+        raise LaunchedError(options)
+
+    monkeypatch.setattr(Cluster, "launch_with", launch_with)
+    with pytest.raises(LaunchedError) as launched:
+        Cluster.launch(**keywords)
+    return launched.value.args[0]
+
+
+NEEDS = {"auto-tls": "true", "backup-dir": "/backups", "follow": "127.0.0.1:1"}
+"""Options that others cannot do without."""
+PARTNERS = (
+    {"cert-file": "/c.pem", "key-file": "/k.pem"},
+    {"client-cert-file": "/c.pem", "client-key-file": "/k.pem", "auto-tls": "true"},
+    {"follow-cert": "/c.pem", "follow-key": "/k.pem", "follow": "127.0.0.1:1"},
+    {"follow-user": "ann", "follow-password-file": "/p", "follow": "127.0.0.1:1"},
+    {"trusted-ca-file": "/ca.pem", "auto-tls": "true"},
+)
+
+
+@pytest.mark.slow
+def test_an_omitted_option_changes_no_stored_setting(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For every stored option, at every value that a cluster accepts, and every way to leave it out."""
+    plain = [options_of_up(), options_of_launch(monkeypatch)]
+    plain.append(options_of_launch(monkeypatch, **dict.fromkeys(row.keyword for row in STORED)))
+    assert {(one.nodes, encode_changes(one, NEW)) for one in plain} == {(None, "")}
+    usual, tested = settings_of(NEW), set()
+    for name, value in PAIRS:
+        for others in ({}, *({need: text} for need, text in NEEDS.items()), *PARTNERS):
+            try:
+                stored = applied(NEW, *(others | {name: value}).items())
+            except OptionsError:
+                continue
+            before = settings_of(stored)
+            for options in plain:
+                assert settings_of(merged(stored, options, DIRECTORY)) == before, (name, value)
+            tested |= {name} if before.get(name) != usual.get(name) else set()
+    assert {row.name for row in STORED} - tested <= {"cluster-version"}, "it has only one valid value"
 
 
 def test_config_show_prints_what_up_stores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,7 @@ import http.client
 import json
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -144,9 +144,9 @@ def test_a_cluster_without_history_says_so_and_keeps_what_it_had(directory: Path
         connection.close()
         with cluster.client() as client:
             client.put("/jobs/1", "written without history")
-    with ExitStack() as stack:
-        with pytest.warns(RuntimeWarning, match="the history was off, and is on now"):
-            cluster = stack.enter_context(launched(directory))
+    with launched(directory) as cluster:
+        assert cluster.status().history is None
+    with launched(directory, history=True) as cluster:
         found = cluster.sql("SELECT value_text FROM kv WHERE key_text = '/jobs/1'")
         assert found.fetchall() == [("written without history",)]
         # The supervisor's report is half a second old: it may be of a history that nobody has asked yet.

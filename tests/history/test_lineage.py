@@ -10,7 +10,7 @@ import pytest
 from etcray.client import HistoryChangedError
 from etcray.client.changes import ChangeCursor
 from etcray_storage.history.retention import Retention
-from etcray_storage.lineage import ALL_REVISIONS, IMPORT_MARKER, NO_TIME_MS, Lineage
+from etcray_storage.lineage import ALL_REVISIONS, EPOCH_MS, IMPORT_MARKER, NO_TIME_MS, Lineage, first_revision
 from tests.history.model import Model, ask, open_store, pairs_of, rows_of
 from tests.history.test_changes import drain
 from tests.storage.history.test_store import warning_of
@@ -65,6 +65,29 @@ def test_a_feed_resumes_only_at_revisions_that_the_cluster_has_had(seed):
         cursor._span = 2
         cursor.add([], 0, had[-1])
         assert cursor.revision in had
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_no_restore_issues_a_revision_again(seed):
+    """Each cluster is lost, and the next begins from any backup of the newest cluster that made one."""
+    draw, now_ms, revision, backups = random.Random(seed), EPOCH_MS, 1, [1]
+    for _ in range(30):
+        own = []
+        for _ in range(draw.randrange(1, 4)):
+            lasted_ms = draw.choice((1, 10**3, 10**6, 10**8))
+            now_ms, revision = now_ms + lasted_ms, revision + draw.randrange(100 * lasted_ms)
+            own += [revision] * (draw.random() < 0.3)
+        backups, issued = own or backups, revision
+        assert first_revision(backups[-1], 0) > backups[-1] + 10**11, "even with a wrong clock"
+        revision = first_revision(backups[-1], now_ms)
+        assert issued < revision < 2**53
+
+
+@pytest.mark.parametrize(("shared", "bump"), [(5, 0), (8, 0), (5, 90), (8, 90)])
+def test_a_recovery_skips_only_the_revisions_after_those_of_its_member(shared, bump):
+    lineage = Lineage("b", Lineage("a").recovered(shared, 8, 0, bump))
+    assert lineage.shared_with(Lineage("a")) == shared
+    assert [one for one in range(1, 200) if lineage.skipping(one)] == list(range(9, 8 + bump))
 
 
 @pytest.mark.slow

@@ -122,7 +122,8 @@ class World:
         self.stack.close()
         self.restores += 1
         target = self.directory / f"restored{self.restores}"
-        spec, _ = restore(BackupMoment(str(self.backups)), target, LaunchOptions(), cluster_id=self.restores)
+        reusing = LaunchOptions(bump_revision=0)
+        spec, _ = restore(BackupMoment(str(self.backups)), target, reusing, cluster_id=self.restores)
         self.served = self.stack.enter_context(serving(target, spec=spec))
         self.changes = [change for change in self.changes if change[0] <= self.backed_up]
         self.complete_after, self.known_from = self.complete_in_backup, len(self.moments)

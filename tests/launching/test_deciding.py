@@ -1,4 +1,4 @@
-"""The decision of a start keeps its four rules, for generated disks, backups, launchers and options.
+"""The decision of a start keeps its rules, for generated disks, backups, launchers and options.
 
 A `World` is the truth, from which `facts_of` derives what a start would see. The rules are checked against
 the truth."""
@@ -172,6 +172,15 @@ def test_no_start_stops_or_supersedes_a_live_cluster_unasked(starts) -> None:
                 assert world.running.record.is_command == world.is_command, world
 
 
+def test_no_start_creates_an_empty_cluster_beside_backups_of_its_name(starts) -> None:
+    for world, start in starts:
+        if start.action is Action.CREATE and world.owner != "unmounted":
+            assert (start.spec.name, world.given["backup_dir"]) != ("jobs", "/b"), world
+    world = World({"name": "jobs", "backup_dir": "/b"}, True, None, "stopped", 0, Running())
+    damaged = decided(world, backups=Overview("/b", has_manifests=True))
+    assert "/b has damaged backups" in str(error_for(damaged.reason))
+
+
 def test_a_drill_always_restores_and_has_no_backup_location(cases) -> None:
     for world, _ in cases[::4]:
         start = decided(world._replace(owner="lives"), options_of_drill(world.options, ":2479"))
@@ -187,6 +196,7 @@ ADVICE = {
     r"choose another --data-dir": lambda world: world.giving(data_dir="/new"),
     r"Leave --from-backup out": lambda world: world.giving(from_backup=None),
     r"Leave --nodes out": lambda world: world.giving(nodes=None),
+    r"add --auto-restore": lambda world: world.giving(auto_restore=True),
     r"Mount it": lambda world: world._replace(owner="crashed"),
     r"--must-exist forbids": lambda world: world.giving(must_exist=None),
 }

@@ -14,6 +14,7 @@ from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import state_file
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.files import data_directory
+from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.protocol.types import MemberId
 from etcray_storage.recovery import lost_quorum
 from tests.member.local_cluster import LocalCluster
@@ -116,13 +117,13 @@ def test_members_that_were_left_out_are_set_aside_and_not_heard(tmp_path: Path) 
         )
 
 
-@pytest.mark.parametrize("crash_at", ["make_sole_member", "move_to_cluster"])
+@pytest.mark.parametrize("crash_at", ["make_sole_member", "skip_to", "move_to_cluster"])
 def test_a_recovery_that_was_cut_short_is_finished_by_the_next(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, crash_at: str
 ) -> None:
     stopped_cluster(tmp_path)
     lose(tmp_path, "m2", "m3")
-    owner = lost_quorum if crash_at == "make_sole_member" else data_directory.DataDirectory
+    owner = {"make_sole_member": lost_quorum, "skip_to": Tables}.get(crash_at, data_directory.DataDirectory)
 
     def crash(*_: object) -> None:
         raise SystemExit(crash_at)
@@ -139,6 +140,7 @@ def test_a_recovery_that_was_cut_short_is_finished_by_the_next(
     assert spec == half_done
     with start(tmp_path, spec) as cluster:
         assert cluster.get(b"late") == b"2"
+        assert cluster.leader().status().revision == 3 + sum(one.bump for one in spec.ancestors) > 10**11
 
 
 def test_a_second_recovery_prefers_the_epoch_that_went_on(tmp_path: Path) -> None:

@@ -13,6 +13,12 @@ from tests.upgrade.surface import REQUIRED, surface
 NEVER_PICKLED = {"etcray.addons.following:SourceThread"}
 """`sent` finds more names than are sent. The history's actor only returns this class to its own service."""
 
+CHANGED_DEFAULTS = {
+    "etcray.Cluster.launch(history=True)",
+    "etcray.config.options.LaunchOptions(bump_revision=0)",
+}
+"""Defaults that were unsafe. The changelog has an upgrade step for each."""
+
 
 def recorded(kind):
     return set(Path(__file__).with_name(f"{kind}_by_{RELEASED}.txt").read_text().splitlines())
@@ -26,7 +32,7 @@ def offered() -> set[str]:
 def test_everything_that_the_release_offered_is_there(offered: set[str]) -> None:
     released = recorded("offered")
     assert len(released) > 1_000
-    gone = {line for line in released - offered if not line.startswith(REQUIRED)}
+    gone = {line for line in released - offered - CHANGED_DEFAULTS if not line.startswith(REQUIRED)}
     assert not gone, f"{len(gone)} that programs may use: {sorted(gone)[:20]}"
 
 

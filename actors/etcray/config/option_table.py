@@ -490,11 +490,11 @@ class LaunchOptions:
         text("TIME"), "Restore --from-backup to this time: '2026-12-20 11:55'."
     )
     at_revision: int | None = option(integer("REVISION"), "Restore --from-backup to this revision.")
-    bump_revision: int = option(
+    bump_revision: int | None = option(
         integer(),
-        "When restoring, add N to the revision, so that clients never see it decrease. Requires "
-        "--mark-compacted.",
-        unset=0,
+        "With --from-backup or --from-snapshot, add exactly N to the revision; requires --mark-compacted. 0 "
+        "keeps the revision. By default a restore raises it beyond all that were issued, unless it imports "
+        "a snapshot of etcd.",
         within=(0, 10**18),
     )
     mark_compacted: bool = option(
@@ -627,7 +627,6 @@ def taking_all_options(function: F) -> F:
     signature = inspect.signature(function)
     own = [one for one in signature.parameters.values() if one.kind is not one.VAR_KEYWORD]
     names = [name for name in (*_KEYWORDS, *_GROUPS) if name not in signature.parameters]
-    defaults = dict.fromkeys(names) | {"history": True}
-    more = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=defaults[name]) for name in names]
+    more = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in names]
     function.__signature__ = signature.replace(parameters=[*own, *more])  # type: ignore[attr-defined]
     return function

@@ -64,6 +64,7 @@ class Outcome(NamedTuple):
     action: Action
     summary: str
     has_turned_history_on: bool = False
+    """Unused. It holds its place, because two releases exchange this tuple over Ray Client."""
     has_settings_to_change: bool = False
     """A cluster that was taken over lacks settings that the options give, and that need no restart."""
 
@@ -257,9 +258,7 @@ def _start_supervisor(
     if inquiry.has_requested_nodes:  # they are idle until the supervisor has started the members
         undo.callback(ray_runtime.end_actor, supervisor)
         ray_runtime.wait_for([supervisor.spec.remote()], ray_runtime.STATUS_SECONDS)
-    stored = inquiry.facts.disks.stored
-    is_history_new = stored is not None and spec.has_history and not stored.has_history
-    return _Acted(Outcome(start.action, summary, is_history_new), session, supervisor, record)
+    return _Acted(Outcome(start.action, summary), session, supervisor, record)
 
 
 def create_supervisor(spec: ClusterSpec, factories: Factories) -> Any:

@@ -138,7 +138,24 @@ class BackupsOfOther(Struct, frozen=True):
     backups: Overview
 
 
-WrongBackups = Outdated | RevivesAccess | CopiedData | UnreadableSource | UnreadableBackups | BackupsOfOther
+class BackupsWithoutData(Struct, frozen=True):
+    """No node has the cluster's data, but its backups show that it has existed."""
+
+    name: str
+    directory: Path
+    searched: str
+    backups: Overview
+
+
+WrongBackups = (
+    Outdated
+    | RevivesAccess
+    | CopiedData
+    | UnreadableSource
+    | UnreadableBackups
+    | BackupsOfOther
+    | BackupsWithoutData
+)
 
 
 class FailedCheck(Struct, frozen=True):

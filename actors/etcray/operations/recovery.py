@@ -46,7 +46,7 @@ from etcray_storage.history.manifest import NAME, Manifest, read_checked, write_
 from etcray_storage.history.pruning import read_prunings, record_pruning
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.lineage import Lineage
+from etcray_storage.lineage import Lineage, first_revision
 from etcray_storage.protocol.control import Control, ErasureRecord
 from etcray_storage.protocol.types import ClusterId
 from etcray_storage.recovery import lost_quorum
@@ -66,6 +66,8 @@ class RecoveryPlan:
     warnings: tuple[str, ...] = ()
     erasures: tuple[ErasureRecord, ...] = ()
     """The erasures and redactions that the backups or a history have, and the chosen member lacks."""
+    highest_revision: int | None = None
+    """The highest revision known, if the cluster may have issued some that the chosen member lacks."""
 
 
 class Recovery:
@@ -75,7 +77,7 @@ class Recovery:
         """Raises DataDirectoryError if there is no such cluster, ClusterRunningError if it runs."""
         self._directory = directory
         self.notes: list[str] = []
-        """What `carry_out` did to the history and its backups, for the user."""
+        """What `carry_out` did to the revision, the history and its backups, for the user."""
         if not directory.is_dir():
             raise OptionsError(
                 f"there is no cluster {name!r} in {directory.parent}. Choose another --data-dir"
@@ -125,12 +127,17 @@ class Recovery:
         facts = gathering.with_backups(gathering.with_survivors(facts))
         warnings = wording.notes_of(accepted(Inquiry(facts, report).decide()))
         found = [one for copy in copies for one in _erasures_in(copy)]
+        backed_up = 0
+        if facts.backups and (newest := facts.backups.newest) and newest.cluster == spec.name:
+            backed_up = newest.revision
         if facts.backups and (newest := facts.backups.newest) and newest.cluster_id == f"{old_id:x}":
             spec, found = _with_newer(spec, newest), [*found, *newest.erasures]
         known = {one.identity for one in chosen.control.erasures}
         erasures = tuple({one.identity: one for one in found if one.identity not in known}.values())
         loss = lost_quorum.loss_of(chosen, list(survivors))
-        return RecoveryPlan(redacting(spec, erasures), survivors, chosen, loss, warnings, erasures)
+        is_behind = loss.is_possible or backed_up > chosen.revision
+        highest = max(chosen.revision, backed_up) if is_behind else None
+        return RecoveryPlan(redacting(spec, erasures), survivors, chosen, loss, warnings, erasures, highest)
 
     def carry_out(self, plan: RecoveryPlan) -> ClusterSpec:
         """Make the chosen survivor the only member, and set the other members' directories aside. Returns the
@@ -154,7 +161,16 @@ class Recovery:
             )
         # Below cluster version 9, or before their first commit, the settings are only in the spec.
         settings = logged_settings.command_for(spec, 0) if chosen.control.settings_version else b""
-        lost_quorum.make_sole_member(chosen.path, old, spec.cluster_id, spec.name, founders, settings)
+        bumps = (
+            one.revision + one.bump for one in spec.ancestors if one.bump and one.cluster_id == f"{old:x}"
+        )
+        if revision := max(bumps, default=0):
+            self.notes.append(
+                f"The revision is raised to {revision:,} and marked compacted, so that none is used twice"
+            )
+        lost_quorum.make_sole_member(
+            chosen.path, old, spec.cluster_id, spec.name, founders, settings, revision
+        )
         state_file.save(chosen.path, spec)
         for survivor in plan.survivors:
             if survivor.path != chosen.path:
@@ -240,9 +256,13 @@ class Recovery:
         )
         survived, now = f"{self._cluster_ids()[chosen.epoch]:x}", wall_ms()
         lineage = Lineage(survived, tuple(takewhile(lambda one: one.cluster_id != survived, old.ancestors)))
+        highest = plan.highest_revision
+        bump = (
+            0 if highest is None or old.source.endpoints else first_revision(highest, now) - chosen.revision
+        )
         return msgspec.structs.replace(
             old,
-            ancestors=lineage.restored(_shared_revision(plan), now, now),
+            ancestors=lineage.recovered(_shared_revision(plan), chosen.revision, now, bump),
             cluster_id=derive_cluster_id(old.name, old.token, epoch),
             epoch=epoch,
             version=old.version + 1,

@@ -51,6 +51,8 @@ class Found(NamedTuple):
     """Files with values of redacted keys."""
     lost_keys: tuple[bytes, ...] = ()
     """Keys that existed at the revision, but whose values are gone. They are not restored."""
+    highest_revision: int = 0
+    """`Generations.highest_revision` of the location."""
 
     @property
     def erasures(self) -> tuple[Erasure, ...]:
@@ -185,7 +187,7 @@ def choose(
         for one in later
         if newest_part_number(one.directory) == 1
     )
-    return found._replace(warnings=tuple(warnings))
+    return found._replace(warnings=tuple(warnings), highest_revision=generations.highest_revision)
 
 
 @contextmanager

@@ -29,10 +29,7 @@ from etcray_storage.backup.directories import GENERATION, Directory
 from etcray_storage.backup.inventory import Inventory
 from etcray_storage.backup.manifests import Backup, read_backups
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
-
-REVISIONS_PER_GENERATION: Final = 10**12
-"""A generation's revisions last 115 days at 100,000 writes a second. They stay below 2**53 for 9,000
-generations."""
+from etcray_storage.lineage import REVISIONS_PER_GENERATION
 
 LISTING_SECONDS_MAX: Final = 2.0
 """A writer lists an object store again if its listing is older."""
@@ -110,12 +107,12 @@ class Generations:
     def next_number(self) -> int:
         return max(one.number for one in self.all) + 1
 
-    def next_revision(self) -> int:
-        """The first revision of the next generation. It is above every revision that an earlier cluster can
-        have issued, including those that no backup has."""
-        step = REVISIONS_PER_GENERATION
+    @property
+    def highest_revision(self) -> int:
+        """The highest revision that any cluster is known to have reached here. Each generation began at least
+        one step above the one before, even if its backups are gone."""
         revision = max((backup.revision for one in self.all for backup in one.backups), default=0)
-        return max(self.next_number - 1, (revision + step // 2) // step + 1) * step
+        return max(revision, (self.next_number - 2) * REVISIONS_PER_GENERATION)
 
     def has_superseded(self, cluster_id: str, generation: int | None = None) -> bool:
         """`generation` is the one in which that cluster has made backups, if known. It may be gone."""

@@ -196,6 +196,11 @@ def read_alarm(key: bytes) -> AlarmMember:
         raise ForeignFileError("it is damaged: an alarm cannot be read") from error
 
 
+def is_from_etcray(members: Iterable[tuple[bytes, bytes]]) -> bool:
+    """Whether these are etcray's members. etcd accepts no peer URL with their scheme."""
+    return any(b'"ray://' in value for _, value in members)
+
+
 def read_auth(auth: Mapping[bytes, bytes]) -> tuple[bool, int]:
     """Whether authentication is enabled, and the auth revision. Raises ForeignFileError."""
     revision = auth.get(_AUTH_REVISION, bytes(_NUMBER.size))

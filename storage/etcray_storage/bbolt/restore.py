@@ -29,6 +29,7 @@ from etcray_storage.bbolt.compressed import is_packed, unpacked
 from etcray_storage.bbolt.reader import Database
 from etcray_storage.errors import ForeignFileError, error_by_number
 from etcray_storage.files.locks import take_lock
+from etcray_storage.lineage import first_revision
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
@@ -78,6 +79,8 @@ class Restored(NamedTuple):
     has_authentication: bool
     warnings: tuple[str, ...] = ()
     erasures: tuple[ErasureRecord, ...] = ()
+    bump: int = 0
+    """What was added to the revision."""
 
 
 def restore(
@@ -87,12 +90,13 @@ def restore(
     time_ms: int,
     on_progress: Callable[[int], None] = lambda revisions: None,
     *,
-    bump_revision: int = 0,
+    bump_revision: int | None = 0,
     accept_data_loss: bool = False,
 ) -> Restored:
     """Fill an empty directory with the tables of the first of these members. The file may be compressed.
     `on_progress` is called with the number of revisions read so far, and may raise. For `bump_revision` see
-    `FirstState.publish`.
+    `FirstState.publish`. If it is None, a snapshot of etcray continues at `first_revision`, and one of etcd
+    keeps its revision, which a migration needs.
 
     Raises ForeignFileError, OSError or StorageFullError; the directory's content is unusable then."""
     with unpacked(path, tables, lambda: on_progress(0)) as plain, Database(plain) as database:
@@ -104,6 +108,9 @@ def restore(
             rows = _Rows(database.pairs(buckets.KEY), time_ms, on_progress)
             count = builder.insert("revisions", rows.batches())
             revision = max(1, rows.revision, compact_revision)
+            if bump_revision is None:
+                is_own = buckets.is_from_etcray(database.pairs(buckets.MEMBERS))
+                bump_revision = first_revision(revision, time_ms) - revision if is_own else 0
             state = FirstState(members, time_ms)
             state.grant(_leases(database, attached_leases(builder, revision)))
             state.raise_alarms(key for key, _ in database.pairs(buckets.ALARM))
@@ -112,7 +119,7 @@ def restore(
         except BaseException:
             builder.abandon()
             raise
-    return Restored(revision, count, state.users.is_enabled, warnings, erasures)
+    return Restored(revision, count, state.users.is_enabled, warnings, erasures, bump_revision)
 
 
 def check(path: Path, *, accept_data_loss: bool = False) -> None:

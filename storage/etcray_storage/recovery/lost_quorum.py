@@ -11,7 +11,8 @@ The survivor then becomes the only member:
 2. Entries of a new term promote it, if it was a learner, and remove each other member, so that their IDs are
    refused for ever.
 3. The tables are written, and the log is reset, as after a snapshot.
-4. The directory gets a new cluster ID, so that returning members of the old cluster are ignored.
+4. If writes may be lost, the revision is raised beyond theirs.
+5. The directory gets a new cluster ID, so that returning members of the old cluster are ignored.
 
 After a crash between any two steps, the procedure can be repeated. Meanwhile the directory cannot be opened
 as a member, because the cluster file was changed before step 1.
@@ -282,9 +283,10 @@ def make_sole_member(
     cluster_name: str,
     founders: list[ListedMember],
     control: bytes = b"",
+    revision: int = 0,
 ) -> None:
     """Make this directory's member the only one of cluster `new`, and apply the CONTROL command
-    `control`, if given. Idempotent.
+    `control`, if given. A revision below `revision` is raised to it. Idempotent.
 
     Raises OperatingError; repeating the call finishes the work.
     """
@@ -301,6 +303,8 @@ def make_sole_member(
             opened.apply_all()
             opened.leave_alone(member_id, control)
             opened.store()
+            if opened.tables.revision < revision:
+                opened.tables.skip_to(revision)
         directory.move_to_cluster(new)
     finally:
         directory.close()

@@ -18,17 +18,23 @@ from etcray.launching.rules.wording import notes_of
 from etcray.protocol.spec import ClusterSpec
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
-from etcray_storage.backup.generations import REVISIONS_PER_GENERATION as STEP
 from etcray_storage.backup.manifests import Users, path_of
 from etcray_storage.backup.writing import Content, Origin
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.history import erasing
 from etcray_storage.history.rows import ROWS_SCHEMA
+from etcray_storage.lineage import REVISIONS_PER_GENERATION as STEP
 from tests.history.model import Model, open_store
 from tests.launching.steps import after_silence, with_stored
 from tests.storage.backup.test_backups import back_up, pairs_at, write_backup
 from tests.storage.backup.test_restoring import tables_of
 from tests.storage.bbolt.states import state_of
+
+
+@pytest.fixture(autouse=True)
+def stopped_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An automatic restore does not rely on the time for its revision."""
+    monkeypatch.setattr("etcray_storage.lineage.REVISIONS_PER_MS", 0)
 
 
 def options_in(tmp_path: Path, **more: object):

@@ -364,7 +364,7 @@ def test_what_e5b45ba8_left_in_gcs(location: AnyLocation, tmp_path: Path) -> Non
     assert keys_at(Point(), "newest") == [b"life1/1", b"life1/2", b"life3/1", b"life3/2"]
     end_of_second = Point(time_ms=found.all[2].backups[-1].time_ms)
     assert keys_at(end_of_second, "second") == [b"life1/1", b"life1/2", b"life2/1", b"life2/2"]
-    assert found.next_revision() > found.current.backups[-1].revision
+    assert found.highest_revision >= found.current.backups[-1].revision
 
     # Before the first loss, the empty generation 1 must not hide the real backups.
     location.remove(*(name for name in location.names() if second in name or third in name))

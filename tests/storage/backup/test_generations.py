@@ -12,7 +12,7 @@ import pytest
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
 from etcray_storage.backup.directories import Directory, open_directory
-from etcray_storage.backup.generations import REVISIONS_PER_GENERATION, Generations, SupersededError
+from etcray_storage.backup.generations import Generations, SupersededError
 from etcray_storage.backup.manifests import check_backups, name_of, read_backups
 from etcray_storage.backup.retention import CONTINUOUS_KEPT
 from etcray_storage.backup.writing import (
@@ -25,7 +25,7 @@ from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.history.manifest import PARTS
 from etcray_storage.history.rows import ROWS_SCHEMA, HistoryBatch
 from etcray_storage.history.store import HistoryStore
-from etcray_storage.lineage import Ancestor, Lineage
+from etcray_storage.lineage import REVISIONS_PER_GENERATION, Ancestor, Lineage, first_revision
 from tests.history.model import Model
 from tests.storage.backup.locations import AnyLocation
 from tests.storage.backup.test_backups import back_up, pairs_at, restored, write_backup
@@ -126,11 +126,11 @@ def test_first_revisions_rise_with_each_generation(place: Opener, store, content
     step, firsts = REVISIONS_PER_GENERATION, []
     for cluster_id in ("aa", "bb", "cc"):
         begin_generation(Generations(place()), content(cluster_id, 1_000))
-        firsts.append(Generations(place()).next_revision())
+        firsts.append(first_revision(Generations(place()).highest_revision, 0))
     assert firsts == [step, 2 * step, 3 * step]
     store.append(HistoryBatch(55, 7 * step - 1, ROWS_SCHEMA.empty_table(), []))
     write_backup(place(), content("cc", 2_000))
-    assert Generations(place()).next_revision() == 8 * step
+    assert first_revision(Generations(place()).highest_revision, 0) == 8 * step
 
 
 def test_keep_counts_across_generations(place: Opener, location, store, content) -> None:

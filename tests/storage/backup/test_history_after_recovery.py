@@ -52,7 +52,11 @@ def test_the_history_follows_the_survivor(stopped, tmp_path, lost, is_damaged, k
         (directory / "history" / "manifest.json").write_text("half")
     with closing(Recovery(directory, "test")) as recovery:
         spec = recovery.carry_out(recovery.make_plan())
-    assert [note in one and "history.removed-1" in one for one in recovery.notes] == [True] * bool(note)
+    bump, notes = sum(one.bump for one in spec.ancestors), recovery.notes
+    assert (bump > 10**11) if len(lost) == 2 else bump == 0
+    if bump:
+        assert f"revision is raised to {len(keys) + 1 + bump:,}" in notes.pop()
+    assert [note in one and "history.removed-1" in one for one in notes] == [True] * bool(note)
     assert (directory / "history.removed-1").exists() == bool(note)
     with (
         LocalCluster(directory, spec=spec) as cluster,
@@ -60,7 +64,8 @@ def test_the_history_follows_the_survivor(stopped, tmp_path, lost, is_damaged, k
     ):
         cluster.put(3, 3, b"after", b"3")
         assert [key for (key,) in rows_from(service, KEYS)] == [*keys, "after"]
-        assert service.backup(str(tmp_path / "b")).revision == len(keys) + 2
+        assert service.backup(str(tmp_path / "b")).revision == len(keys) + 2 + bump
+        assert service.status().gaps == []
 
 
 def test_the_most_complete_copy_on_this_machine_becomes_the_history(stopped, tmp_path) -> None:

@@ -12,12 +12,13 @@ import pytest
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
+from etcray.config.option_table import UNSET
 from etcray.config.options import LaunchOptions, check_options
 from etcray.errors import OptionsError
 from etcray.launching.launch import launch
 from etcray.launching.preparation import restoring
 from etcray.launching.preparation.restoring import BackupMoment
-from etcray.protocol.spec import ClusterSpec, Timing
+from etcray.protocol.spec import ClusterSpec, SourceSpec, Timing
 from etcray.runtime import state_file
 from etcray_storage.backup import Point
 from etcray_storage.backup.choosing import find
@@ -26,6 +27,7 @@ from etcray_storage.backup.restoring import restore_history
 from etcray_storage.history.retention import Retention
 from etcray_storage.history.rows import Compaction, Gap
 from etcray_storage.history.store import HistoryStore
+from etcray_storage.lineage import REVISIONS_PER_GENERATION
 from etcray_storage.proto.auth_pb2 import User
 from etcray_storage.protocol.commands import OWN, ReadKind, decode_credentials, read_by
 from tests.cluster.test_launch_checks import make_spec
@@ -34,14 +36,15 @@ from tests.history.model import Model, all_rows, expected_rows, open_store, stat
 from tests.member.local_cluster import LocalCluster
 from tests.storage.backup.test_backups import back_up, pairs_at
 from tests.storage.bbolt.states import Stored, state_of
+from tests.storage.bbolt.test_backups import fetch
 from tests.storage.bbolt.test_restore import pair, write
 
 BUMP = LaunchOptions(bump_revision=10**12, mark_compacted=True)
-PLAIN = LaunchOptions()
+PLAIN = LaunchOptions(bump_revision=0)
 
 
 def stage(
-    source: str | BackupMoment, directory: Path, options: LaunchOptions, **fields
+    source: str | BackupMoment, directory: Path, options: LaunchOptions, /, **fields
 ) -> tuple[ClusterSpec, str]:
     """The new cluster, and what the user is told."""
     directory.mkdir()
@@ -54,7 +57,7 @@ def stage(
 
 
 def restore(
-    source: str | BackupMoment, directory: Path, options: LaunchOptions, **fields
+    source: str | BackupMoment, directory: Path, options: LaunchOptions, /, **fields
 ) -> tuple[ClusterSpec, str]:
     new, told = stage(source, directory, options, **fields)
     restoring.move_in(new, directory)
@@ -147,6 +150,37 @@ def test_a_bumped_snapshot_keeps_its_past_for_sql(tmp_path: Path) -> None:
         cluster.put(3, 1, b"a", b"1")
         sql = "SELECT mod_revision, version FROM history ORDER BY 1"
         assert rows_from(service, sql) == [(2, 1), (3, 2), (10**12 + 4, 3)]
+
+
+def revision_after(source: str | BackupMoment, directory: Path, options=UNSET, **fields) -> int:
+    spec, _ = restore(source, directory, options, **fields)
+    with tables_of(spec) as stored:
+        assert stored.machine.revision == spec.ancestors[-1].revision + spec.ancestors[-1].bump
+        return stored.machine.revision
+
+
+@pytest.mark.slow
+def test_each_restore_begins_above_the_original_and_above_the_restores_before_it(store, tmp_path) -> None:
+    back_up(store, tmp_path / "b", 5_000)
+    with LocalCluster(tmp_path / "old", 1) as cluster:
+        cluster.open_session(3)
+        fetch(cluster.leader(), tmp_path / "snapshot")
+    newest, snapshot = BackupMoment(str(tmp_path / "b")), str(tmp_path / "snapshot")
+    sources = [newest, snapshot, newest._replace(revision=20), newest]
+    firsts = [revision_after(source, tmp_path / str(number)) for number, source in enumerate(sources)]
+    assert REVISIONS_PER_GENERATION <= firsts[0] < firsts[1] < firsts[2] < firsts[3]
+    assert revision_after(snapshot, tmp_path / "kept", PLAIN) == 1
+
+
+@pytest.mark.slow
+def test_a_snapshot_of_etcd_and_a_copy_keep_their_revision(store, tmp_path) -> None:
+    members = [(b"1", b'{"id":1,"peerURLs":["http://localhost:2380"]}')]
+    file = write(tmp_path / "etcd.db", {b"key": [pair(b"a", 2)], b"members": members, b"meta": []})
+    assert revision_after(str(file), tmp_path / "imported") == 2
+    back_up(store, tmp_path / "b", 5_000)
+    source = BackupMoment(str(tmp_path / "b"))
+    copy, _ = restore(source, tmp_path / "copy", UNSET, source=SourceSpec(endpoints="old:2379"))
+    assert (copy.ancestors[-1].revision, copy.ancestors[-1].bump) == (55, 0)
 
 
 @pytest.mark.parametrize("is_enabled", [True, False])

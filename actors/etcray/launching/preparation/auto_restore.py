@@ -2,15 +2,13 @@
 
 A restored or new cluster writes its first backup before it serves. That backup takes over the location (see
 `etcray_storage.backup.generations`) and records the cluster's first revision, so the next restore starts at a
-higher revision even if the cluster is lost immediately. A copy (`--follow`) keeps its revision instead:
-its source issues the revisions, so none gets a second meaning.
+higher revision even if the cluster is lost immediately, and whatever the clocks say.
 
 Storage modules are imported inside the functions, because they load DuckDB and Arrow.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import tempfile
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -87,8 +85,7 @@ def _restore_here(
         generations = Generations(open_directory(location, staging / restoring.DOWNLOADS))
         report(f"verifying the newest backup in {generations.root}")
         found = find(generations.root, Point(), show_time, accept_data_loss=options.accept_data_loss)
-        bump = 0 if spec.source.endpoints else generations.next_revision() - found.revision
-        options = dataclasses.replace(options, bump_revision=bump)
+        options = without(options, ["bump-revision"])
         spec = restoring.restore(BackupMoment(location), spec, directory, report, options, found)
         spec = _take_over(generations, spec, staging / HISTORY_NAME, found)
         later = [

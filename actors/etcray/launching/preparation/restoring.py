@@ -8,6 +8,9 @@ launch completes if this one is interrupted in between.
 Members on other machines start empty, as joining members do, and get a snapshot from the leader. Their
 initial membership lists only the first member, so they cannot campaign before they have the data. Members
 with the tables know all voters and need a majority from the start.
+
+The revision is raised, so that none is issued twice (see `lineage.first_revision`). A copy (`--follow`) keeps
+its revision: its source issues the revisions, so none gets a second meaning.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ from etcray.support.tick_clock import wall_ms
 from etcray_storage.errors import DataDirectoryError, ForeignFileError, StorageCorruptError, StorageFullError
 from etcray_storage.files import urls
 from etcray_storage.files.data_directory import DataDirectory
-from etcray_storage.lineage import NO_TIME_MS, Lineage
+from etcray_storage.lineage import NO_TIME_MS, Lineage, first_revision
 from etcray_storage.machine.members import ListedMember
 
 if TYPE_CHECKING:
@@ -204,7 +207,7 @@ def _fill_from_snapshot(
         accept_data_loss=options.accept_data_loss,
     )
     notes = [f"warning: {urls.shown(os.fspath(file))}: {warning}" for warning in restored.warnings]
-    notes += [f"restored revision {restored.revision:,}", *_bump_note(restored.revision, options)]
+    notes += [f"restored revision {restored.revision:,}", *_bump_note(restored.revision, restored.bump)]
     if restored.has_authentication:
         notes += ["authentication is enabled, with the snapshot's users and roles; clients must log in again"]
     if erasures := restored.erasures:
@@ -214,7 +217,7 @@ def _fill_from_snapshot(
         notes += [f"the history repeats the snapshot's erasures, and redacts {redacted}"]
     lacks = "TLS or audit settings" if erasures else "redactions, TLS or audit settings"
     notes += [f"the snapshot has no {lacks}: only those in the options apply"]
-    ancestors = Lineage().restored(restored.revision, -NO_TIME_MS, now, options.bump_revision)
+    ancestors = Lineage().restored(restored.revision, -NO_TIME_MS, now, restored.bump)
     return msgspec.structs.replace(new, ancestors=ancestors), notes
 
 
@@ -246,6 +249,8 @@ def _fill_from_backup(
     if found is None:
         directory = open_directory(location_to_read(moment.directory), member.with_name(DOWNLOADS))
         found = choosing.find(directory, moment.check(), show_time, accept_data_loss=options.accept_data_loss)
+    if bump is None:
+        bump = 0 if new.source.endpoints else first_revision(found.highest_revision, now) - found.revision
     tables, history = member / "tables", member.with_name(HISTORY_NAME)
     leases = restoring.restore_backup(found, tables, _listed(new), now, report, bump_revision=bump)
     if options.history is not False:
@@ -253,21 +258,20 @@ def _fill_from_backup(
         restoring.restore_history(found, history, cluster_id, now, report, bump_revision=bump)
     ancestors = found.backup.lineage.restored(found.revision, found.time_ms, now, bump)
     new = redacting(msgspec.structs.replace(new, ancestors=ancestors), found.erasures, options.history_redact)
-    return new, list(_notes_of_backup(found, leases, new, options))
+    return new, list(_notes_of_backup(found, leases, new, options, bump))
 
 
 def _notes_of_backup(
-    found: Found, leases: RestoredLeases, new: ClusterSpec, options: LaunchOptions
+    found: Found, leases: RestoredLeases, new: ClusterSpec, options: LaunchOptions, bump: int
 ) -> Iterator[str]:
     from etcray_storage.backup import restoring
 
-    bump = options.bump_revision
     yield from (f"warning: {warning}" for warning in found.warnings)
     yield (
         f"restored revision {found.revision:,} as of {show_time(found.time_ms)}, from backup "
         f"{found.backup.number}"
     )
-    yield from _bump_note(found.revision, options)
+    yield from _bump_note(found.revision, bump)
     if not bump and (erased := restoring.erased_through(found)) > 0:
         compacted = erased + restoring.bump_of(found, 0)
         yield f"revisions before {compacted:,} are compacted, because values in them were erased or redacted"
@@ -283,10 +287,10 @@ def _notes_of_backup(
             if (name, value) not in usual and name not in skipped
         ]:
             yield f"other settings come only from the options. The original cluster had {' '.join(words)}"
-    if found.revision + bump < found.newest.revision:
+    if options.bump_revision is not None and found.revision + bump < found.newest.revision:
         yield (
             f"warning: the original cluster reached revision {found.newest.revision:,}. If its clients will "
-            "connect to this one, restore with --bump-revision and --mark-compacted to go beyond that"
+            "connect to this one, restore without --bump-revision, which goes beyond that"
         )
     if options.history is False:
         yield "the SQL history in the backup is not restored, because of --no-history"
@@ -304,9 +308,9 @@ def _notes_of_backup(
         )
 
 
-def _bump_note(revision: int, options: LaunchOptions) -> Iterator[str]:
-    if options.bump_revision:
-        yield f"bumped the revision to {revision + options.bump_revision:,} and marked it compacted"
+def _bump_note(revision: int, bump: int) -> Iterator[str]:
+    if bump:
+        yield f"bumped the revision to {revision + bump:,} and marked it compacted"
 
 
 def _listed(new: ClusterSpec) -> list[ListedMember]:

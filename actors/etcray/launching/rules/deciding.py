@@ -4,6 +4,7 @@
 - No start weakens TLS, authentication, the audit log, a redaction or an erasure, unless its options ask for
   that, and then it says so.
 - No start stops or supersedes a cluster that shows signs of life, unless an option asks for that.
+- No start creates an empty cluster beside backups of its name.
 - No refusal advises deleting the newest data, and following its advice works.
 - A program that launches a cluster can be killed at any moment and run again.
 """
@@ -243,6 +244,13 @@ def _creating(facts: Facts, empty_location: str = "") -> Start | Refuse:
         return Refuse(
             reasons.MissingData(options.name, directory, disks.searched, "must-exist", empty_location)
         )
+    backups = facts.backups
+    if (
+        backups
+        and backups.has_manifests
+        and (backups.newest is None or backups.newest.cluster == options.name)
+    ):
+        return Refuse(reasons.BackupsWithoutData(options.name, directory, disks.searched, backups))
     if (mistake := _mistaken_neighbour(facts)) is not None:
         return Refuse(mistake)
     start = Start(Action.CREATE, merged(facts.new, options, directory), options, reasons.NoData())

@@ -178,6 +178,14 @@ def _wrong_backups(reason: reasons.WrongBackups) -> Exception:
                 f"no node has the data of {name!r}, and --auto-restore cannot tell whether it has backups: "
                 f"{backups.problem}{otherwise}"
             )
+        case reasons.BackupsWithoutData(name, directory, searched, backups):
+            whose = "damaged backups" if backups.newest is None else f"its backups, up to {_end_of(backups)}"
+            return OptionsError(
+                f"refusing to create an empty cluster {name!r}: its data is not in {directory} on "
+                f"{searched}, but {backups.name} has {whose}. Wait until the nodes with its data have joined "
+                "Ray (--wait-for-nodes), or check --data-dir. If the data is lost, add --auto-restore. For a "
+                "new, empty cluster, use another --backup-dir"
+            )
         case reasons.BackupsOfOther(name, other, backups):
             return OptionsError(
                 f"{backups.name} has the backups of {other!r}, not of {name!r}, and each cluster needs its "

@@ -188,6 +188,16 @@ class Tables:
             sync_directory(self._directory)
             self._meta = meta
 
+    def skip_to(self, revision: int) -> None:
+        """Raise the revision, and mark it compacted. A state machine has to be loaded again afterwards."""
+        with self._write_lock:
+            assert revision > self.revision, f"skip from revision {self.revision} to {revision}"
+            assert not self._staged, "skip before staged rows are written"
+            meta = self._meta._replace(revision=revision, compact_revision=revision)
+            schema.insert_meta(self._file.writer, meta)
+            sync_directory(self._directory)
+            self._meta = meta
+
     @property
     def _file(self) -> TableFile:
         """The current file; for the owner, or under the write or maintenance lock."""
