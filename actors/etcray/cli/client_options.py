@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -12,6 +13,7 @@ from etcray.cli import passwords
 from etcray.cli.option_classes import Options
 from etcray.cli.options import OutputOptions, duration_option
 from etcray.errors import OptionsError
+from etcray.support.shell import shell_word
 
 if TYPE_CHECKING:
     from etcray.client import Client
@@ -126,6 +128,28 @@ class ClientOptions(OutputOptions, Login):
     def client(self) -> Client:
         """Raises OptionsError if the endpoints are invalid."""
         return client_of(self.endpoints, "--endpoints", self.command_timeout, self.for_client)
+
+    @property
+    def repeated(self) -> str:
+        """The options with which a printed command reaches the same cluster as the same user, from the same
+        shell. Passwords and tokens are left out."""
+        user = self.login_user
+        if user and self.login_password is None:
+            user = passwords.parted(user)[0]
+        given = {"--endpoints": self.endpoints, "--cacert": self.tls_cacert, "--cert": self.tls_cert}
+        given |= {"--key": self.tls_key, "--user": self.login_user}
+        words = [
+            f" {option}={shell_word((user or '') if option == '--user' else value)}"
+            for option, value in given.items()
+            if value and value != _without(option)
+        ]
+        return "".join(words) + (" --insecure-skip-tls-verify" if self.insecure_skip_tls_verify else "")
+
+
+def _without(option: str) -> str:
+    """The value that an option has if the command line omits it."""
+    default = DEFAULT_ENDPOINTS if option == "--endpoints" else ""
+    return next(filter(None, map(os.environ.get, _variables(option))), default)
 
 
 @dataclass(frozen=True)

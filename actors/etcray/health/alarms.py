@@ -12,6 +12,7 @@ from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import BACKUPS, HISTORY, MEMBERS, OTHER, QUOTA_ENOUGH_PERCENT, MemberStatus
 from etcray.protocol.status import AlarmReport
 from etcray.support.quantities import show_bytes, show_key, show_size
+from etcray.support.shell import shell_word
 from etcray_storage.files.disk_space import DISK_FREE_WARNING_BYTES, is_nearly_full
 from etcray_storage.machine.alarms import SUPERSEDED
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmType
@@ -71,7 +72,10 @@ def _of_alarm(kind: int, member: MemberId, name: str, status: MemberStatus | Non
             "alarm disarm`",
         )
     if kind == CORRUPT:
-        advice = f"`etcray member remove {name}` clears the alarm, and `etcray resize` adds a new member"
+        advice = (
+            f"`etcray member remove {shell_word(name)}` clears the alarm, "
+            "and `etcray resize` adds a new member"
+        )
         return kinds.CORRUPT.found(f"{name} holds different data than the majority", name, host, advice)
     return kinds.OTHER_ALARM.found(f"{shown} has an alarm that blocks no requests", shown, host)
 

@@ -25,6 +25,7 @@ from etcray.protocol.history_copies import copy_number
 from etcray.protocol.spec import HISTORY_NAME, NAME, ClusterSpec, derive_cluster_id
 from etcray.runtime.identity import Entry, Open, Record, decide
 from etcray.runtime.run_file import for_owner
+from etcray.support.shell import shell_word
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.files.atomic import replace_file
 from etcray_storage.files.locks import open_lock_file, read_holder, record_holder, take_lock
@@ -339,7 +340,7 @@ def refuse_etcds(directory: Path) -> None:
     if (directory / ETCDS).exists():
         raise DataDirectoryError(
             f"{directory} has the data of an etcd: choose another --data-dir, and import the data with "
-            f"--from-snapshot {directory / ETCDS}"
+            f"--from-snapshot {shell_word(directory / ETCDS)}"
         )
 
 

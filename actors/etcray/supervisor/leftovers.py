@@ -8,7 +8,6 @@ are also scanned at an interval.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Iterable, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -28,6 +27,7 @@ from etcray.supervisor.placement.matching import pin_of
 from etcray.supervisor.runtime import Runtime
 from etcray.supervisor.spec_store import SpecStore
 from etcray.support.event_log import Note
+from etcray.support.shell import shell_word
 
 DELAY_SECONDS: Final = 10.0
 """The delay from a node's arrival or a member's removal to the scan, so that it does not slow a start."""
@@ -145,8 +145,8 @@ class Leftovers:
         entries = [entry for node in self._nodes.values() for entry in node.entries]
         directory, own_id = Path(cluster_directory(spec)), f"{spec.cluster_id:x}"
         is_joined = bool(self._machines.living)
-        command = f"etcray delete --name {spec.name} --data-dir {shlex.quote(str(directory.parent))}"
-        command += f" --address {self._runtime.address()}" if is_joined else ""
+        command = f"etcray delete --name {spec.name} --data-dir {shell_word(str(directory.parent))}"
+        command += f" --address {shell_word(self._runtime.address())}" if is_joined else ""
         clusters = identity.clusters_in(entries, [Record.of(spec)])
         others = sorted((one for one in clusters if one.cluster_id != own_id), key=lambda c: c.is_set_aside)
         own = [one for one in clusters if one.cluster_id == own_id]

@@ -27,6 +27,7 @@ from etcray.protocol.status import (
 )
 from etcray.protocol.tuning import DEFAULT_TUNING, WRITTEN_WARNING, Durability, Tuning
 from etcray.support.quantities import show_bytes, show_seconds, show_size, show_time
+from etcray.support.shell import shell_word
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -222,10 +223,10 @@ def how_to_connect(status: ClusterStatus) -> list[str]:
         command, call = 'get "" --prefix --keys-only --limit 10', 'get_prefix("", limit=10)'
     lines = [
         f"endpoint {','.join(status.endpoints)}",
-        f"  etcdctl --endpoints={endpoints}{files} {command}",
+        f"  etcdctl --endpoints={shell_word(endpoints)}{files} {command}",
     ]
     if status.history is not None:
-        lines.append(f'  etcray sql --endpoints={endpoints}{files} "SELECT * FROM history"')
+        lines.append(f'  etcray sql --endpoints={shell_word(endpoints)}{files} "SELECT * FROM history"')
     return [*lines, f'  in Python: from etcray import Client; Client("{endpoints}"{arguments}).{call}']
 
 
@@ -237,8 +238,14 @@ def files_to_show(tls: ClientTls | None) -> tuple[str, str]:
     files = {"cacert": tls.cert_file}
     if tls.asks_for_certificates:
         files |= {"cert": "CERT", "key": "KEY"}
-    flags = "".join(f" --{name}={path}" for name, path in files.items())
-    return flags, "".join(f', {name.replace("cacert", "ca")}="{path}"' for name, path in files.items())
+    flags = "".join(f" --{name}={shell_word(path)}" for name, path in files.items())
+    return flags, "".join(
+        f", {name.replace('cacert', 'ca')}={_in_python(path)}" for name, path in files.items()
+    )
+
+
+def _in_python(text: str) -> str:
+    return f'"{text}"' if text.isprintable() and not {'"', "\\"} & set(text) else ascii(text)
 
 
 def is_spread(status: ClusterStatus) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
@@ -14,6 +13,7 @@ from etcray.cli.history.key_log import texts_json
 from etcray.client import EtcrayError, RestoreConflictError, RestorePlan
 from etcray.errors import CommandFailedError
 from etcray.sql.values import json_value, text_of
+from etcray.support.shell import shell_word
 from etcray.support.terminal import say
 from etcray_storage.errors import REQUEST_TOO_LARGE, TOO_MANY_OPS
 
@@ -36,7 +36,7 @@ def restore(plan: RestorePlan, prefix: bytes, at: ClientOptions, *, dry_run: boo
         "leased": plan.leased_keys,
         "own": plan.own_keys,
     }
-    preview = list(_preview(plan, prefix, keys, None if dry_run else KEYS_SHOWN_MAX))
+    preview = list(_preview(plan, prefix, keys, None if dry_run else KEYS_SHOWN_MAX, at))
     done = {**_as_json(plan, prefix, keys), "dry_run": dry_run} if at.json else {}
     if dry_run or not plan.writes:
         at.answer({**done, "revision": plan.undo_revision}, preview)
@@ -45,13 +45,13 @@ def restore(plan: RestorePlan, prefix: bytes, at: ClientOptions, *, dry_run: boo
         say(line, sys.stderr)
     if not (yes or (sys.stdin.isatty() and typer.confirm("Restore these keys?", err=True))):
         raise CommandFailedError("nothing was written. Confirm on a terminal, or add --yes")
-    revision = _apply(plan, prefix)
-    told = f"Restored {_count(plan.restored)}. To undo this, run: {_command(prefix, plan.undo_revision)}"
+    revision = _apply(plan, prefix, at)
+    told = f"Restored {_count(plan.restored)}. To undo this, run: {command(prefix, plan.undo_revision, at)}"
     at.answer({**done, "revision": revision}, [told])
 
 
-def _apply(plan: RestorePlan, prefix: bytes) -> int:
-    again = _command(prefix, plan.revision)
+def _apply(plan: RestorePlan, prefix: bytes, at: ClientOptions) -> int:
+    again = command(prefix, plan.revision, at)
     try:
         return plan.apply()
     except RestoreConflictError as error:
@@ -70,7 +70,7 @@ def _apply(plan: RestorePlan, prefix: bytes) -> int:
 
 
 def _preview(
-    plan: RestorePlan, prefix: bytes, keys: dict[str, Sequence[bytes]], most: int | None
+    plan: RestorePlan, prefix: bytes, keys: dict[str, Sequence[bytes]], most: int | None, at: ClientOptions
 ) -> Iterator[str]:
     yield f"{text_of(prefix) or 'All keys'} from revision {plan.undo_revision} back to {plan.revision}:"
     for kind, own in keys.items():
@@ -87,7 +87,7 @@ def _preview(
         yield "The restore is one transaction."
     else:
         yield "The restore is not atomic: other clients can see it partly done."
-        yield f"If it is interrupted, finish it with: {_command(prefix, plan.revision)}"
+        yield f"If it is interrupted, finish it with: {command(prefix, plan.revision, at)}"
 
 
 def _as_json(plan: RestorePlan, prefix: bytes, keys: dict[str, Sequence[bytes]]) -> dict[str, Any]:
@@ -100,9 +100,10 @@ def _as_json(plan: RestorePlan, prefix: bytes, keys: dict[str, Sequence[bytes]])
     }
 
 
-def _command(prefix: bytes, revision: int) -> str:
+def command(prefix: bytes, revision: int, at: ClientOptions) -> str:
     """It names the revision, because an age such as 10m would mean a later state."""
-    return f"etcray history restore --prefix {shlex.quote(f'{text_of(prefix)}@{revision}')}"
+    target = shell_word(b"%b@%d" % (prefix, revision))
+    return f"etcray history restore{at.repeated} --prefix {'-- ' if prefix.startswith(b'-') else ''}{target}"
 
 
 def _count(keys: int) -> str:

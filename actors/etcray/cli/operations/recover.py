@@ -10,6 +10,7 @@ import typer
 from etcray.cli.option_classes import Commands
 from etcray.cli.options import DataDirectory, Name, OutputOptions
 from etcray.support.job_paths import persistent_path
+from etcray.support.shell import shell_word
 
 if TYPE_CHECKING:
     from etcray.operations.recovery import RecoveryPlan
@@ -50,7 +51,7 @@ def recover(
     finally:
         recovery.close()
     of_name = "" if name == "default" else f" --name {name}"
-    of_directory = "" if data_dir == "./etcray-data" else f" --data-dir {data_dir}"
+    of_directory = "" if data_dir == "./etcray-data" else f" --data-dir {shell_word(data_dir)}"
     next_steps = _next_steps(plan, of_name, of_directory) if yes else [NOTHING_DONE]
     content = {**_as_json(plan), "recovered": yes, "notes": recovery.notes}
     at.answer(content, [*_lines(plan), *recovery.notes, *next_steps])

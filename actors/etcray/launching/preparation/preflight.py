@@ -27,6 +27,7 @@ from etcray.protocol.spec import ClusterSpec, GatewaySpec, gateway_actor_name
 from etcray.protocol.tuning import WRITTEN_WARNING, Durability
 from etcray.runtime import ray_runtime
 from etcray.supervisor.placement.matching import pin_of, place_members, suited
+from etcray.support.shell import shell_word
 from etcray_storage.errors import DataDirectoryError
 
 Reporter = Callable[[str], None]
@@ -85,9 +86,10 @@ def _check_first_is_here(spec: ClusterSpec, options: LaunchOptions, here: dict[s
     pin, words = pin_of(here), spec.placement.members_on
     if spec.members[0].pin != pin:
         flag = "--from-snapshot" if options.from_backup is None else "--from-backup"
+        allowed = shell_word(",".join([*words, pin.name]))
         raise OptionsError(
             f"{flag} restores on this machine, which --members-on excludes. Start on a node that matches "
-            f"{' or '.join(words)}, or allow this one with --members-on {','.join([*words, pin.name])}"
+            f"{' or '.join(words)}, or allow this one with --members-on {allowed}"
         )
 
 

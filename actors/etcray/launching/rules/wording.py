@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, assert_never
 
@@ -13,6 +12,7 @@ from etcray.launching.decisions import Start
 from etcray.launching.facts import Neighbour
 from etcray.runtime.identity import Reason
 from etcray.support.quantities import show_time
+from etcray.support.shell import shell_word
 from etcray_storage.errors import DataDirectoryError
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ def _list_of_clusters(reason: reasons.NoSingleCluster) -> str:
     }[reason.choice.reason]
     up = f"etcray up {_selecting(options.name, directory)}"
     if options.address:
-        up += f" --address {options.address}"
+        up += f" --address {shell_word(options.address)}"
     lines = [f"{headline}:"]
     for one in reason.choice.clusters:
         how = f"`{up} --cluster-id {one.cluster_id}`" if one.record else "start a node with its cluster.json"
@@ -321,7 +321,7 @@ def _flags(names: tuple[str, ...]) -> str:
 
 
 def _selecting(name: str, directory: Path) -> str:
-    return f"--name {name} --data-dir {shlex.quote(str(directory.parent))}"
+    return f"--name {name} --data-dir {shell_word(str(directory.parent))}"
 
 
 def _how_to_serve(other: Neighbour) -> str:

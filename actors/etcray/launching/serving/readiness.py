@@ -7,7 +7,6 @@ is elected. Only a new high-water mark counts as progress, so crash loops and en
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 from math import inf
 from pathlib import Path
@@ -17,6 +16,7 @@ from etcray.errors import NotReadyError, OptionsError
 from etcray.protocol.history import SKIPPED
 from etcray.protocol.status import ActorReport, ClusterStatus, MemberReport
 from etcray.supervisor.supervision import Phase
+from etcray.support.shell import shell_word
 
 STILL_SECONDS: Final = 120.0
 """A start fails after this long without progress."""
@@ -140,7 +140,7 @@ def no_quorum_error(status: ClusterStatus) -> str:
     reasons = "; ".join(f"{member.name}: {member.problem}" for member in refused)
     way_out = ""
     if any(member.quarantined for member in refused):
-        data = shlex.quote(str(Path(refused[0].data_directory).parent.parent))
+        data = shell_word(str(Path(refused[0].data_directory).parent.parent))
         way_out = f". `etcray recover --name {status.name} --data-dir {data}` shows what can be recovered"
     return f"{len(refused)} of {len(status.members)} members cannot be opened: {reasons}{way_out}"
 
