@@ -13,6 +13,8 @@ from etcray.protocol.conditions import Condition
 from etcray.protocol.history import BackupStatus, HistoryStatus, SourceStatus
 from etcray.protocol.member import MemberStatus
 from etcray.support.quantities import show_time
+from etcray.support.shell import shell_word
+from etcray.support.spellings import show_prefix
 
 STALLED_SECONDS: Final = 2.0
 SLOW_SECONDS_MIN: Final = 0.02
@@ -28,6 +30,7 @@ def of_answers(members: Sequence[MemberStatus], copies: Mapping[str, HistoryStat
     yield from of_space(members, copies)
     yield from of_members(members)
     yield from of_clocks(members)
+    yield from of_erasures(members)
     for directory, status in copies.items():
         yield from of_copy(directory.rpartition("/")[2], status)
     yield from of_secrets(members, [one.follow for one in copies.values() if one.follow is not None])
@@ -57,6 +60,23 @@ def of_members(members: Sequence[MemberStatus]) -> Iterator[Condition]:
             yield kinds.COMPACTION_OVERDUE.found(
                 f"the automatic compaction to revision {status.compaction_due} has not been applied",
                 host=status.host,
+            )
+
+
+def of_erasures(members: Sequence[MemberStatus]) -> Iterator[Condition]:
+    newest = max(members, key=lambda one: one.applied_index, default=None)
+    if newest is not None and newest.erasure_needs:
+        yield kinds.ERASURE_PENDING.found(
+            "the members still have erased values, and serve them to reads of past revisions",
+            advice=f"Compact this cluster at revision {newest.erasure_needs} or later",
+        )
+    for one in members:
+        if one.has_erased_values:
+            yield kinds.ERASURE_PENDING.found(
+                f"{one.name} is still removing erased values from its files",
+                one.name,
+                one.host,
+                advice="If this lasts, check its free space, and that all members and the history run",
             )
 
 
@@ -123,9 +143,10 @@ def of_secrets(members: Sequence[MemberStatus], sources: Sequence[SourceStatus])
     prefix = max((source.readable_secrets for source in sources), default="")
     newest = max(members, key=lambda one: one.applied_index, default=None)
     if prefix and newest is not None and newest.is_auth_disabled:
+        word = shell_word(show_prefix(prefix))
         yield kinds.SECRETS_EXPOSED.found(
             f"this copy serves the Kubernetes Secrets under {prefix} without authentication",
-            advice=f"Enable authentication, or make a new copy with --follow-drop-values {prefix}",
+            advice=f"Enable authentication, or make a new copy with --follow-drop-values {word}",
         )
 
 

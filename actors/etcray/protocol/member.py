@@ -541,6 +541,10 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     write_seconds: float = 0.0
     cpu_delay_seconds: float = 0.0
     """Recent medians: the duration of a write to the log, and how long a thread waits for a CPU."""
+    has_erased_values: bool = False
+    """The member has yet to remove erased values that are compacted from its files."""
+    erasure_needs: int = 0
+    """Erased values stay readable until the store is compacted at this revision; 0 if none do."""
 
 
 SEEKS_LEADER: Final = b"\1"

@@ -30,7 +30,7 @@ OWN_FOLDERS: Final = r"log|tables|incoming|outgoing|backups|parts|requests|spill
 """Folders in a member's or history's directory, which may also hold files of the user."""
 OWN_PATHS: Final = "|".join(
     (
-        r"(identity\.json|QUARANTINE|log/tip)(\.tmp)?|LOCK|BALLAST|last-failure\.txt",
+        r"(identity\.json|purge\.json|QUARANTINE|log/tip)(\.tmp)?|LOCK|BALLAST|last-failure\.txt",
         r"cluster\.json(\.damaged)?|\.cluster\.json\.\d+|(events|leader)\.log(\.\d+)?",
         r"log/(room(-[23])?|log-\d{12}\.journal|(log-\d{12}|spare)\.duckdb(\.(wal|checkpoint|recovery|tmp))*)",
         r"tables/mvcc-(\d{8}\.duckdb|[a-z]+\.(building|work))(\.(wal|checkpoint|recovery|tmp))*",
