@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from etcray.cli.interrupts import until_interrupted
+from etcray.cli.interrupts import interruptible
 from etcray.client.core.retry import EndpointRotation
 from etcray.client.core.watching import WatchOptions, WatchState
 from etcray.client.sync.channels import Channels, Pool
@@ -18,12 +18,12 @@ from tests.this_thread import patch_in_this_thread
 
 
 def test_python_finding_a_lock_released_too_early_is_no_error_of_the_command() -> None:
-    with until_interrupted():
+    with interruptible(is_endless=True):
         try:
             os.kill(os.getpid(), signal.SIGINT)
         except KeyboardInterrupt:
             threading.RLock().release()
-    with pytest.raises(RuntimeError, match="un-acquired"), until_interrupted():
+    with pytest.raises(RuntimeError, match="un-acquired"), interruptible(is_endless=True):
         threading.RLock().release()
 
 
@@ -34,7 +34,7 @@ def test_a_signal_at_another_thread_ends_a_command_that_waits() -> None:
     too_late = threading.Event()
     watchdog = threading.Timer(30, too_late.set)
     watchdog.start()
-    with until_interrupted():
+    with interruptible(is_endless=True):
         threading.Timer(0.1, signal_this_thread).start()
         too_late.wait()
     watchdog.cancel()

@@ -98,6 +98,7 @@ def test_it_survives_a_logout_upgrades_and_the_death_of_its_ray(tmp_path, system
     try:
         assert "starting Ray" in started.stderr
         assert "WARNING: durability" in started.stderr
+        assert etcray("status", name, "--require=healthy").returncode == 0
         hear(systemd, "READY=1")
         assert sum(title.startswith("ray::") for title in titles(launcher).values()) <= 4
         with Client(endpoint, timeout=WAIT_SECONDS) as kv:

@@ -68,6 +68,24 @@ def test_a_process_of_an_earlier_boot_is_not_the_launcher():
     assert not msgspec.structs.replace(LIVING, boot_id="another").launcher_lives
 
 
+def test_the_released_down_sends_no_sigterm_to_a_launcher_that_would_leave_its_cluster(tmp_path, monkeypatch):
+    monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path))
+    for outlives in (True, False):
+        run_file.write(record := msgspec.structs.replace(LIVING, outlives_sigterm=outlives))
+        assert run_file.read("jobs") == record
+        assert msgspec.json.decode((tmp_path / "jobs.json").read_bytes())["is_command"] != outlives
+
+
+def test_the_sockets_of_a_joined_ray_stay_fresh(tmp_path, monkeypatch):
+    monkeypatch.setattr(ray_directory, "REFRESH_SECONDS", 0.01)
+    (tmp_path / "session" / "sockets").mkdir(parents=True)
+    (raylet := tmp_path / "session" / "sockets" / "raylet").touch()
+    os.utime(raylet, (0, 0))
+    ray_directory.protect_session(tmp_path / "session")
+    wait_for(lambda: raylet.stat().st_mtime, "a new timestamp")
+    shutil.rmtree(tmp_path / "session")
+
+
 def test_a_file_of_the_user_is_neither_replaced_nor_removed(tmp_path, monkeypatch):
     monkeypatch.setenv("ETCRAY_RUN_DIR", str(tmp_path))
     path = tmp_path / "jobs.json"
@@ -89,9 +107,12 @@ def test_systemd_tmpfiles_skips_rays_directory(tmp_path, monkeypatch):
     monkeypatch.setattr(ray_directory, "PARENT_BYTES_MAX", 4096)
     directory = ray_directory.create()
     token, unprotected = ray_directory.write_token(directory), ray_directory.write_token(cleaned / "other")
+    (joined := cleaned / "ray" / "session").mkdir(parents=True)
+    ray_directory.protect_session(joined)
+    of_joined = ray_directory.write_token(joined)
     (tmp_path / "clean.conf").write_text(f"d {cleaned} - - - 0\n")
     subprocess.run(["systemd-tmpfiles", "--clean", tmp_path / "clean.conf"], check=True)
-    assert (token.exists(), unprotected.exists()) == (True, False)
+    assert (token.exists(), of_joined.exists(), unprotected.exists()) == (True, True, False)
     ray_directory.remove(str(directory))
     assert not directory.exists()
 

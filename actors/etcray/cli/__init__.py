@@ -4,6 +4,8 @@ Guarantees
 ----------
 - Exit codes: 0 on success, 1 if the operation failed, 2 for an invalid command line. An error is one message
   on standard error that says what to do.
+- A command that a signal or a closed pipe cuts short exits with 128 plus the signal's number, unless its job
+  is to run until it is stopped.
 - With `--json`, standard output has only JSON: one object, or for `up` one per change. Keys and values are
   strings if they are UTF-8; otherwise the string is null and the bytes are in `key_base64` and
   `value_base64`.
@@ -22,7 +24,7 @@ Modules
     option_classes  groups of options as one parameter
     options         shared options; `client_options` has endpoints, TLS and credentials
     auth            users, roles and authentication; `passwords` prompts for and masks passwords
-    interrupts      signal handling for commands that run until stopped
+    interrupts      signal handling and the exit code of a command that is cut short
     output          printing bytes, text and JSON
     cluster/        up, down, list, status, config, console, logs and top
     keys/           get, put, del, txn, watch, leases, locks, elections, queues and maps

@@ -1,14 +1,18 @@
-"""Signal handling for commands that run until they are interrupted."""
+"""Signal handling for commands. One that is cut short never exits with 0, unless its job is to run until it
+is stopped."""
 
 from __future__ import annotations
 
 import os
 import signal
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Final
+
+import typer
 
 END_SECONDS: Final = 8.0
 """The time limit for cleanup after an interrupt."""
@@ -41,18 +45,33 @@ def _waking_main_thread() -> Iterator[None]:
         os.close(writing)
 
 
+class CutShort(typer.Exit):
+    """Ends a command with the code that a shell gives to one that this signal has killed."""
+
+    def __init__(self, number: int) -> None:
+        super().__init__(128 + number)
+
+
+def discard_output() -> None:
+    """Call it when the reader has closed standard output, which Python flushes again at exit."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
 @contextmanager
-def until_interrupted() -> Iterator[None]:
-    """Ctrl-C and SIGTERM end the block without an error, so the command releases its locks and leases and
-    exits normally."""
-    was_interrupted = False
+def interruptible(*, is_endless: bool = False) -> Iterator[None]:
+    """Ctrl-C and SIGTERM unwind the block, so the command releases its locks and leases, and raise CutShort.
+
+    `is_endless` says that the block runs until it is stopped. A signal, or a reader that closes standard
+    output, then ends it without an error."""
+    came = 0
 
     def interrupt(number: int, frame: FrameType | None) -> None:
         # The interrupt may hit inside a `Condition`, and leave its lock held or release it too early.
         # The first case would hang, hence the timer. The second raises RuntimeError, which is caught below.
-        nonlocal was_interrupted
-        was_interrupted = True
-        signal.signal(signal.SIGALRM, lambda number, frame: os._exit(0))
+        nonlocal came
+        came = number
+        code = 0 if is_endless else CutShort(number).exit_code
+        signal.signal(signal.SIGALRM, lambda number, frame: os._exit(code))
         signal.setitimer(signal.ITIMER_REAL, END_SECONDS)
         raise KeyboardInterrupt
 
@@ -63,11 +82,17 @@ def until_interrupted() -> Iterator[None]:
         with _waking_main_thread():
             yield
     except KeyboardInterrupt:
-        return
+        came = came or signal.SIGINT
     except RuntimeError:
-        if not was_interrupted:
+        if not came:
             raise
+    except BrokenPipeError:
+        if not is_endless:
+            raise
+        discard_output()
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0.0)
         for number, handler in zip(numbers, before, strict=True):
             signal.signal(number, handler)
+    if came and not is_endless:
+        raise CutShort(came)

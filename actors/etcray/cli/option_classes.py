@@ -10,13 +10,15 @@
 from __future__ import annotations
 
 import inspect
-import os
+import signal
 import sys
 from collections.abc import Callable
 from functools import cache
 from typing import Any, Self, get_type_hints
 
 import typer
+
+from etcray.cli.interrupts import CutShort, discard_output
 
 
 class Options:
@@ -59,8 +61,8 @@ def spelled_out(function: Callable[..., Any]) -> Callable[..., Any]:
             function(**given)
             sys.stdout.flush()
         except BrokenPipeError:
-            # The reader closed the pipe. Redirect stdout, because Python flushes it again at exit.
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+            discard_output()
+            raise CutShort(signal.SIGPIPE) from None
 
     run.__name__, run.__doc__ = function.__name__, function.__doc__
     run.__annotations__ = {one.name: one.annotation for one in parameters}

@@ -304,6 +304,7 @@ def rejoin_own(address: str, directory: str, token_path: str) -> RaySession:
     """Connect to the Ray that this process started before an exec. If that fails, this stops the Ray and
     raises RayDiedError."""
     with _lock:
+        ray_settings.import_ray()
         vital = ray_directory.processes_named(directory, VITAL_PROCESSES)
         try:
             if len(vital) < len(VITAL_PROCESSES):
@@ -334,10 +335,7 @@ def _check_dashboard() -> None:
 def _own_settings() -> ray_settings.Changes:
     changes: ray_settings.Changes = {n: v for n, v in _OWN_SETTINGS.items() if n not in os.environ}
     changes |= {name: None for name in os.environ if name.startswith(_OF_ANOTHER_RAY)}
-    # Ray ends a driver on the spot if a message to the raylet fails and the process named here is dead. It
-    # defaults to the parent, which counts as dead under systemd or in the background. Workers get their own.
-    changes["RAY_RAYLET_PID"] = str(os.getpid())
-    return changes
+    return changes | ray_settings.outliving_raylet()
 
 
 def _start_in(directory: Path, dashboard: bool) -> RaySession:
@@ -432,8 +430,7 @@ def _initialize(
 
 
 def _check_version() -> None:
-    import ray
-
+    ray = ray_settings.import_ray()
     found = tuple(map(int, re.findall(r"\d+", ray.__version__)[:2]))
     if found < RAY_OLDEST:
         needed = ".".join(map(str, RAY_OLDEST))

@@ -3,7 +3,8 @@
 It is in the system's temporary directory, not in the data directory, because the path of a Unix socket may
 have at most 107 bytes. Without it Ray starts no process and admits no command, so it is protected from the
 programs that clean /tmp: systemd-tmpfiles skips a directory on which a process holds an flock, and the others
-(tmpwatch, tmpreaper, `find -mtime`) go by timestamps, which are refreshed every hour.
+(tmpwatch, tmpreaper, `find -mtime`) go by timestamps, which are refreshed every hour. Each actor does the
+same for its node of a joined Ray.
 """
 
 from __future__ import annotations
@@ -63,6 +64,24 @@ def protect(directory: Path) -> None:
     refreshing = Periodic("etcray-ray-directory", REFRESH_SECONDS, partial(_refresh, directory))
     trimming = Periodic("etcray-ray-logs", ray_logs.TRIM_SECONDS, partial(_trim_logs, directory))
     _protected[directory] = descriptor, refreshing, trimming
+
+
+def protect_session(session: Path) -> None:
+    """Keep /tmp cleaners away from the session directory of a joined Ray's node, while this process lives."""
+    if session.parent.parent.name.startswith(PREFIX):  # an own Ray
+        return
+    with suppress(OSError):
+        descriptor = os.open(session, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)  # closed by the exit
+        Periodic("etcray-ray-session", REFRESH_SECONDS, partial(_refresh_session, session))
+        take_lock(descriptor, shared=True)
+
+
+def _refresh_session(session: Path) -> bool:
+    """Touch the sockets and the files that tell Ray's processes their addresses."""
+    for path in (session, *session.glob("*"), *session.glob("sockets/*")):
+        with suppress(OSError):
+            os.utime(path, follow_symlinks=False)
+    return os.path.isdir(session)
 
 
 def warnings() -> Iterator[str]:

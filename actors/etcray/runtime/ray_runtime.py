@@ -11,13 +11,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from enum import Enum
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from etcray.protocol.spec import RAY_NAMESPACE
 from etcray.protocol.status import ClusterStatus, decode_status
-from etcray.runtime import actor_settings, ray_private, raylets
+from etcray.runtime import actor_settings, ray_directory, ray_private, raylets
 from etcray.runtime.actor_classes import portable
 from etcray.runtime.client_handles import with_positional_arguments
 from etcray.support.processes import wait_until_gone
@@ -286,7 +287,8 @@ def past_other_nodes() -> dict[str, Any]:
 
 
 def prepare_actor_process(actor_class: type[Any]) -> None:
-    """Keep a new actor's process small. `portable` classes, also of other versions, call this by its name."""
+    """Keep a new actor's process small, and its Ray node's files in place. `portable` classes, also of other
+    versions, call this by its name."""
     import ray
 
     # In the process that creates the actor, Ray also makes an instance, of a subclass with `remote`.
@@ -294,6 +296,8 @@ def prepare_actor_process(actor_class: type[Any]) -> None:
         gc.freeze()  # the collections during further imports need not look at Ray's modules
         hide("numpy", "pandas")
         omit_library_serializers()
+        with suppress(AttributeError):  # this Ray does not tell its directory
+            ray_directory.protect_session(Path(ray_private.logs_finder()()).parent)
 
 
 def omit_library_serializers() -> None:

@@ -16,7 +16,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
-from types import FrameType
+from types import FrameType, ModuleType
 from typing import Final
 
 from etcray.runtime import idle_agent, ray_private
@@ -62,6 +62,24 @@ def settings(
         ray_private.reload_settings(needed)
         with _same_logger(), _same_reaction_to_sigterm():
             yield
+
+
+def outliving_raylet() -> Changes:
+    """Ray ends a driver on the spot if a message to the raylet fails and the process named here is dead. It
+    defaults to the parent, which counts as dead under systemd or in the background. Workers get their own."""
+    return {"RAY_RAYLET_PID": str(os.getpid())}
+
+
+def import_ray() -> ModuleType:
+    """Import Ray with `outliving_raylet`, which Ray 2.52 reads only then."""
+    changes = {} if "ray" in sys.modules else outliving_raylet()
+    before = {name: os.environ.get(name) for name in changes}
+    _set(changes)
+    try:
+        import ray
+    finally:
+        _set(before)
+    return ray
 
 
 def put_back() -> None:

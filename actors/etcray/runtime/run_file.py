@@ -39,7 +39,7 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     process_started: float
     """The launcher's start time, because process ids are reused."""
     is_command: bool
-    """The launcher is the `etcray up` command, which stops its cluster on SIGTERM. Otherwise it is a user's
+    """The launcher is the `etcray up` command, which stops its cluster on SIGINT. Otherwise it is a user's
     program, which etcray never signals."""
     ray_address: str = ""
     """The address is empty until Ray runs."""
@@ -55,6 +55,9 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     """Identifies the restore that created the cluster, so that a killed program does not ask for it again."""
     version: str = ""
     """The launcher's version of etcray."""
+    outlives_sigterm: bool = False
+    """SIGTERM ends the command, but not its cluster. The file then has `is_command` false, so that `down` of
+    release 7ee6ab99, which would send that signal and report success, stops the cluster through Ray."""
 
     @property
     def is_from_this_boot(self) -> bool:
@@ -126,9 +129,10 @@ def read(name: str) -> RunRecord | None:
 
 def _read(path: Path) -> RunRecord | None:
     try:
-        return msgspec.json.decode(path.read_bytes(), type=RunRecord)
+        record = msgspec.json.decode(path.read_bytes(), type=RunRecord)
     except (OSError, msgspec.DecodeError):
         return None
+    return msgspec.structs.replace(record, is_command=record.is_command or record.outlives_sigterm)
 
 
 def read_all() -> list[RunRecord]:
@@ -146,7 +150,8 @@ def write(record: RunRecord, directory: Path | None = None) -> None:
         if _is_foreign(path):
             raise OptionsError(f"{path} was not written by etcray: move it, or set ETCRAY_RUN_DIR")
         temporary = directory / f".{record.name}.{os.getpid()}.{threading.get_ident()}"
-        content = msgspec.json.format(msgspec.json.encode(record), indent=2)
+        stored = msgspec.structs.replace(record, is_command=record.is_command and not record.outlives_sigterm)
+        content = msgspec.json.format(msgspec.json.encode(stored), indent=2)
         replace_file(path, content, temporary, durable=False)
     except OSError as error:
         raise OptionsError(f"cannot write to {directory}: {error.strerror}. {_CHOOSE}") from error

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import typer
 
 from etcray.addons.migration import writer
 from etcray.addons.migration.migrator import Migration, Status
@@ -276,14 +277,32 @@ def test_a_cluster_is_not_migrated_to_itself(etcd: Client) -> None:
         migrate(etcd, same)
 
 
-def test_an_interrupt_before_the_verification_warns(
-    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize(("once", "code"), [(False, 3), (True, 143)])
+def test_an_interrupt_before_the_verification_fails(
+    source: Client,
+    target: Client,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    once: bool,
+    code: int,
 ) -> None:
-    monkeypatch.setattr(Migration, "_verify", lambda *_: signal.raise_signal(signal.SIGINT))
-    run(source, target, overwrite=False, once=False, as_json=False)
+    monkeypatch.setattr(Migration, "_verify", lambda *_: signal.raise_signal(signal.SIGTERM))
+    with pytest.raises(typer.Exit) as raised:
+        run(source, target, overwrite=False, once=once, as_json=False)
+    assert raised.value.exit_code == code
     out, errors = capsys.readouterr()
     assert "can be moved" not in out
-    assert errors.startswith("warning: the target is not verified")
+    assert errors.startswith("Error: the target is not verified")
+
+
+def test_one_run_fails_if_the_source_has_changed_since_its_verification(
+    source: Client, target: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    verify = Migration._verify
+    monkeypatch.setattr(Migration, "_verify", lambda *given: (verify(*given), source.put("late", "1")))
+    with pytest.raises(typer.Exit) as raised:
+        run(source, target, overwrite=False, once=True, as_json=False)
+    assert raised.value.exit_code == 3
 
 
 def test_a_compaction_during_a_read_starts_it_again(

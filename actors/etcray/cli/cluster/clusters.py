@@ -15,7 +15,7 @@ from etcray.cli.cluster.screen import ENDPOINTS_SHOWN
 from etcray.cli.options import OutputOptions, Running
 from etcray.cli.output import columns
 from etcray.errors import ClusterNotFoundError, CommandFailedError, NotReadyError, RayError
-from etcray.launching import survivors
+from etcray.launching import finding, survivors
 from etcray.operations import listing
 from etcray.runtime import run_file
 from etcray.runtime.run_file import RunRecord
@@ -47,11 +47,11 @@ def list_clusters(address: str | None, at: OutputOptions) -> None:
 
 def down(at: Running) -> None:
     """Signal the `etcray up` process to stop its cluster. If a program launched the cluster, or its launcher
-    has exited, stop it from here. Raises ClusterNotFoundError or NotReadyError."""
-    record = run_file.read(at.name)
+    has left it running, stop it from here. Raises ClusterNotFoundError or NotReadyError."""
+    record, is_stopped = run_file.read(at.name), False
     if at.address is None and record is not None and record.is_command and record.launcher_lives:
-        _end_launcher(record)
-    else:
+        is_stopped = _end_launcher(record)
+    if not is_stopped:
         try:
             with at.connected() as cluster:
                 cluster.stop()
@@ -64,10 +64,13 @@ def down(at: Running) -> None:
     at.answer({"name": at.name, "stopped": True}, [f"cluster {at.name} is stopped"])
 
 
-def _end_launcher(record: RunRecord) -> None:
-    os.kill(record.process_id, signal.SIGTERM)
+def _end_launcher(record: RunRecord) -> bool:
+    """Returns whether the launcher has stopped its cluster. It may have been leaving already."""
+    os.kill(record.process_id, signal.SIGINT)
     if not record.wait_for_launcher(DOWN_SECONDS):
         raise NotReadyError(
             f"process {record.process_id} has not stopped its cluster in {DOWN_SECONDS:.0f} s; "
             f"its log is in {record.data_directory}"
         )
+    left = run_file.read(record.name)
+    return left is None or left.process_id != record.process_id or not finding.may_run(left)

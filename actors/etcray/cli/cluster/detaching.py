@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
+import signal
 import subprocess
 import sys
 from collections import deque
@@ -122,7 +123,7 @@ def start(command: list[str], log: Path) -> tuple[int, tuple[str, ...]]:
         try:
             result = _result_of(reports)
         except BaseException:  # includes Ctrl-C, which does not reach the child's session
-            child.terminate()
+            child.send_signal(signal.SIGINT)
             child.wait()
             raise
     if isinstance(result, Serving):

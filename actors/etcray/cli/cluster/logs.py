@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from etcray.cli.interrupts import until_interrupted
+from etcray.cli.interrupts import interruptible
 from etcray.errors import ClusterError, OptionsError
 from etcray.runtime import run_file
 from etcray.runtime.log_readers import LocalLogs
@@ -43,7 +43,7 @@ class LogOptions(NamedTuple):
 
 def logs(place: Place, options: LogOptions) -> None:
     """Raises ClusterError if the cluster does not exist, or the actor has no log."""
-    with ExitStack() as until_done, until_interrupted():
+    with ExitStack() as until_done, interruptible(is_endless=options.follow):
         lines = _lines_of(place, until_done)
         found = lines()
         events = in_order(found, options.actor)

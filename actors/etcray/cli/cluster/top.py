@@ -17,7 +17,7 @@ import typer
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.cluster.screen import STYLES, condition_changes, condition_line
 from etcray.cli.cluster.status import conditions_at
-from etcray.cli.interrupts import until_interrupted
+from etcray.cli.interrupts import interruptible
 from etcray.cli.output import print_json
 from etcray.client import Client
 from etcray.client.errors import EtcrayError
@@ -68,7 +68,7 @@ def top(at: ClientOptions, *, depth: int, interval: float, limit: int, once: boo
         raise OptionsError(f"--depth must be from 1 to {DEPTH_MAX}, not {depth}")
     if interval < INTERVAL_SECONDS_MIN or limit < 1:
         raise OptionsError(f"--interval must be at least {INTERVAL_SECONDS_MIN}, and --limit at least 1")
-    with until_interrupted(), at.client() as client:
+    with interruptible(is_endless=not once), at.client() as client:
         samples = (rows[:limit] for rows in _samples(client, depth, interval))
         health = _Health(client)
         if not (at.json or once) and sys.stdout.isatty():

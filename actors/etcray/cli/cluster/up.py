@@ -1,7 +1,8 @@
 """`etcray up`: run a cluster in the foreground, or start the same command in the background.
 
-Ctrl-C, SIGTERM and SIGHUP stop the cluster cleanly. During start-up they take effect at the next step;
-starting Ray is one step. Further signals are ignored.
+Ctrl-C stops the cluster cleanly, and `etcray down` sends the same signal. SIGTERM and SIGHUP do so only on a
+Ray of one machine; see `spread`. During start-up, signals take effect at the next step; starting Ray is one
+step.
 
 If the raylet or GCS of the cluster's own Ray dies, Ray and the cluster are started again in this process. If
 that keeps happening, the command fails, and leaves recovery to the service manager. After a rolling
@@ -21,7 +22,7 @@ import stat
 import sys
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, redirect_stderr, redirect_stdout, suppress
 from pathlib import Path
 from types import FrameType
@@ -32,6 +33,7 @@ import typer
 from etcray.cli.cluster import detaching
 from etcray.cli.cluster.detaching import NO_PARENT, Parent, Serving
 from etcray.cli.cluster.screen import Screen, death_line, headline, open_screen
+from etcray.cli.cluster.spread import Spread
 from etcray.cli.cluster.upgrading import Upgrade
 from etcray.cli.output import print_json
 from etcray.cluster import Cluster, with_address_of_job
@@ -60,6 +62,9 @@ RAY_RESTARTS_MAX: Final = 3
 RAY_RESTARTS_SECONDS: Final = 600.0
 """Ray is restarted at most `RAY_RESTARTS_MAX` times within this time."""
 LAST_LINES_SECONDS: Final = 5.0
+PENDING_SECONDS: Final = 60.0
+"""Once the cluster serves, its start waits this long for the other actors, such as the history."""
+PENDING_POLL_SECONDS: Final = 0.1
 
 
 class _StopRequested(Exception):
@@ -75,6 +80,8 @@ class _Signals:
 
     def __init__(self, *, ray_runs: bool) -> None:
         self.came = False
+        self.is_interrupt = False
+        """One of the signals was SIGINT."""
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
         """Unlike an event, this may be used in a signal handler. It holds at most one item."""
         self.install(ray_runs=ray_runs)
@@ -94,7 +101,7 @@ class _Signals:
         """Keep stop signals pending, also one that has come, for the code that runs after an exec."""
         signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
         if self.came:
-            signal.raise_signal(signal.SIGTERM)
+            signal.raise_signal(signal.SIGINT if self.is_interrupt else signal.SIGTERM)
 
     def check(self) -> None:
         if self.came:
@@ -107,7 +114,8 @@ class _Signals:
                 self._wakeups.get(timeout=seconds)
         return self.came
 
-    def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
+    def _on_signal(self, number: int, _frame: FrameType | None) -> None:
+        self.is_interrupt |= number == signal.SIGINT
         if not self.came:
             self.came = True
             self._wakeups.put(None)
@@ -198,7 +206,6 @@ def _run(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> Non
         restarts.append(time.monotonic())
         options, resumes = dataclasses.replace(options, is_restart=True), False
         around.signals.install(ray_runs=False)
-    screen.step("stopped")
 
 
 def _serve(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> RayDiedError | None:
@@ -208,11 +215,6 @@ def _serve(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> R
     def tell(step: str) -> None:
         signals.check()
         screen.step(step)
-
-    def watch(status: ClusterStatus | None) -> None:
-        signals.check()
-        if status is not None:
-            screen.show(status)
 
     if resumes:
         try:
@@ -224,13 +226,16 @@ def _serve(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> R
     else:
         cluster = Cluster.launch_with(options, tell=tell)
     signals.install(ray_runs=True)
-    died, has_failed, is_upgrade_due = None, False, False
+    spread = Spread(cluster)
+    died, has_failed, is_upgrade_due, is_gone, has_served = None, False, False, False, resumes
     try:
+        spread.look_at_ray()
         if not resumes:
-            status = cluster.wait_ready(watch=watch, tell=tell)
+            status = _wait_until_started(cluster, around, spread, tell)
+            has_served = True
             systemd.ready(headline(status))
             around.parent.finish(Serving(status.endpoints))
-        _show_until_signal(cluster, around)
+        _show_until_signal(cluster, around, spread)
     except _UpgradeDue:
         is_upgrade_due = True
         raise
@@ -238,23 +243,61 @@ def _serve(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> R
         # A signal to the whole process group ends Ray too, and may reach this process a moment later.
         died = None if signals.wait(REFRESH_SECONDS) else error
     except ClusterNotFoundError:
+        is_gone = True
         screen.step("the cluster was stopped by another process")
     except Exception:
         has_failed = not signals.came
         raise
     finally:
-        if has_failed:
-            systemd.stopping()
-            cluster._give_up()
-        elif died is not None:
+        spread.forget()
+        if died is not None:
             systemd.status(f"Ray's {died.process} died")
             screen.step(f"warning: Ray's {died.process} died; stopping the cluster to start it again")
             cluster.stop()
         elif not is_upgrade_due:
             systemd.stopping()
-            screen.step("stopping: members are flushing their data")
-            cluster.stop()
+            if has_failed and not (has_served and spread.is_wide):
+                cluster._give_up()
+            elif spread.is_wide and not signals.is_interrupt:
+                _leave(cluster, screen, is_gone=is_gone)
+            else:
+                screen.step("stopping: members are flushing their data")
+                cluster.stop()
+                screen.step("stopped")
     return died
+
+
+def _leave(cluster: Cluster, screen: Screen, *, is_gone: bool) -> None:
+    """Send the cluster nothing. Its run record stays, for `down` and for the next `up`."""
+    if not is_gone:
+        screen.step(f"the cluster keeps running; `etcray down --name {cluster.name}` stops it")
+    cluster.close()
+    if is_gone:
+        run_file.remove(cluster.name)
+        screen.step("stopped")
+
+
+def _wait_until_started(
+    cluster: Cluster, around: _Surroundings, spread: Spread, tell: Callable[[str], None]
+) -> ClusterStatus:
+    """Wait until the cluster serves, and then until no part of it is still starting, which is not healthy."""
+
+    def watch(status: ClusterStatus | None) -> None:
+        around.signals.check()
+        if status is not None:
+            spread.look_at(status)
+            around.screen.show(status)
+
+    status = cluster.wait_ready(watch=watch, tell=tell)
+    deadline = time.monotonic() + PENDING_SECONDS
+    while pending := [one.message for one in status.conditions if one.is_pending]:
+        if time.monotonic() > deadline:
+            tell(f"warning: the cluster serves, but is still starting: {'; '.join(pending)}")
+            break
+        around.signals.wait(PENDING_POLL_SECONDS)
+        watch(newer := cluster.look())
+        status = newer or status
+    return status
 
 
 def dry_run(options: LaunchOptions, as_json: bool) -> None:
@@ -282,7 +325,7 @@ def dry_run(options: LaunchOptions, as_json: bool) -> None:
         raise wording.error_for(decision.reason)
 
 
-def _show_until_signal(cluster: Cluster, around: _Surroundings) -> None:
+def _show_until_signal(cluster: Cluster, around: _Surroundings, spread: Spread) -> None:
     screen, signals = around.screen, around.signals
     informed_at, shown = time.monotonic(), set[str]()
     watch = supervisors.Watch(cluster.name, launch.FACTORIES, screen.step)
@@ -290,6 +333,7 @@ def _show_until_signal(cluster: Cluster, around: _Surroundings) -> None:
         if (status := cluster.look()) is not None:
             informed_at, shown = time.monotonic(), set()
             watch.answered()
+            spread.look_at(status)
             screen.show(status)
             around.systemd.status(headline(status))
             if around.upgrade.is_due(status, screen.step):

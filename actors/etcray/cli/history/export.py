@@ -9,7 +9,7 @@ from typing import Final
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history.sql import QueryOptions, ask
-from etcray.cli.interrupts import until_interrupted
+from etcray.cli.interrupts import interruptible
 from etcray.errors import OptionsError
 from etcray.sql import export_files
 from etcray.sql.export import Export, within
@@ -37,7 +37,7 @@ def export(
         place = persistent_path(directory) if is_cached(local(directory)) else local(directory)
         target, opening = str(place), export_files.opened(place)
     database = _below(target, DATABASE)
-    with until_interrupted(), at.client() as client, opening as opened:
+    with interruptible(), at.client() as client, opening as opened:
         query_options = QueryOptions(
             stale=False, rows_max=HISTORY_RESULT_ROWS_MAX, timeout_seconds=client.timeout
         )

@@ -15,7 +15,7 @@ from etcray.cli.history.moments import Moment
 from etcray.cli.history.pages import ROWS_MAX
 from etcray.cli.history.sql import QueryOptions, warn_of_gaps
 from etcray.cli.history.subjects import Subject, key_condition
-from etcray.cli.interrupts import until_interrupted
+from etcray.cli.interrupts import interruptible
 from etcray.cli.output import print_json
 from etcray.client import Change, Client, HistoryGapError
 from etcray.client.errors import ExhaustedError, SqlError, UnavailableError
@@ -50,7 +50,7 @@ def follow(
     """Print changes until interrupted. Raises OptionsError, CommandFailedError or EtcrayError."""
     for warning in subject.warnings:
         say(f"Warning: {warning}", sys.stderr)
-    with until_interrupted(), at.client() as client:
+    with interruptible(is_endless=True), at.client() as client:
         if subject.objects or any(filters):
             for found in _timelines(client, change_log.selection(subject, filters, display), since, limit):
                 _print_timeline(found, at, display)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history import tables
-from etcray.cli.interrupts import until_interrupted
+from etcray.cli.interrupts import interruptible
 from etcray.client import Client
 from etcray.client.sql import SqlResult
 from etcray.errors import OptionsError
@@ -37,7 +37,7 @@ def run(
     """Run one query and print its result. Timing goes to standard error."""
     if not text.strip():
         raise OptionsError("no query was given")
-    with until_interrupted(), at.client() as client:
+    with interruptible(), at.client() as client:
         result = ask(client, text, parse_parameters(parameters), query_options)
         tables.write(result.arrow(), output_format, output)
         if output_format == "table" or output is not None:

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 import typer
 
 from etcray.cli.client_options import ClientOptions
-from etcray.cli.interrupts import until_interrupted
+from etcray.cli.interrupts import interruptible
 from etcray.cli.option_classes import Commands
 from etcray.errors import OptionsError
 
@@ -69,7 +69,7 @@ def keep_alive(
     from etcray.client import LeaseLostError, NotFoundError
 
     number = lease_id_from(lease_id)
-    with until_interrupted(), at.client() as client:
+    with interruptible(is_endless=not once), at.client() as client:
         try:
             found = client.find_lease(number)
             while True:

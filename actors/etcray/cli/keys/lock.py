@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from etcray.cli.client_options import ClientOptions
-from etcray.cli.interrupts import until_interrupted
+from etcray.cli.interrupts import interruptible
 from etcray.cli.option_classes import Commands
 from etcray.errors import OptionsError
 
@@ -52,7 +52,11 @@ def lock(
     from etcray.cli.output import bytes_json
 
     code = 0
-    with until_interrupted(), at.client() as client, client.lock(os.fsencode(name), ttl=ttl) as held:
+    with (
+        interruptible(is_endless=not command),
+        at.client() as client,
+        client.lock(os.fsencode(name), ttl=ttl) as held,
+    ):
         if command:
             code = _run_command(command, held)
         else:
@@ -113,7 +117,7 @@ def elect(
         raise OptionsError("--listen only observes: omit PROPOSAL")
     if not listen and proposal is None:
         raise OptionsError("elect needs a PROPOSAL, or --listen")
-    with until_interrupted(), at.client() as client:
+    with interruptible(is_endless=True), at.client() as client:
         if proposal is None:
             for leader in client.election(os.fsencode(name)).observe():
                 _show(leader, at)

@@ -9,7 +9,7 @@ import threading
 from typing import Any, Final, NamedTuple
 
 from etcray.cli.client_options import ClientOptions
-from etcray.cli.interrupts import until_interrupted
+from etcray.cli.interrupts import interruptible
 from etcray.cli.keys.kv import Parameters, ReadLine, key_of, range_end_of
 from etcray.cli.keys.txn_grammar import split_operation
 from etcray.cli.output import pair_json, pair_lines
@@ -57,14 +57,14 @@ def arguments_from(parameters: Parameters) -> WatchArguments:
 
 def watch(arguments: WatchArguments, at: ClientOptions) -> None:
     """Watch until interrupted. Raises the error that ended the watch."""
-    with until_interrupted(), at.client() as client, _open(client, arguments) as opened:
+    with interruptible(is_endless=True), at.client() as client, _open(client, arguments) as opened:
         _follow(opened, arguments, at)
 
 
 def interactive(at: ClientOptions, read_line: ReadLine) -> None:
     """Run the `watch` and `progress` lines of standard input. An invalid line or a failed watch is reported
     on standard error, and the other watches continue."""
-    with until_interrupted(), at.client() as client:
+    with interruptible(is_endless=True), at.client() as client:
         for line in sys.stdin:
             try:
                 _run_line(client, line.strip(), read_line, at)

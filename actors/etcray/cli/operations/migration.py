@@ -5,18 +5,27 @@ from __future__ import annotations
 import sys
 from typing import Final
 
+import typer
+
 from etcray.addons.migration import REVISION_GAP_MAX
 from etcray.addons.migration.migrator import Migration, Status, Verified
-from etcray.cli.interrupts import until_interrupted
+from etcray.cli.interrupts import CutShort, interruptible
 from etcray.cli.output import print_json
 from etcray.client import Client
 from etcray.support.terminal import say
+
+EXIT_NOT_VERIFIED: Final = 3
 
 _HOW_TO_MOVE: Final = """to move the clients:
   1. stop the clients of the source
   2. wait until the last line here says that they can move
   3. end this command with Ctrl-C
   4. start the clients with the new endpoints: {}"""
+_NO_USERS: Final = "users and roles are not copied: create them with `etcray user` and `etcray role`"
+_NOT_VERIFIED: Final = (
+    "Error: the target is not verified against the source's latest state. Before you move clients, stop them "
+    "and run the migration again"
+)
 
 
 class Display:
@@ -106,7 +115,8 @@ def run(
     max_revision_gap: int = REVISION_GAP_MAX,
     replays_all: bool = False,
 ) -> None:
-    """Migrate until Ctrl-C, or with `once` until the first verification. Raises CommandFailedError."""
+    """Migrate until Ctrl-C, or with `once` until the first verification. It succeeds only if the clients can
+    move then. Raises CommandFailedError."""
     display = Display(", ".join(target.endpoints), once=once, as_json=as_json)
     migration = Migration(
         source,
@@ -116,14 +126,16 @@ def run(
         revision_gap_max=max_revision_gap,
         replays_all=replays_all,
     )
-    with until_interrupted(), source, target, migration:
-        if migration.source_has_users():
-            display.report("users and roles are not copied: create them with `etcray user` and `etcray role`")
-        migration.copy(overwrite=overwrite)
-        migration.follow(display.on_status)
+    try:
+        with interruptible(), source, target, migration:
+            if migration.source_has_users():
+                display.report(_NO_USERS)
+            migration.copy(overwrite=overwrite)
+            migration.follow(display.on_status)
+    except CutShort:
+        if once:
+            say(_NOT_VERIFIED, sys.stderr)
+            raise
     if not display.can_move(migration.revision):
-        say(
-            "warning: the target is not verified against the source's latest state. Before you move clients, "
-            "stop them and run the migration again",
-            sys.stderr,
-        )
+        say(_NOT_VERIFIED, sys.stderr)
+        raise typer.Exit(EXIT_NOT_VERIFIED)
