@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
 from pathlib import Path
 
 import msgspec
@@ -12,6 +13,7 @@ from etcray.member.member import Member
 from etcray.protocol.envelope import Envelope
 from etcray.protocol.spec import ClusterSpec, MinimumState
 from etcray.supervisor.minimum_state import raised
+from etcray.supervisor.placement.disks import Copy, inspector
 from etcray_storage.errors import QuarantinedError
 from etcray_storage.files.data_directory import read_identity
 from tests.member.local_cluster import LocalCluster
@@ -58,6 +60,25 @@ def test_an_outdated_clone_is_refused_and_the_original_goes_on(tmp_path: Path) -
         (tmp_path / "original").rename(path)
         cluster.start(spec.id)
         assert cluster.board.members[spec.id].status().last_index >= committed
+
+
+def test_a_search_tells_a_copy_from_a_moved_directory_and_whether_its_member_had_stopped(tmp_path):
+    def marks(directory: Path) -> tuple[bool, bool]:
+        found = Copy(*inspector()(str(directory)))
+        return found.is_copied, found.is_stopped
+
+    with LocalCluster(tmp_path / "data") as cluster:
+        spec = cluster.spec.members[-1]
+        path = Path(spec.data_directory)
+        cluster.leader()
+        subprocess.run(["cp", "-a", path, tmp_path / "running"], check=False)  # files may vanish meanwhile
+        assert (marks(path), marks(tmp_path / "running")) == ((False, False), (True, False))
+        cluster.stop(spec.id)
+        path.rename(tmp_path / "moved")
+        shutil.copytree(tmp_path / "moved", path)
+        assert (marks(tmp_path / "moved"), marks(path)) == ((False, True), (True, True))
+        cluster.start(spec.id)
+        assert marks(path) == (False, False)
 
 
 def test_a_member_does_not_vote_in_terms_that_a_clone_may_have_seen_and_ignores_its_messages(tmp_path):

@@ -115,7 +115,7 @@ class OpenMember:
         self.directory = open_directory(cluster, spec)
         try:
             recovered = recover(self.directory, cluster, opening)
-            enforce_minimum(recovered, spec)
+            enforce_minimum(recovered, spec, self.directory)
         except BaseException:
             self.directory.close()
             raise

@@ -123,9 +123,10 @@ def open_directory(cluster: ClusterSpec, spec: MemberSpec) -> DataDirectory:
     )
 
 
-def enforce_minimum(recovered: RecoveredMember, spec: MemberSpec) -> None:
+def enforce_minimum(recovered: RecoveredMember, spec: MemberSpec, directory: DataDirectory) -> None:
     """Refuse a log that lacks acknowledged entries, and prevent a vote in any term in which another copy of
-    the directory may have voted. Raises OperatingError; nothing stays open then."""
+    the directory may have voted. A copy that passes is the original from now on. Raises OperatingError;
+    nothing stays open then."""
     log, minimum = recovered.log, spec.minimum
     try:
         if log.last_index < minimum.index:
@@ -133,6 +134,7 @@ def enforce_minimum(recovered: RecoveredMember, spec: MemberSpec) -> None:
         known = log.hard_state
         if known.term < minimum.term or (0 < known.term == minimum.term and known.vote == NOBODY):
             log.append(Record(HardState(Term(minimum.term), spec.id, known.commit), ()))
+        directory.mark_original()
     except BaseException:
         log.close()
         recovered.tables.close()

@@ -129,6 +129,7 @@ class MemberStorage:
     def close(self) -> None:
         self.log.close()
         self.tables.close()
+        self.directory.mark_stopped()
         self.directory.close()
 
     # --- any thread -----------------------------------------------------------------------------

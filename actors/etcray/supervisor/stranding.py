@@ -87,7 +87,7 @@ class Stranding:
                 yield record, "its Ray node has ended, although Ray still lists it"
             elif record.is_stranded and record.placed_on not in (heard or ()):
                 earlier = self._earlier_nodes(record, taken_over)
-                if self._has_moved(record, earlier, cluster):
+                if self._has_moved(record, earlier, cluster, has_leader=heard is not None):
                     found[record] = before.get(record, now)
         yield from self._give_up_moved(_unaccounted(records, found), now, has_leader=heard is not None)
 
@@ -120,9 +120,12 @@ class Stranding:
             presence.give_up(record.placed_on)
             yield record, "its Ray node is silent, and another node has taken its place"
 
-    def _has_moved(self, record: ActorRecord, earlier: Collection[str], cluster: ClusterSpec) -> bool:
+    def _has_moved(
+        self, record: ActorRecord, earlier: Collection[str], cluster: ClusterSpec, *, has_leader: bool
+    ) -> bool:
         """A copy that one of the `earlier` nodes has had all along is a clone, or on a shared file system. It
-        is no sign that the actor has ended, and neither is a copy that is still locked."""
+        is no sign that the actor has ended, and neither is a copy that is still locked. A copy of the files
+        counts only while there is a leader, since it could not start without one."""
         now, absent = self._runtime.now(), self._presence.absent
         nodes = [node for node in self._presence.listed if node["NodeID"] not in absent]
         home = nodes_at(record.home, nodes) if record.home else []
@@ -133,6 +136,7 @@ class Stranding:
         return any(
             record.accepts(copy, cluster)
             and not copy.is_locked
+            and (has_leader or not copy.is_copied)
             and (node not in earlier or search.has_lacked(node))
             for node, copy in search.poll([node["NodeID"] for node in nodes], now, home).copies.items()
         )

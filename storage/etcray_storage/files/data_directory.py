@@ -2,7 +2,8 @@
 
 - `identity.json` names the cluster and the member, and counts how often the directory was opened. That count
   is the incarnation, which is in every message, so that peers can tell a restarted member from its earlier
-  process.
+  process. It also has the directory's inode numbers, which a disk keeps when it moves and a copy of the files
+  does not, and says whether the member has stopped. The supervisor reads both.
 - `LOCK` is locked for the life of the process; the kernel releases it however the process ends. It is never
   renamed or removed, because a lock belongs to the file and not to its name. It cannot be trusted on a
   network file system.
@@ -69,6 +70,10 @@ class Identity(msgspec.Struct, frozen=True):
     """The log and the tables were created, so a missing one has been lost."""
     is_migrated: bool = False
     """No file is in an old format: see `migrations`. Earlier releases drop this field at their start."""
+    inodes: tuple[int, ...] = ()
+    """Those of the directory and of `LOCK` in which the member last ran. Earlier releases drop this too."""
+    is_stopped: bool = False
+    """The member stopped in order, so a copy that says so was not taken while it ran."""
 
 
 class _Format(msgspec.Struct, frozen=True):
@@ -125,7 +130,8 @@ class DataDirectory:
             ids = (f"{cluster_id:x}", cluster_name, f"{member_id:x}", member_name)
             complete = known is not None and known.complete
             is_migrated = known is None or known.is_migrated
-            identity = Identity(FORMAT, *ids, incarnation, complete, is_migrated)
+            inodes = (known and known.inodes) or _inodes(path, lock)
+            identity = Identity(FORMAT, *ids, incarnation, complete, is_migrated, inodes)
             _write_identity(path, identity)
             record_holder(lock)
             _refuse_quarantined(path)  # the lock's previous holder may have just written it
@@ -150,6 +156,20 @@ class DataDirectory:
     def mark_migrated(self) -> None:
         """Durably record that all conversions are done. Raises DataDirectoryError if that fails."""
         self._record(msgspec.structs.replace(self.identity, is_migrated=True))
+
+    def mark_original(self) -> None:
+        """Durably record that the member runs from this directory, which may have begun as a copy. Raises
+        DataDirectoryError if that fails."""
+        assert self._lock is not None, f"{self.path} is closed"
+        if self.identity.inodes != (inodes := _inodes(self.path, self._lock)):
+            self._record(msgspec.structs.replace(self.identity, inodes=inodes))
+
+    def mark_stopped(self) -> None:
+        """Record that the member has written its last, if the directory is still there and writable."""
+        if self._lock is not None:
+            with suppress(OperatingError, StorageFatalError):
+                self.check_owned()
+                self._record(msgspec.structs.replace(self.identity, is_stopped=True))
 
     def _record(self, identity: Identity) -> None:
         try:
@@ -243,6 +263,10 @@ def _prepare(path: Path) -> int:
             "directory, or restore the file"
         )
     return open_lock_file(path / _LOCK)
+
+
+def _inodes(path: Path, lock: int) -> tuple[int, ...]:
+    return path.stat().st_ino, os.fstat(lock).st_ino
 
 
 def _take(path: Path, lock: int) -> None:

@@ -34,5 +34,6 @@ What is checked
 Out of scope
     Raft itself (`tests.simulation`), a supervisor without Ray's head, the autoscaler, and real files. A host
     that returns does so within `moved.ABSENT_SECONDS`; `test_moved_disks` shows the loss that is possible
-    with a clone after that time.
+    with a clone of a whole disk after that time. `test_copied_directories` has copies of the files, with
+    cuts and absences of any length.
 """

@@ -83,6 +83,9 @@ class Directory:
     spec: ClusterSpec | None = None
     is_damaged: bool = False
     erasures: tuple[Erasure, ...] = ()
+    is_copied: bool = False
+    """File by file. A clone of the whole disk does not show that it is one."""
+    is_stopped: bool = False
 
 
 @dataclass
@@ -136,13 +139,15 @@ class Actor:
     def _check_links(self, remaining: set[int]) -> None:
         for member in self.world.running(Member):
             is_cut = self.addresses.get(member.id) == member.process_id and member.id not in remaining
-            if is_cut and member.has_quorum:
+            if is_cut and member.has_quorum and member.node in self.world.nodes:
                 raise ViolationError(f"{self.name} loses its link to the leader, {member.name}")
 
     def member_died(self, _member: int) -> None:
         pass
 
     def stop(self) -> None:
+        if self.is_open and self.directory is not None:
+            self.directory.is_stopped = True
         self.is_open = False
 
     def _open_directory(self, member: int) -> None:
@@ -342,9 +347,10 @@ class Member(Actor):
                 raise QuarantinedError("an outdated copy")
             self._open_directory(self.id)
             self.directory.incarnation += 1
+            self.directory.is_stopped = False
             if len(self.log) < minimum.index:
                 raise QuarantinedError("an outdated copy")
-            self.is_open = True
+            self.is_open, self.directory.is_copied = True, False
         return self.status()
 
     def fence(self, _incarnations: dict[int, int]) -> None:

@@ -358,6 +358,13 @@ class Scenario:
         new = self.world.add_host(Disk(directories, host.volume.spec))
         self.world.after(self.random.randint(1, 10), lambda: self.world.boot(new))
 
+    def copy_files(self, source: Host, target: Host) -> None:
+        """What `rsync -a --ignore-existing` does with the members' directories."""
+        for name, one in source.volume.directories.items():
+            if one.member and name not in target.volume.directories:
+                inode = -next(self.world.numbers)
+                target.volume.directories[name] = dataclasses.replace(one, inode=inode, is_copied=True)
+
     def add_host(self, _host: Host) -> None:
         self.world.boot(self.world.add_host())
 

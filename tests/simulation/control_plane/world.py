@@ -308,9 +308,12 @@ class World:
 
     def _check_kill(self, member: Member) -> None:
         """The kill would not arrive before the end of the cut, so a successor would run beside the member. A
-        clone that appears during the cut cannot be told from its moved disk."""
+        clone that appears during the cut cannot be told from its moved disk. A copy of the files can, and
+        may take over only beside a leader."""
         log = self.acknowledged.get(member.cluster.cluster_id)
-        is_cloned = any(one.member == member.id and one.inode < 0 for one in self.directories())
+        has_leader = any(one.has_quorum and not self._is_cut_off(one.host) for one in self.running(Member))
+        clones = [one for one in self.directories() if one.member == member.id and one.inode < 0]
+        is_cloned = any(has_leader or not one.is_copied for one in clones)
         is_outdated = self.promises[member.cluster.cluster_id].broken_by_process(member.began_with)
         if log and member.id not in log[-1].members.removed and not is_cloned and not is_outdated:
             raise ViolationError(f"{member.name} is killed, although it is only cut off")
@@ -427,7 +430,8 @@ class World:
             owner = (f"{found.cluster:x}", f"{found.member:x}") if found.member else ("", "")
             members = msgspec.json.encode(found.spec.members if found.spec else ()).decode()
             is_locked = any(one.directory is found for one in self.running(Member))
-            return found.inode, int(found.written_at), owner, found.incarnation, members, is_locked
+            marks = is_locked, found.is_copied, found.is_stopped
+            return found.inode, int(found.written_at), owner, found.incarnation, members, *marks
 
         return self._task(node, inspect)
 

@@ -47,6 +47,10 @@ class Copy(NamedTuple):
     """The members in its copy of the spec, as JSON."""
     is_locked: bool = False
     """Whether a member has it open. On a shared file system, that member may run on another node."""
+    is_copied: bool = False
+    """Whether its files were copied from the directory in which the member ran."""
+    is_stopped: bool = False
+    """Whether the member had stopped in order when it last wrote these files."""
 
 
 class Search(NamedTuple):
@@ -83,18 +87,22 @@ def inspector() -> Callable[[str], tuple[Any, ...] | None]:
         try:
             identity = json.loads((path / "identity.json").read_bytes())
             owner, incarnation = (identity["cluster_id"], identity["member_id"]), int(identity["incarnation"])
+            recorded, is_stopped = identity.get("inodes"), bool(identity.get("is_stopped"))
         except unreadable:
             return found
         members = []
         with contextlib.suppress(*unreadable):
             members = json.loads((path / "cluster.json").read_bytes())["cluster"]["members"]
-        is_locked = False
+        is_locked, inodes = False, [own.st_ino]
+        with contextlib.suppress(OSError):
+            inodes.append((path / "LOCK").stat().st_ino)
+        is_copied = bool(recorded) and recorded != inodes
         try:
             with open(path / "LOCK", "rb") as lock:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except OSError as error:
             is_locked = isinstance(error, BlockingIOError)
-        return *found, owner, incarnation, json.dumps(members), is_locked
+        return *found, owner, incarnation, json.dumps(members), is_locked, is_copied, is_stopped
 
     return inspect
 
@@ -226,7 +234,7 @@ def choose_copy(
     preferred: Sequence[str],
 ) -> str | None:
     """Choose the node whose copy is opened. Precedence, highest first: the highest incarnation, the machine
-    where the actor last ran (`home`), the latest write.
+    where the actor last ran (`home`), the original before a copy of its files, the latest write.
 
     A copy that looks identical from several nodes is on a shared file system, and says nothing about where
     the actor belongs. `neighbours`, the nodes that ran alongside the actor's last node, do not take over such
@@ -239,8 +247,8 @@ def choose_copy(
         if node in copies and node not in refused
         if node in home or node not in neighbours or seen[copies[node]] == 1
     ]
-    return max(
-        usable,
-        key=lambda node: (copies[node].incarnation, node in home, copies[node].changed_ns),
-        default=None,
-    )
+
+    def rank(node: str) -> tuple[int, bool, bool, int]:
+        return copies[node].incarnation, node in home, not copies[node].is_copied, copies[node].changed_ns
+
+    return max(usable, key=rank, default=None)

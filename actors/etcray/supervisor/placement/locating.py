@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Sequence
+from math import inf
 from typing import Any, Final
 
 import msgspec
@@ -122,13 +123,16 @@ def _admit(
     _learn_homes(record, copy, members)
     if any(one.is_misplaced for one in members):
         raise SearchingError
-    if pin == record.home or record.spec.is_replica:
+    if (pin == record.home and not copy.is_copied) or record.spec.is_replica:
         return
-    record.moved_copy = copy
+    # A copy at home has taken the place of its original, but may be as outdated as a clone.
+    record.moved_copy = copy._replace(is_copied=False) if pin == record.home else copy
     waits, waited = _waits_of_moved(record, members, now), now - search.chosen_at
     doubt = f"its data is now on {pin.hostname} ({pin.name}), and could be an outdated clone"
     if waits and waited < QUIET_SECONDS:
         raise SearchingError
+    if inf in waits.values():
+        raise LookupError(wording.only_a_copy(pin))
     for awaited, seconds in waits.items():
         if waited < seconds:
             raise LookupError(f"{doubt}, so it waits up to {seconds:.0f} s for {awaited}")
@@ -170,11 +174,16 @@ def _waits_of_moved(record: MemberRecord, members: Collection[MemberRecord], now
         return {}
     newest = max(statuses, key=lambda status: status.commit_index, default=None)
     voters = newest.membership.voters if newest else [m.spec.id for m in members if not m.spec.is_replica]
-    waiting = {one.spec.id: one.moved_copy.changed_ns for one in members if one.moved_copy is not None}
+    found = {one.spec.id: one.moved_copy for one in members if one.moved_copy is not None}
+    copied = {one for one, copy in found.items() if copy.is_copied}
     # A member without usable data cannot have a write that the others lack.
     empty = {one.spec.id for one in members if one.is_quarantined or not one.has_had_directory}
     names = {one.spec.id: one.name for one in members}
-    absent = [names.get(one, f"{one:x}") for one in voters if one not in {*running, *waiting, *empty}]
+    absent = [names.get(one, f"{one:x}") for one in voters if one not in {*running, *found, *empty}]
+    has_stopped = not absent and all(found[one].is_stopped for one in copied if one in voters)
+    waiting = {one: copy.changed_ns for one, copy in found.items() if has_stopped or one not in copied}
+    if record.spec.id not in waiting:
+        return {"a leader": inf}
     waits = {}
     if absent and not record.has_opened:
         waits[", ".join(sorted(absent))] = moved.ABSENT_SECONDS
@@ -185,7 +194,8 @@ def _waits_of_moved(record: MemberRecord, members: Collection[MemberRecord], now
 
 def _is_running(member: MemberRecord, now: float) -> bool:
     is_sick = member.is_quarantined or bool(member.status and member.status.stall)
-    return member.state.is_alive and not is_sick and member.silent_seconds(now) < SILENT_SECONDS
+    is_silent = member.is_stranded or member.silent_seconds(now) >= SILENT_SECONDS
+    return member.state.is_alive and not is_sick and not is_silent
 
 
 def _awaits_volume(record: ActorRecord, members: Collection[MemberRecord], home: Collection[str]) -> bool:

@@ -1,8 +1,8 @@
 # etcray: pure
 """Decides when a member may start from a directory that was found on another machine.
 
-Nothing in a directory shows whether it was moved or cloned, and a recent clone passes the check of the stored
-`minimum_state`. It must not help to elect a leader:
+Nothing in a directory shows whether its disk was moved or cloned block by block, and a recent clone passes
+the check of the stored `minimum_state`. It must not help to elect a leader:
 
 1. A and C acknowledge a write that B has not received yet.
 2. C's machine is lost with the supervisor, and an earlier clone of C's disk is found.
@@ -16,6 +16,10 @@ needs all of their votes, so it has the most complete log.
 Absent voters are not waited for if this supervisor has watched the member run, because its minimum state is
 then current. Otherwise they get `ABSENT_SECONDS`: a majority of intact disks must heal without an operator,
 and cannot be told from the case above. After that time the member starts, and a warning is logged.
+
+A copy of the files is known as one by its inode numbers. Its original may be serving beyond a network cut, so
+no time limit ends its wait for a leader. The exception is a cluster that was stopped and then copied: the
+copy says that its member had stopped, and every other voter is here and is no copy of a running member.
 """
 
 from __future__ import annotations

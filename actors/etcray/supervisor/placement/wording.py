@@ -12,6 +12,14 @@ OUTDATED: Final = "it is outdated, or of another cluster"
 STILL_HEARD: Final = "Ray has lost its node, but the leader still hears from it: its copy is not used"
 
 
+def only_a_copy(pin: NodePin) -> str:
+    return (
+        f"its data on {pin.hostname} ({pin.name}) is a copy whose original may be in use, so it waits until "
+        "the other members have a leader. Bring back the missing machines; if they are lost, use "
+        "`etcray recover`"
+    )
+
+
 def lacks_volume(home: NodePin, directory: str, *, is_formed: bool) -> str:
     otherwise = (
         "if that is lost, wait for --replace-after or use `etcray member replace`"
