@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from etcray.health.supervised import with_delays
 from etcray.protocol.gateway import GatewayStatus
-from etcray.protocol.goals import Resize
+from etcray.protocol.goals import Remove, Replace, Resize
 from etcray.protocol.history import BackupStatus, CopyStatus, HistoryStatus, SourceStatus
 from etcray.protocol.member import MemberStatus, encode
 from etcray.protocol.spec import BackupPlan, Placement
@@ -175,6 +175,14 @@ def supersede(cluster):
 def resize_without_success(cluster):
     cluster.refuse(Member, "open")
     cluster.pursue(Resize(5), 1_000)
+
+
+def lose_successor(cluster):
+    """Its predecessor is removed by hand, and it never opens."""
+    cluster.refuse(Member, "open")
+    cluster.pursue(Replace(cluster.victim.id, "new"), 5)
+    cluster.run(6)
+    cluster.pursue(Remove(cluster.victim.id))
 
 
 def restart_ray(cluster):
@@ -342,6 +350,8 @@ FAILURES = (
     Failure("", "settings", without_settings, 35, "SettingsNotApplied"),
     Failure("", "cluster version", reports(Member, cluster_version=1), 63, "ClusterVersionPending"),
     Failure("", "resize", resize_without_success, 610, f"MemberDown {CHANGING}", "healing"),
+    Failure("", "vacancy", lose_successor, 18, f"{DOWN} VotersMissing UnusedData", "healing",
+            info=CHANGING),
     Failure("", "replica", without_replica, 125, "MemberDown ReplicasMissing", "healing", info=CHANGING),
     Failure("", "leader", lambda c: c.change_spec(placement=Placement(leader_on=("none",))), 63,
             "LeaderMisplaced"),

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from etcray.protocol.goals import Goal, Lead, Promote, Remove, Resize
-from tests.supervisor.model import DEADLINE, Model
+from etcray.protocol.goals import Add, Goal, Lead, Promote, Remove, Replace, Resize
+from etcray.supervisor.facts import Node
+from etcray.supervisor.membership.reconciler import next_name
+from tests.supervisor.model import DEADLINE, Model, id_of
 
 EVENTS = st.lists(
     st.tuples(
@@ -85,3 +89,65 @@ def test_any_goal_ends_and_changes_nothing_more(data: st.DataObject) -> None:
         assert decided.is_done or decided.refusal
         assert model.settle().change is None
         assert len(model.voters) >= 1
+
+
+def race(seed: int) -> None:
+    """An operator looks at a cluster that repairs itself, and asks for a change a little later."""
+    rng = random.Random(seed)
+    model = Model.of(intended := rng.choice((3, 5, 7)))
+    model.records_at_once = False
+
+    def run(steps: int, goal: Goal | None = None) -> bool:
+        for _ in range(steps):
+            decided = model.step(goal)
+            if decided.refusal or decided.is_done:
+                return decided.is_done
+            if rng.random() < 0.8:
+                model.start_all()
+        return False
+
+    lost = rng.sample(model.voters, rng.randint(1, intended // 2))
+    healthy = [one for one in model.voters if one not in lost]
+    for one in lost:
+        model.change(one, serves=False, is_quarantined=True)
+    run(rng.randint(0, 20))
+    name = rng.choice((next_name(model.facts()), "fresh"))
+    run(rng.randint(0, 3))
+    learner = next((one.id for one in model.facts().learners), None)
+    match rng.choice(("replace", "add", "resize", "remove", "promote", "etcdctl")):
+        case "replace":
+            old = rng.choice(lost + healthy)
+            is_done = run(rng.choice((200, rng.randint(1, 20))), Replace(old.id, name))  # or it times out
+            assert not is_done or old.id in model.removed, seed
+        case "add":
+            intended += run(200, Add(name))
+        case "resize":
+            intended = rng.choice((1, 3, 5, 7))
+            assert run(200, Resize(intended)), seed
+        case "remove" if learner:
+            assert run(200, Remove(learner)), seed
+        case "remove":
+            intended -= run(200, Remove(rng.choice(healthy).id))
+        case "promote" if learner:
+            run(200, Promote(learner))
+        case "etcdctl" if learner:  # which does not ask the supervisor
+            model.removed.add(model.members.pop(learner).id)
+    model.start_all()
+    model.settle(steps=200)
+    assert len(model.voters) == len(model.members) == intended, (seed, model.log)
+    assert all(one.serves for one in model.voters), seed
+    assert not model.facts().outgoing, seed
+
+
+@pytest.mark.slow
+def test_a_manual_change_during_a_repair_ends_with_the_intended_number_of_voters() -> None:
+    for seed in range(1000):
+        race(seed)
+
+
+@pytest.mark.parametrize("old", ["member1", "member2", "member3"])
+def test_the_successor_of_a_healthy_member_takes_its_machine_if_none_is_free(old: str) -> None:
+    model = Model.of(3)
+    model.nodes = [Node(name) for name in model.names]
+    assert model.settle(Replace(id_of(old), "new")).is_done
+    assert model.named("new").place == old

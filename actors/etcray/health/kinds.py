@@ -235,6 +235,14 @@ MEMBERSHIP_CHANGING: Final = Kind(
     (HEALING,),
     600,
 )
+VOTERS_MISSING: Final = Kind(
+    "VotersMissing",
+    WARNING,
+    "there are fewer voters than intended: one was removed, and its successor does not vote yet",
+    "If this lasts, provide what the replacement waits for",
+    (HEALING,),
+    10,
+)
 REPLICAS_MISSING: Final = Kind(
     "ReplicasMissing", WARNING, "fewer read replicas serve than --replicas asks for", _LOGS, (), 120
 )

@@ -59,6 +59,7 @@ class Observations:
     copies: Copies = field(default_factory=Copies)
     unreplaced: Sequence[str] = ()
     """The lost voters that have no successor."""
+    is_voter_missing: bool = False
     missing_replicas: int = 0
     is_leader_misplaced: bool = False
     crashing: Sequence[str] = ()
@@ -245,6 +246,9 @@ def _why_unusable(name: str, note: str) -> str:
 def _of_placement(status: ClusterStatus, seen: Observations) -> Iterator[Condition]:
     for name in seen.unreplaced:
         yield kinds.MEMBER_NOT_REPLACED.found(f"{name} is lost, and no replacement has begun", name)
+    if seen.is_voter_missing and seen.voters is not None:
+        listed = seen.voters.listed
+        yield kinds.VOTERS_MISSING.found(f"the cluster has {listed} of its {listed + 1} voters")
     if seen.missing_replicas > 0:
         yield kinds.REPLICAS_MISSING.found(f"read replicas that do not serve: {seen.missing_replicas}")
     if seen.is_leader_misplaced:

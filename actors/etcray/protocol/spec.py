@@ -104,11 +104,13 @@ class Intent(msgspec.Struct, frozen=True):
     """Marks a learner that is to become a voter, and says why. It is stored before the learner is added."""
 
     member: MemberId
-    """The ID is NOBODY if the voter in `replaces` is removed, and has no successor yet."""
+    """The ID is NOBODY if the voter in `replaces` is removed, or about to be, and no successor votes yet."""
     replaces: MemberId = NOBODY
     """The lost or drained voter that the learner replaces."""
     moves: MemberId = NOBODY
     """The healthy voter that this member takes over from."""
+    is_asked: bool = False
+    """An operator asked for the move, so it need not improve the spread."""
 
 
 class GatewaySpec(msgspec.Struct, frozen=True, kw_only=True):

@@ -67,6 +67,10 @@ class ObservedMember:
         return self.is_learner and self.intent is not None
 
     @property
+    def is_asked(self) -> bool:
+        return self.intent is not None and self.intent.is_asked
+
+    @property
     def replaces(self) -> MemberId:
         return self.intent.replaces if self.intent else NOBODY
 
@@ -107,11 +111,19 @@ class Facts:
     """All intents. Each is also in its `ObservedMember`, once the member is in the list."""
     goal: Goal | None = None
     """What an operator is waiting for."""
+    reserved: frozenset[str] = frozenset()
+    """The names that waiting goals have chosen for their new members."""
+
+    @property
+    def outgoing(self) -> MemberId:
+        """The voter whose place is recorded as one to fill, or NOBODY."""
+        return next((one.replaces for one in self.intents if one.member == NOBODY), NOBODY)
 
     @property
     def vacancy(self) -> MemberId:
-        """A removed voter that has no successor yet, or NOBODY."""
-        return next((one.replaces for one in self.intents if one.member == NOBODY), NOBODY)
+        """A removed voter whose successor does not vote yet, or NOBODY."""
+        is_filled = any(voter.predecessor == self.outgoing for voter in self.voters)
+        return NOBODY if is_filled or self.member(self.outgoing) else self.outgoing
 
     def with_intents(self, intents: tuple[Intent, ...]) -> Facts:
         of = {one.member: one for one in intents}

@@ -121,6 +121,7 @@ def observe(lifecycle: Lifecycle, status: ClusterStatus, facts: Facts | None) ->
         voters=Voters(sum(one.serves for one in facts.voters), len(facts.voters), quorum_risk(facts)),
         is_reconnecting=_is_reconnecting(lifecycle, facts),
         unreplaced=[one.name for one in facts.voters if facts.is_lost(one) and one.id not in replaced],
+        is_voter_missing=facts.vacancy != NOBODY,
         missing_replicas=facts.replicas_wanted - sum(one.serves for one in facts.replicas),
         is_leader_misplaced=leader is not None and not leader.may_lead,
     )

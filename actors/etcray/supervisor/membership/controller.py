@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from etcray.protocol.goals import Change, Goal, HandOver, RecordIntents, Replace, StartActor, StopActor
+from etcray.protocol.goals import Add, Change, Goal, HandOver, RecordIntents, Replace, StartActor, StopActor
 from etcray.protocol.member import (
     Outcome,
     ProposeReply,
@@ -159,6 +159,10 @@ class MembershipController:
     def _first_pending(self) -> PendingGoal | None:
         with self._pending_lock:
             return self._pending[0] if self._pending else None
+
+    def _reserved_names(self) -> frozenset[str]:
+        with self._pending_lock:
+            return frozenset(one.goal.name for one in self._pending if isinstance(one.goal, Add | Replace))
 
     def _end(self, pending: PendingGoal, refusal: str = "") -> None:
         self.withdraw(pending)
@@ -363,6 +367,7 @@ class MembershipController:
             nodes=self._nodes(),
             node_count=len(self._machines.living),
             goal=pending.goal if (pending := self._first_pending()) else None,
+            reserved=self._reserved_names(),
         ).with_intents(settings.intents)
 
     def _observe(self, member: Any, record: MemberRecord | None) -> ObservedMember:

@@ -12,14 +12,15 @@ Replacing a lost member:
 4. The lost voter is removed, and the learner is promoted.
 Until 4 the number of voters does not change, and between the two halves of 4 the quorum shrinks with it:
 no step makes a majority harder to reach than it was. If the voter comes back before it was removed, the
-learner is removed instead. If the learner is lost between the two halves, an intent records the
-vacancy until the next learner is in the list.
+learner is removed instead. An intent records the vacancy from before the removal until a successor votes, so
+the place is filled even if the learner is lost, or somebody removes it, between the two halves.
 
 When a node is drained, its leader hands over at once. Its voter is replaced in the same way, while it still
 serves, but only if `spread` allows it; otherwise the cluster waits for the node's return.
 
 A healthy voter is moved when that improves the spread. Its successor is promoted before it is removed, so
-that the cluster tolerates as many failures throughout.
+that the cluster tolerates as many failures throughout. An operator's replacement is such a move. Only the
+successor's intent, and never its name, lets a voter be removed.
 """
 
 from __future__ import annotations
@@ -88,7 +89,8 @@ def plan(facts: Facts, goal: Goal | None) -> Plan:
     if facts.leader == NOBODY:
         return Plan(actors=actors, doing="waiting for a leader" if goal else "")
     urgent = _leave_drained_node(facts) or _publication(facts) or _intent_from_url(facts)
-    step = _next(facts, goal) if urgent is None else Plan(urgent)
+    urgent = urgent or _track_vacancy(facts)
+    step = _name_clash(facts) or (_next(facts, goal) if urgent is None else Plan(urgent))
     if step is not None:
         return replace(step, actors=actors, doing=step.change.reason if step.change else step.doing)
     waiting = _unsettled(facts)
@@ -141,6 +143,7 @@ def _actors_due(facts: Facts) -> tuple[StartActor | StopActor, ...]:
 def next_name(facts: Facts, taken: set[str] | None = None) -> str:
     """The first `memberN` that was never used. IDs are derived from names, and a removed ID cannot return."""
     names = taken or {name for name, _ in facts.actors} | {member.name for member in facts.members}
+    names = names | facts.reserved | ({facts.goal.name} if isinstance(facts.goal, Add | Replace) else set())
     ids = facts.removed | {member.id for member in facts.members}
     number = 1
     while f"member{number}" in names or _id_of(facts, f"member{number}") in ids:
@@ -150,6 +153,10 @@ def next_name(facts: Facts, taken: set[str] | None = None) -> str:
 
 def _id_of(facts: Facts, name: str) -> MemberId:
     return derive_member_id(facts.cluster, facts.token, name)
+
+
+def _is_unused(facts: Facts, name: str) -> bool:
+    return _id_of(facts, name) not in facts.removed and all(one.name != name for one in facts.members)
 
 
 def _publication(facts: Facts) -> Propose | None:
@@ -196,6 +203,16 @@ def _leave_drained_node(facts: Facts) -> HandOver | None:
     )
 
 
+def _track_vacancy(facts: Facts) -> RecordIntents | None:
+    """Record a place that a learner is yet to fill, and forget one that is filled or was not vacated."""
+    succeeded = [one.predecessor for one in facts.learners if one.replaces or one.moves in facts.removed]
+    if succeeded and not facts.outgoing:
+        return _recording(facts, NOBODY, Intent(NOBODY, succeeded[0]), "recording that a voter is replaced")
+    if facts.vacancy or facts.outgoing in succeeded:
+        return None
+    return _recording(facts, NOBODY, None, "recording that no voter is missing")
+
+
 def _heal(facts: Facts) -> Plan | None:
     for new in facts.voters:
         if (old := facts.member(new.predecessor)) is not None:
@@ -207,15 +224,12 @@ def _heal(facts: Facts) -> Plan | None:
     for learner in facts.learners:
         # A learner that the user added stays in the list, unless it blocks a new voter.
         if facts.is_lost(learner) and (learner.is_coming or lost or facts.vacancy):
-            if learner.replaces in facts.removed and not facts.vacancy:
-                reason = f"recording that {learner.name} is lost and a voter is missing"
-                return Plan(_recording(facts, NOBODY, Intent(NOBODY, learner.replaces), reason))
             return Plan(_removal(learner, f"removing {learner.name}, which was lost before it could vote"))
-    if facts.vacancy:
-        return _fill_vacancy(facts)
     for coming in facts.learners:
         if coming.is_coming:
             return _give_up(facts, coming) or _bring_in(facts, coming)
+    if facts.vacancy:
+        return _fill_vacancy(facts)
     return _replace(facts, lost[0]) if lost else None
 
 
@@ -225,15 +239,13 @@ def _fill_vacancy(facts: Facts) -> Plan:
         reason = f"adding {name} in place of the missing voter"
         return Plan(_addition(facts, name, Intent(NOBODY, facts.vacancy), reason))
     learner = facts.learners[0]
-    if learner.is_coming:
-        return Plan(_recording(facts, NOBODY, None, f"{learner.name} takes the place of the missing voter"))
     return Plan(doing=f"a voter is missing; promote or remove the learner {learner.name} to let one be added")
 
 
 def _give_up(facts: Facts, coming: ObservedMember) -> Plan | None:
     """Remove a learner that the supervisor added, if it is no longer of use where it is."""
     old = facts.member(coming.predecessor)
-    if old is None:
+    if old is None or coming.is_asked:
         return None
     if coming.is_leaving or coming.gone_since is not None:
         return Plan(_removal(coming, f"removing {coming.name}, whose node is drained or gone"))
@@ -277,7 +289,8 @@ def _await_machine(facts: Facts) -> Plan | None:
 
 
 def _replace(facts: Facts, lost: ObservedMember) -> Plan:
-    if lost.serves and len(facts.voters) % 2 == 0:
+    asked = facts.goal.name if isinstance(facts.goal, Replace) and facts.goal.member == lost.id else ""
+    if lost.serves and len(facts.voters) % 2 == 0 and not asked:
         # With an even number of voters, one fewer tolerates as many failures.
         return Plan(_removal(lost, f"removing {lost.name}, whose node is being drained"))
     if not facts.leaves_majority(lost) and not lost.serves:
@@ -287,7 +300,7 @@ def _replace(facts: Facts, lost: ObservedMember) -> Plan:
         return Plan(
             doing=f"{lost.name} is lost; promote or remove the learner {in_the_way} to let it be replaced"
         )
-    name = next_name(facts)
+    name = asked if asked and _is_unused(facts, asked) else next_name(facts)
     return Plan(_addition(facts, name, Intent(NOBODY, lost.id), f"adding {name} to replace {lost.name}"))
 
 
@@ -349,7 +362,7 @@ def _addition(
     """Record the new member's intent, or that it has none, and then add it."""
     member, url = _id_of(facts, name), peer_url(facts.cluster, name)
     content = MemberAdd(member, name, (url,), True, is_replica)
-    intent = why and Intent(member, why.replaces, why.moves)
+    intent = why and Intent(member, why.replaces, why.moves, why.is_asked)
     return _recording(facts, member, intent, reason) or Propose(CommandKind.MEMBER_ADD, content, reason)
 
 
@@ -432,21 +445,30 @@ def _successor(facts: Facts, leaving: ObservedMember) -> ObservedMember:
     return max(others, key=lambda voter: (not voter.is_leaving, voter.applied, voter.id))
 
 
-def _add(facts: Facts, goal: Add) -> Plan | None:
+def _name_clash(facts: Facts) -> Plan | None:
+    """The supervisor may have used a name after the caller chose it. That member is not the one to add."""
+    name = facts.goal.name if isinstance(facts.goal, Add) else None
+    named = next((member for member in facts.members if member.name == name), None)
+    return _name_taken(named.name) if named and (named.predecessor or named.is_replica) else None
+
+
+def _name_taken(name: str) -> Plan:
+    return Plan(refusal=f"another change has just added a member {name}: try again")
+
+
+def _add(facts: Facts, goal: Add, instead_of: MemberId = NOBODY) -> Plan | None:
     if any(member.name == goal.name for member in facts.members):
-        return None
+        return _name_taken(goal.name) if instead_of else None
     if _id_of(facts, goal.name) in facts.removed:
         return Plan(refusal=f"the name {goal.name} belonged to a removed member: choose another name")
     if facts.learners:
         return Plan(refusal=f"{facts.learners[0].name} is still a learner; promote or remove it first")
-    return Plan(
-        _addition(facts, goal.name, None if goal.is_learner else Intent(NOBODY), f"adding {goal.name}")
-    )
+    why = None if goal.is_learner else Intent(NOBODY, moves=instead_of, is_asked=bool(instead_of))
+    return Plan(_addition(facts, goal.name, why, f"adding {goal.name}"))
 
 
 def _exchange(facts: Facts, goal: Replace) -> Plan | None:
-    """Add the new voter before removing the old one, which may be healthy. If the old one is lost, healing
-    replaces it instead."""
+    """Add a successor for a voter that may be healthy. Healing does the rest, or all if the voter is lost."""
     old = facts.member(goal.member)
     if old is None:
         if goal.member not in facts.removed:
@@ -454,9 +476,7 @@ def _exchange(facts: Facts, goal: Replace) -> Plan | None:
         return _heal(facts) or _drop_lost_replica(facts)
     if old.is_learner:
         return Plan(refusal=f"{old.name} is a learner: remove it, and add another one")
-    if any(member.name == goal.name and not member.is_learner for member in facts.members):
-        return _remove(facts, old)
-    return _heal(facts) or _add(facts, Add(goal.name))
+    return _heal(facts) or _add(facts, Add(goal.name), old.id)
 
 
 def _absent(member: MemberId) -> str:
