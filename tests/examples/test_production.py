@@ -3,7 +3,6 @@
 import configparser
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -259,8 +258,6 @@ def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_di
         head.run('etcray del /app/ --prefix --user "app:app\'s"')
         head.run("etcray down")
         service.wait()
-        checked = head.run("etcray backup --check /var/backups/etcray").replace(",", "")
-        head.run(f"last={max(map(int, re.findall(r'revisions? [0-9]+ to ([0-9]+)', checked)))}")
         assert "warning: the original cluster" not in head.run(example("production.md", "--take-over"))
         assert "auto-restore: using the data" in site.start(1, "etcray", "is ready").output
         site.check_health(2)
