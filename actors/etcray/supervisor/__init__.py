@@ -4,7 +4,7 @@ Guarantees
 ----------
 - An actor that exits is restarted at once; after repeated failures, with backoff.
 - A member is its data directory: it runs on whichever node has that, whatever its address and hostname. An
-  outdated copy of the directory never votes.
+  outdated copy of the directory never votes, and a copy of its files never completes a quorum.
 - The actors follow the *replicated* member list: an added member gets an actor, also after a plain `etcdctl
   member add`. A removed member's actor is stopped, and its directory is set aside.
 - A voter whose disk is damaged, or whose directory is missing for longer than a timeout, is replaced by a
