@@ -53,8 +53,8 @@ from etcray.operations.backing_up import (
 from etcray.operations.cluster_membership import CHANGE_SECONDS, Membership, Teller, free_name, silent
 from etcray.operations.reconfiguring import reconfigure
 from etcray.operations.restarting import restart
-from etcray.protocol.status import ClusterStatus, Death, nearest_first
-from etcray.runtime import ray_connection, ray_deaths, ray_runtime, run_file
+from etcray.protocol.status import ClusterStatus, Death
+from etcray.runtime import ray_connection, ray_deaths, ray_protection, ray_runtime, run_file
 from etcray.runtime.ray_connection import RaySession
 from etcray.runtime.ray_runtime import STATUS_SECONDS
 from etcray.support.job_paths import persistent_location
@@ -207,7 +207,8 @@ class Cluster(Membership, Programs):
 
         In a new Ray, gateways listen on consecutive ports from `listen` (127.0.0.1:2379); port 0 picks free
         ones. In an existing Ray, each machine (up to `gateways`) has a gateway at its own address, unless
-        `listen` names a host.
+        `listen` names a host. If that Ray demands a token or a certificate, these gateways serve only its
+        machines until authentication is enabled.
 
         Every option of `etcray up` is a keyword, with underscores for dashes. Its value is the flag's text or
         a Python value: `quota_backend_bytes="8G"`, `history=False`, `backup_every=3600`,
@@ -369,7 +370,7 @@ class Cluster(Membership, Programs):
         """A client's endpoint and TLS arguments, and a finder for gateways that start later."""
         status = self.status()
         with ray_connection.calls(self._session):
-            endpoints = nearest_first(status, ray_runtime.own_address())
+            endpoints = finding.endpoints_for_client(status)
         return {"endpoints": endpoints, **files_for_own_clients(status)}, finder_of(status)
 
     def sql(
@@ -538,12 +539,14 @@ class Cluster(Membership, Programs):
 
         Raises ClusterRunningError, and changes nothing, if the cluster's release or its cluster version is
         too old for a rolling upgrade."""
-        self.status()  # raises for a release that is too old
+        status = self.status()  # raises for a release that is too old
         if environments.is_shipped(self._actors_environment()):
             tell(
                 "warning: this cluster keeps the etcray that its launch shipped; to upgrade, launch it again"
             )
         with ray_connection.calls(self._session):
+            for line in ray_protection.upgrade_warnings(status):
+                (_warn if tell is silent else tell)(line)
             restart(self, timeout, tell, holds=hold_cluster_version)
 
     # --- end ----------------------------------------------------------------------------------

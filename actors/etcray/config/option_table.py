@@ -145,7 +145,7 @@ class ClientAuthOptions:
     )
     cors: str | None = _etcds(
         text("ORIGIN,...", off=OFF, merge=types.unless_empty),
-        "Origins allowed by CORS. private: this machine and private networks. *: all.",
+        "Origins allowed by CORS. local: the browser's machine. private: also private networks. *: all.",
         setting="client_auth.cors",
     )
 
@@ -239,7 +239,8 @@ class LaunchOptions:
     listen: str | None = option(
         text("HOST:PORT,...", AUTO),
         "Addresses of the first gateway; :PORT changes only the port, and port 0 picks a free one. auto: "
-        "127.0.0.1:2379, or in a joined Ray cluster port 2379 on each machine's own address.",
+        "127.0.0.1:2379, or in a joined Ray cluster port 2379 on each machine's own address. Without a host "
+        "or authentication, a Ray that demands a token or a certificate serves only its own machines.",
         etcd="listen-client-urls",
         setting="client_api.listen",
     )

@@ -25,6 +25,7 @@ Other modules
     addon_interfaces         how `actor` hands in the console and the PostgreSQL port
     history_copies           chooses the copy of the history for a query; `history_channel` calls it
     tls/, auth/              certificates; passwords and tokens
+    admission                keeps out machines that are not part of a protected Ray
     request_limits           the configured limits on requests
     unauthenticated_limits   the limits on clients that have not logged in; `refusals` logs rejected clients
     audit, request_notes     record requests, and send those records to the history

@@ -38,7 +38,7 @@ from etcray.protocol.spec import (
     decode_spec,
     supervisor_actor_name,
 )
-from etcray.runtime import gateway_records, ray_runtime
+from etcray.runtime import gateway_records, ray_protection, ray_runtime
 from etcray.runtime.log_readers import ClusterLogs
 from etcray.support.event_log import EventLog, beside, note_logged_errors, own_output
 from etcray.support.processes import raise_open_files_limit
@@ -118,6 +118,7 @@ class GatewayActor:
         for module in ("gateway.server", "addons.console.pages", "addons.postgres.server"):
             import_module(f"etcray.{module}")  # now, because `open` comes only when the settings are known
         self._spec: GatewaySpec = next(g for g in self._cluster.gateways if g.index == index)
+        self._is_guarded = ray_protection.is_guarded(self._cluster)
         self._server: GatewayServer | None = None
         self._links = Links(transport_of(self._cluster).async_link)
         self._history = HistoryCopies(self._link_to_history)
@@ -162,6 +163,7 @@ class GatewayActor:
                 listener=None if self._requests is None else self._requests.add,
                 find_page=find_page,
                 create_sql_server=PostgresServer,
+                find_nodes=ray_protection.node_addresses if self._is_guarded else None,
             )
             server.dispatcher.is_read_only = bool(self._cluster.source.endpoints)
         except (TlsFileError, OptionsError) as error:
@@ -216,6 +218,11 @@ class GatewayActor:
         """
         return {} if self._server is None else await self._server.members.client_urls(members)
 
+    async def admit(self, addresses: Sequence[str]) -> None:
+        """Admit a program that has Ray's credentials, but does not connect from a node's address."""
+        if self._server is not None and self._server.admission is not None:
+            self._server.admission.add_guests(addresses)
+
     async def set_streams(self, addresses: dict[int, Address], is_partial: bool = False) -> None:
         """See `Links.set_addresses`. Called again whenever a member was restarted."""
         self._links.set_addresses(addresses, is_partial=is_partial)
@@ -268,6 +275,7 @@ class GatewayActor:
                 tls_warnings=() if self._server is None else self._server.tls_warnings,
                 certificate_problem="" if self._server is None else self._server.certificate_problem,
                 audit_problem="" if self._requests is None else self._requests.problem,
+                is_guarded=self._is_guarded,
             )
         )
 

@@ -14,7 +14,7 @@ from typing import Final
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.http.http2 import Application, Http2
 from etcray.gateway.http.http2_streams import Stream
-from etcray.gateway.http.listener import HttpServer, Traffic
+from etcray.gateway.http.listener import Guard, HttpServer, Traffic
 from etcray.gateway.http.messages import Exchange, HttpRequest, HttpResponse
 from etcray.gateway.http.request_head import RequestHead
 from etcray.gateway.json.gateway import JsonGateway
@@ -78,12 +78,14 @@ class MemberPorts:
         metrics: MetricsPages,
         traffic: Traffic,
         tls: ServerTls | None = None,
+        guard: Guard | None = None,
     ) -> None:
         self._router = router
         self._context = context
         self._metrics = metrics
         self._traffic = traffic
         self._tls = tls
+        self._guard = guard
         self.host = ""
         """The host at which clients reach the gateway. Empty if they use an advertised URL, through which no
         other port is reachable.
@@ -102,7 +104,7 @@ class MemberPorts:
             if member not in self._open:
                 member_port = MemberPort(self._router, self._context, self._metrics, member)
                 try:
-                    server = HttpServer(member_port, self._traffic, self._tls)
+                    server = HttpServer(member_port, self._traffic, self._tls, self._guard)
                     self._open[member] = server, await server.listen(self.host, 0)
                 except ListenError:
                     return None

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from etcray.gateway.addon_interfaces import CreateSqlServer, FindPage, SqlServer
+from etcray.gateway.admission import Admission, FindNodes
 from etcray.gateway.api.health_checks import HealthChecks, add_health, serve_version
 from etcray.gateway.api.sql import SqlApi
 from etcray.gateway.api.tree import TreeApi
@@ -70,8 +71,10 @@ class GatewayServer:
         listener: Listener | None = None,
         find_page: FindPage | None = None,
         create_sql_server: CreateSqlServer | None = None,
+        find_nodes: FindNodes | None = None,
     ) -> None:
-        """`listener` audits all requests. Raises TlsFileError, or OptionsError for an unusable JWT key."""
+        """`listener` audits all requests. With `find_nodes`, the main port and the members' ports are
+        guarded. Raises TlsFileError, or OptionsError for an unusable JWT key."""
         self._tls = None if client_tls is None else ServerTls(client_tls)
         self.dispatcher = Dispatcher(links, rng, tuning, timing)
         tokens = web_tokens(client_auth.token)
@@ -113,7 +116,9 @@ class GatewayServer:
         self._status = StatusApi(self.context, self.sql, self.feed, self.metrics)
         self.feed.conditions = self.metrics.conditions = self._status.conditions
         self._add_routes(routes, listener)
-        self.member_ports = MemberPorts(self._router, self.context, self.metrics, traffic, self._tls)
+        self.admission = None if find_nodes is None else Admission(self.dispatcher, traffic, find_nodes)
+        guard = None if self.admission is None else self.admission.guard
+        self.member_ports = MemberPorts(self._router, self.context, self.metrics, traffic, self._tls, guard)
         self.members = ClusterService(self.context, self.member_ports)
         self.members.register(self._router)
         MaintenanceService(self.context).register(self._router)
@@ -125,7 +130,7 @@ class GatewayServer:
             self.sql_server = create_sql_server(
                 self.context, self.sql, self._passwords, traffic, self._tls, listener
             )
-        self._http = HttpServer(self._router, traffic, self._tls)
+        self._http = HttpServer(self._router, traffic, self._tls, guard)
         self._others: list[HttpServer] = []
         """The servers at further addresses."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -11,13 +12,15 @@ import msgspec
 
 from etcray.errors import ClusterError, ClusterNotFoundError, ClusterRunningError
 from etcray.protocol.spec import gateway_actor_name, supervisor_actor_name
-from etcray.protocol.status import ClusterStatus, decode_status, nearest_first
-from etcray.runtime import ray_connection, ray_runtime, run_file
+from etcray.protocol.status import ClusterStatus, GatewayReport, decode_status, nearest_first
+from etcray.runtime import ray_connection, ray_private, ray_runtime, run_file
 from etcray.support import release
 from etcray.support.own_address import is_loopback
 from etcray_storage.protocol.types import MemberId
 
 GATEWAY_SECONDS: Final = 2.0
+ANNOUNCED_TO_MAX: Final = 8
+"""The guarded gateways to which a client announces its address at one time."""
 
 
 def places(name: str, address: str | None) -> list[tuple[str, str]]:
@@ -99,13 +102,46 @@ def client_urls(status: ClusterStatus) -> dict[MemberId, tuple[str, ...]]:
     urls = {member.id: member.client_urls for member in status.members}
     started = [(member.name, member.id) for member in status.members if member.client_urls]
     for gateway in status.gateways:
-        key = gateway.name.removeprefix("gateway").removeprefix("-")
-        actor = ray_runtime.find_actor(gateway_actor_name(status.name, key))
+        actor = _find_gateway(status, gateway)
         if gateway.phase != "serving" or actor is None:
             continue
         for told in ray_runtime.wait_for([actor.member_urls.remote(members=started)], GATEWAY_SECONDS):
             return urls | {member: tuple(own) for member, own in told.items()}
     return urls
+
+
+def _find_gateway(status: ClusterStatus, gateway: GatewayReport) -> Any:
+    key = gateway.name.removeprefix("gateway").removeprefix("-")
+    return ray_runtime.find_actor(gateway_actor_name(status.name, key))
+
+
+def endpoints_for_client(status: ClusterStatus) -> list[str]:
+    """The endpoints for a client in this process, the nearest first. Needs a connection to Ray.
+
+    A guarded gateway knows only the addresses of Ray's nodes. So it is told the one from which this process
+    connects if that is another, as with Ray Client or on a node with several addresses."""
+    own = ray_runtime.own_address()
+    endpoints = nearest_first(status, own)
+    guarded = {one.address: one for one in status.gateways if one.is_guarded and one.phase == "serving"}
+    addresses = [address for one in endpoints if (address := one.removeprefix("https://")) in guarded]
+    asked = []
+    for address in addresses[:ANNOUNCED_TO_MAX]:
+        source = _source_address(address)
+        is_unknown = source and (source != own or ray_private.is_client())
+        if is_unknown and (actor := _find_gateway(status, guarded[address])) is not None:
+            asked.append(actor.admit.remote(addresses=[source]))
+    ray_runtime.wait_for(asked, GATEWAY_SECONDS)
+    return endpoints
+
+
+def _source_address(endpoint: str) -> str:
+    """The address from which this machine reaches HOST:PORT, or empty. Nothing is sent."""
+    host, _, port = endpoint.rpartition(":")
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((host.strip("[]"), int(port)))
+        return str(probe.getsockname()[0])
+    return ""
 
 
 @dataclass(frozen=True)
@@ -124,7 +160,7 @@ class GatewayFinder:
             asked = [] if supervisor is None else [supervisor.status.remote()]
             for status in map(decode_status, ray_runtime.wait_for(asked, GATEWAY_SECONDS)):
                 if status.cluster_id == self.cluster_id:
-                    return nearest_first(status, ray_runtime.own_address())
+                    return endpoints_for_client(status)
         return []
 
 

@@ -44,3 +44,5 @@ class GatewayStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The highest cluster version that the gateway's release supports."""
     certificate_problem: str = ""
     """Why clients refuse the dates of the server certificate; empty if they do not."""
+    is_guarded: bool = False
+    """See `GatewayReport.is_guarded`."""

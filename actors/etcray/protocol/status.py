@@ -99,6 +99,8 @@ class GatewayReport(ActorReport, frozen=True, kw_only=True):
     """HOST:PORT at which the machines of its Ray reach it."""
     is_cut_off: bool = False
     """The members have a leader, and it has not answered this gateway for several seconds."""
+    is_guarded: bool = False
+    """Until authentication is enabled, it admits only the machines of its Ray."""
 
 
 class HistoryReport(ActorReport, frozen=True, kw_only=True):

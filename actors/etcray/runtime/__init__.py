@@ -6,7 +6,7 @@ ray_directory   the directory of a Ray that etcray started; `ray_logs` bounds it
 raylets         whether a node that Ray lists is still there
 cut_tolerance   how long a network cut a joined Ray survives
 succession      what a launcher needs to replace a supervisor whose node is gone
-ray_protection  warnings about a joined Ray without authentication or TLS
+ray_protection  when gateways are guarded; warnings about a joined Ray without authentication or TLS
 ray_runtime     Ray's nodes, actors, tasks and errors; `client_handles` adapts Ray Client's handles
 ray_deaths      asks Ray's head why actors have died
 ray_private     every use of a private name of Ray, each with a fallback or an error

@@ -1,18 +1,76 @@
-"""Warnings about a joined Ray without authentication or TLS: its ports bypass the cluster's own security."""
+"""Keeps the store and its Ray equally hard to reach.
+
+Where Ray demands credentials, gateways are guarded (`gateway.admission`). A joined Ray without authentication
+or TLS gets a warning, because its ports bypass the cluster's own security. Use this module only while
+connected: Ray admits only processes with its own security settings, so this process's settings are Ray's.
+"""
 
 from __future__ import annotations
 
 import os
+import socket
 from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
 
-from etcray.runtime import ray_private
+from etcray.protocol.spec import ClusterSpec, decode_spec, supervisor_actor_name
+from etcray.protocol.status import ClusterStatus
+from etcray.runtime import ray_private, ray_runtime
 from etcray.runtime.ray_connection import RaySession
 from etcray.support.own_address import is_loopback
 
+_REMEDY: Final = (
+    "To serve other machines, enable authentication or client certificates, or name an address, as in "
+    "--listen 0.0.0.0:PORT"
+)
+
+
+def is_guarded(spec: ClusterSpec) -> bool:
+    """Whether the gateways admit only the machines of their Ray, unless authentication is enabled. The
+    addresses for metrics and SQL are never guarded, because they always name a host."""
+    plan = spec.gateway_plan
+    is_named = bool(plan.host) if plan is not None else not spec.client_api.listen.startswith(":")
+    if is_named or all(is_loopback(gateway.host) for gateway in spec.gateways):
+        return False
+    if spec.client_tls is not None and spec.client_tls.asks_for_certificates:
+        return False
+    has_protected_source = bool(spec.source.endpoints and (spec.source.user or spec.source.cert))
+    return has_protected_source or ray_private.has_token_authentication() or _is_encrypted()
+
+
+def node_addresses() -> frozenset[str] | None:
+    """The IP addresses of the live nodes, or None if Ray's head does not answer. It may block for long."""
+    try:
+        hosts = {node["NodeManagerAddress"] for node in ray_runtime.living_nodes()}
+    except Exception:  # the type depends on Ray's version
+        return None
+    found: set[str] = set()
+    for host in hosts:
+        with suppress(OSError):
+            found.update(str(one[4][0]) for one in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))
+    return frozenset(found)
+
+
+def start_notes(spec: ClusterSpec) -> Iterator[str]:
+    if is_guarded(spec):
+        yield f"without authentication, the gateways serve only the machines of this Ray cluster. {_REMEDY}"
+
+
+def upgrade_warnings(status: ClusterStatus) -> Iterator[str]:
+    """A warning if a restart will guard gateways that are open now."""
+    if all(gateway.is_guarded for gateway in status.gateways if gateway.phase == "serving"):
+        return
+    supervisor = ray_runtime.find_actor(supervisor_actor_name(status.name))
+    asked = [] if supervisor is None else [supervisor.spec.remote()]
+    if any(is_guarded(decode_spec(one)) for one in ray_runtime.wait_for(asked, ray_runtime.STATUS_SECONDS)):
+        yield (
+            "warning: unless authentication is enabled, this upgrade shuts out clients, probes and "
+            f"monitoring on machines that are not nodes of this Ray cluster. {_REMEDY}"
+        )
+
 
 def notes(session: RaySession, *, has_client_tls: bool = False) -> Iterator[str]:
-    """A warning if other hosts can reach an unsecured Ray. Only while connected: Ray admits only processes
-    with its own security settings, so this process's settings are Ray's."""
+    """A warning if other hosts can reach an unsecured Ray."""
     if session.is_own or is_loopback(session.address.rpartition(":")[0].strip("[]")):
         return
     has_token = ray_private.has_token_authentication()

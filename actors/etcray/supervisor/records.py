@@ -311,7 +311,9 @@ class GatewayRecord(ActorRecord):
 
     def report(self, common: dict[str, Any], names: Mapping[int, str]) -> GatewayReport:
         unreachable = _describe_unreachable(self._unreachable, names)
-        return GatewayReport(**_matching_fields(GatewayReport, self.spec) | common, unreachable=unreachable)
+        fields = _matching_fields(GatewayReport, self.spec) | common
+        is_guarded = self.status is not None and self.status.is_guarded
+        return GatewayReport(**fields, unreachable=unreachable, is_guarded=is_guarded)
 
 
 class HistoryRecord(ActorRecord):

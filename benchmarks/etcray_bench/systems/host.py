@@ -253,7 +253,8 @@ def factories_of(spec: SystemSpec) -> Factories:
 
 def options_of(spec: SystemSpec, name: str, data_dir: str, address: str) -> LaunchOptions:
     """Gateways listen on loopback, or in a joined Ray on their nodes' addresses."""
-    where = {"name": name, "data_dir": data_dir, "address": address or None, "listen": "127.0.0.1:0"}
+    listen = ":0" if address else "127.0.0.1:0"  # without a host, a protected Ray's gateways are guarded
+    where = {"name": name, "data_dir": data_dir, "address": address or None, "listen": listen}
     options = options_from(spec.keywords | where)
     return replace(options, placed_gateways=spread_gateways(spec)) if address else options
 

@@ -32,6 +32,9 @@ REFUSED_PEERS_MAX: Final = 10
 POLLED_AT_ONCE: Final = 256
 """Connections that are checked for vanished clients before the task yields."""
 
+Guard = Callable[[asyncio.Protocol], asyncio.Protocol]
+"""Wraps the protocol of a new connection, to keep some machines out; see `gateway.admission`."""
+
 
 class Traffic:
     """The connection counters of a gateway, over all its ports."""
@@ -234,9 +237,14 @@ class HttpServer:
     """The listening socket and its connections."""
 
     def __init__(
-        self, application: Application, traffic: Traffic | None = None, tls: ServerTls | None = None
+        self,
+        application: Application,
+        traffic: Traffic | None = None,
+        tls: ServerTls | None = None,
+        guard: Guard | None = None,
     ) -> None:
         """`traffic` is shared by all ports of a gateway."""
+        self._guard = guard
         self._application = application
         self.traffic = traffic or Traffic()
         self._tls = tls
@@ -268,9 +276,10 @@ class HttpServer:
 
     def _accept(self) -> asyncio.Protocol:
         connection = Connection(self, self._application)
-        if self._tls is None:
-            return connection
-        return SecureConnection(connection, self._tls, self._handshakes, self.traffic.refuse)
+        protocol: asyncio.Protocol = connection
+        if self._tls is not None:
+            protocol = SecureConnection(connection, self._tls, self._handshakes, self.traffic.refuse)
+        return protocol if self._guard is None else self._guard(protocol)
 
     async def stop(self, grace_seconds: float) -> None:
         """Stop accepting, send GOAWAY, and wait for running requests. Abort those left after the grace

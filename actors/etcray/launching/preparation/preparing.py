@@ -64,6 +64,8 @@ def prepare(
         report(f"auto-restore: {summary}")
     for line in ray_protection.notes(session, has_client_tls=spec.client_tls is not None):
         report(line)
+    for line in ray_protection.start_notes(spec):
+        report(line)
     report(f"starting {_actors_of(spec)}")
     return Prepared(spec, session, summary)
 
