@@ -297,7 +297,7 @@ RETENTION_FAILING: Final = Kind(
 ERASURE_PENDING: Final = Kind(
     "ErasurePending",
     WARNING,
-    "a copy of the history still has revisions or values that were erased, redacted or pruned",
+    "a member or a copy of the history still has revisions or values that were erased, redacted or pruned",
     "If this lasts, check its disk",
     (),
     60,

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import shlex
 import socket
 import threading
 from contextlib import suppress
@@ -24,6 +23,7 @@ import msgspec
 
 from etcray.errors import OptionsError
 from etcray.support.processes import boot_id, process_lives, wait_until_gone
+from etcray.support.shell import shell_word
 from etcray_storage.files.atomic import replace_file
 
 _CHOOSE: Final = "Set ETCRAY_RUN_DIR to a writable directory: commands find the cluster by a file there"
@@ -77,7 +77,7 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def options(self) -> str:
         """The options of `etcray up` that select this cluster's data."""
-        return f"--name {self.name} --data-dir {shlex.quote(str(Path(self.data_directory).parent))}"
+        return f"--name {self.name} --data-dir {shell_word(str(Path(self.data_directory).parent))}"
 
 
 def _directories() -> list[Path]:

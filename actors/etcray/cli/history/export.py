@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from pathlib import Path
 from typing import Final
@@ -15,6 +14,7 @@ from etcray.sql import export_files
 from etcray.sql.export import Export, within
 from etcray.sql.export_files import DATABASE, ExportDirectory
 from etcray.support.job_paths import is_cached, is_object_url, local, persistent_path
+from etcray.support.shell import shell_word
 from etcray.support.terminal import say
 from etcray_storage.files import urls
 from etcray_storage.protocol.limits import HISTORY_RESULT_ROWS_MAX
@@ -71,7 +71,8 @@ def export(
             "to_revision": run.end,
         }
         content |= {"database": database, "erased_values": run.erased_values}
-        at.answer(content, [*lines, f"open it with: duckdb {shlex.quote(database)}"])
+        path = f"./{database}" if database.startswith("-") else database
+        at.answer(content, [*lines, f"open it with: duckdb {shell_word(path)}"])
 
 
 def _below(target: str, name: str) -> str:

@@ -49,6 +49,7 @@ from etcray.protocol.goals import (
 from etcray.protocol.spec import Intent, derive_member_id, peer_url
 from etcray.supervisor.facts import Facts, ObservedMember
 from etcray.supervisor.placement import spread
+from etcray.support.shell import shell_word
 from etcray_storage.errors import BAD_LEADER_TRANSFEREE
 from etcray_storage.protocol.commands import (
     CommandKind,
@@ -284,7 +285,7 @@ def _await_machine(facts: Facts) -> Plan | None:
     return Plan(
         doing=f"waiting for {lost.name} to return, or for another machine: a replacement would give one "
         "machine a quorum, so that its loss would stop the cluster. "
-        f"To accept that, run `etcray member replace {lost.name}`"
+        f"To accept that, run `etcray member replace {shell_word(lost.name)}`"
     )
 
 
