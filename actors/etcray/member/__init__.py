@@ -21,7 +21,7 @@ takes the member out of service.
     leases/       lease expiry and renewal; auth token lifetimes
     feeds/        events for watchers; revisions for the history
     snapshots/    snapshots for lagging members, and in etcd's format for clients
-    maintenance/  the background threads; alarms and auto-compaction
+    maintenance/  the background threads; alarms, auto-compaction, and the removal of erased values
 
 A member uses threads, not an event loop: a commit blocks anyway, and no `await` can let a second vote
 interleave with the first.

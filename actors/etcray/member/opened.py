@@ -30,6 +30,7 @@ from etcray.member.leases.expiry import LeaseManager
 from etcray.member.maintenance.alarms import AlarmMonitor
 from etcray.member.maintenance.duties import LeaderDuties
 from etcray.member.maintenance.flusher import IDLE_CALLS_PER_SECOND, Flusher, Maintainer
+from etcray.member.maintenance.purge import needed_compaction
 from etcray.member.maintenance.reports import PeerReports, StateHashes
 from etcray.member.recovery import RecoveredMember, enforce_minimum, founders_of, open_directory, recover
 from etcray.member.relay.relay import Relay
@@ -544,6 +545,8 @@ class OpenMember:
             wall_ms=wall_ms(),
             replicated_ms=machine.time_ms,
             compaction_due=self.duties.compactor.target,
+            has_erased_values=self.storage.has_erased_values,
+            erasure_needs=needed_compaction(control.erasures, machine.compact_revision, machine.revision),
         )
 
     def _counts(self) -> MemberCounts:

@@ -16,6 +16,7 @@ from typing import Final
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.driver import Driver
 from etcray.member.maintenance import disk_use
+from etcray.member.maintenance.purge import Purge
 from etcray.member.recovery import RecoveredMember, machine_of
 from etcray.protocol.spec import ClusterSpec
 from etcray_storage.errors import StorageFullError
@@ -98,6 +99,9 @@ class MemberStorage:
         self._history_position = history_position
         self._on_disk_full = on_disk_full
         self._ballast = Ballast(directory.path)
+        self._purge = Purge(directory.path)
+        self._retired_at = 0
+        """The compact revision when this process last retired the log's files."""
         self.table_writes = disk_histogram()
         self.defragmentations = Histogram(0.1, 13)
         self.disk_use: dict[str, int] = {}
@@ -188,10 +192,23 @@ class MemberStorage:
         StorageFullError."""
         begun = time.monotonic()
         self.flush()
+        self._purge.record(defragmented=self.tables.compact_revision)
         self.tables.maintain(True, self.read_by_history, self.quota_bytes, self._applier.values.pinned)
-        self.log.retire_files()
-        self.flush()
+        self._retire_log()
         self.defragmentations.note(time.monotonic() - begun)
+
+    def _retire_log(self) -> None:
+        compact_revision = self.tables.compact_revision
+        self.log.retire_files()
+        self._retired_at = compact_revision
+        self.flush()
+
+    @property
+    def has_erased_values(self) -> bool:
+        """Whether the files may still hold erased values that are compacted."""
+        machine = self._applier.machine
+        due = self._purge.due(machine.control.erasures, machine.compact_revision)
+        return due > min(self.tables.complete_from, self._purge.progress.log_dropped)
 
     def disk_is_full(self) -> bool:
         """Called when a write found the disk full: report it to the peers, and release the ballast. Returns
@@ -269,12 +286,7 @@ class MemberStorage:
             self.disk_use = disk_use.measure(self.directory.path, self.cluster, self.free_bytes)
         if now >= self._maintain_at:
             try:
-                self.tables.maintain(
-                    read_through=self.read_by_history,
-                    quota_bytes=self.quota_bytes,
-                    pinned=self._applier.values.pinned,
-                    erasures=self._applier.machine.control.erasures,
-                )
+                self._maintain_files()
             except StorageFullError:  # a rewrite does not fit, which does not mean that the disk is full
                 self._maintain_at = now + MAINTENANCE_RETRY_SECONDS
         if now >= self._verify_at:
@@ -284,6 +296,18 @@ class MemberStorage:
                 self._current_tables_verifier().step()
             else:
                 self._log_verifier.step()
+
+    def _maintain_files(self) -> None:
+        """Rewrite the tables if that is worthwhile, and remove erased values. Raises StorageFullError."""
+        due = self._purge.due(self._applier.machine.control.erasures, self.tables.compact_revision)
+        if due > max(self._purge.progress.log_dropped, self._retired_at):
+            self._retire_log()
+        retired_at = self._retired_at  # read first, because a defragmentation may retire more files
+        if self.log.base_index >= min(self.log.retired_through, self.log.last_index):
+            self._purge.record(log_dropped=retired_at)
+        read_through, pinned = self.read_by_history, self._applier.values.pinned
+        is_due = self.tables.complete_from < due <= min(read_through, pinned)
+        self.tables.maintain(is_due, read_through, self.quota_bytes, pinned)
 
     def _current_tables_verifier(self) -> Verifier:
         """The verifier of the current tables. It is recreated after a snapshot has replaced them."""

@@ -15,10 +15,9 @@ from etcray_storage.mvcc.tables import tables as tables_module
 from etcray_storage.mvcc.tables.generations import wal_path
 from etcray_storage.mvcc.tables.rewrite import Rewrite
 from etcray_storage.mvcc.tables.tables import Tables
-from etcray_storage.protocol.control import NO_LIMIT, ErasureRecord
 from tests.storage.tables_model import delete, flush, names, put, puts, read_history
 
-ALL_ERASED = (ErasureRecord(id=1, kind="redact", key=b"", is_prefix=True, before=NO_LIMIT, revision=1),)
+
 
 
 @pytest.mark.slow
@@ -113,88 +112,12 @@ def test_what_was_to_be_given_back_goes_as_soon_as_the_copy_has_read_it(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
-def test_a_defragmentation_drops_every_erased_value_once_the_history_has_read_it(tmp_path, monkeypatch, seed):
-    """However few the rows are, whatever is rewritten meanwhile, and however late the erasure is known."""
-    choose = random.Random(seed)
-    tables = Tables.open(tmp_path)
-    compacted = choose.randint(20, 60)
-    tables.stage(puts(1, 2, 100, keys=3)._replace(compact_revision=compacted))
-    tables.write()
-    first, second = sorted(choose.sample(range(compacted - 3), 2))
-    tables.maintain(force=True, **{choose.choice(["read_through", "pinned"]): first})
-    if seed % 2:
-        with monkeypatch.context() as patch:
-            patch.setattr(space, "_is_worth_it", lambda *_: True)
-            tables.maintain(read_through=second)
-    if seed % 3:
-        tables.maintain(read_through=101)
-    tables.maintain(read_through=choose.randint(compacted, 101), erasures=ALL_ERASED)
-    assert [main for _, main, _ in read_history(tables)] == list(range(compacted - 2, 102))
-
-    rewritten = names(tmp_path)
-    tables.stage(flush(2, revision=101, compact_revision=90))
-    tables.write()
-    tables.maintain(read_through=101, erasures=ALL_ERASED)
-    assert names(tmp_path) == rewritten, "the defragmentation is finished"
-    tables.close()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
-def test_a_defragmentation_is_repeated_for_a_few_rows_only_if_one_is_erased(tmp_path, seed):
-    choose = random.Random(seed)
-    tables = Tables.open(tmp_path)
-    outcomes = set()
-    for index in range(1, 13):
-        first, last = index * 10 - 8, index * 10 + 1
-        tables.stage(puts(index, first, 10, keys=3)._replace(compact_revision=last))
-        tables.write()
-        tables.maintain(force=True, read_through=last - choose.randint(1, 4))
-        kept = [(key, main) for key, main, _ in read_history(tables) if main <= last - 3]
-        defragmented = names(tmp_path)
-        erasures = ()
-        for number in range(3):
-            key, before = choose.choice([b"key-", b"key-0", b"key-1", b"other"]), last - choose.randint(2, 6)
-            is_prefix = choose.random() < 0.5
-            erasures += (
-                ErasureRecord(
-                    id=number, kind="erase", key=key, is_prefix=is_prefix, before=before, revision=last
-                ),
-            )
-            tables.maintain(read_through=last, erasures=erasures)
-            is_erased = any(
-                main < one.before and (row_key.startswith(one.key) if one.is_prefix else row_key == one.key)
-                for one in erasures
-                for row_key, main in kept
-            )
-            assert (names(tmp_path) != defragmented) == is_erased
-            outcomes.add(is_erased)
-    assert outcomes == {False, True}
-    tables.close()
-
-
-@pytest.mark.slow
-def test_the_same_erasures_are_looked_for_after_each_defragmentation(tmp_path):
-    erasures = (ErasureRecord(id=1, kind="redact", key=b"s", is_prefix=True, before=NO_LIMIT, revision=1),)
-    tables = Tables.open(tmp_path)
-    for index, key, left in [(1, b"a", [2, 3]), (2, b"s", [3, 5])]:
-        last = 2 * index + 1
-        tables.stage(flush(index, [put(last - 1, key), put(last, key)], compact_revision=last))
-        tables.write()
-        tables.maintain(force=True, read_through=last - 1)
-        tables.maintain(read_through=last, erasures=erasures)
-        assert [main for _, main, _ in read_history(tables)] == left
-    tables.close()
-
-
-@pytest.mark.slow
 def test_a_defragmentation_that_kept_no_compacted_row_is_not_repeated(tmp_path):
     tables = Tables.open(tmp_path)
     tables.stage(flush(1, [put(2, b"a"), put(3, b"a"), put(4, b"b")], compact_revision=4))
     tables.write()
     tables.maintain(force=True, read_through=3)
-    tables.maintain(read_through=4, erasures=ALL_ERASED)
+    tables.maintain(read_through=4)
     assert names(tmp_path) == ["mvcc-00000002.duckdb"]
     tables.close()
 

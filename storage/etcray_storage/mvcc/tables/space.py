@@ -11,13 +11,13 @@ decides when to rewrite.
 
 The history may not have read all that was compacted. A rewrite then drops only what the history has read, as
 if the compaction had been at that revision. `HISTORY_UNREAD_BYTES_MAX` limits how much is kept for it. After
-a defragmentation, a second rewrite drops the rest once it is read, if it is large or holds an erased value.
+a defragmentation, a second rewrite drops the rest once it is read, if it is large.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from threading import Lock
 from typing import Final
 
@@ -25,7 +25,6 @@ from etcray_storage.files.engine import Engine
 from etcray_storage.mvcc.columns import ROW_BYTES
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.tables.schema import SIZED, Meta, current_items, is_needed
-from etcray_storage.protocol.control import ErasureRecord
 from etcray_storage.protocol.limits import HISTORY_UNREAD_BYTES_MAX, MIB
 from etcray_storage.protocol.types import Index
 
@@ -62,8 +61,6 @@ class Space:
         """The bytes of the rows in the file that the compaction at `_counted_revision` made unreadable."""
         self._owed_revision = 0
         """A defragmentation left rows up to this revision for the history; 0 if it left none."""
-        self._searched_erasures: tuple[ErasureRecord, ...] = ()
-        """These erasures cover none of those rows."""
         self.live_bytes = sys.maxsize
         """The count is exact as of the newest flush whose compaction has been counted. Until the first
         `count`, it is `sys.maxsize`."""
@@ -137,7 +134,6 @@ class Space:
         read_through: int,
         quota_bytes: int,
         force: bool,
-        erasures: tuple[ErasureRecord, ...],
     ) -> int | None:
         """Return the revision at which to rewrite the tables, or None if no rewrite is due.
 
@@ -156,11 +152,9 @@ class Space:
             return _is_worth_it(garbage(revision), size_bytes, self.live_bytes, quota_bytes)
 
         if 0 < self._owed_revision <= read_through:
-            # A small rest stays owed: an erasure in a stopped cluster can reach the log after this.
             kept = self._dropped_at(engine, self._owed_revision)
-            is_large = min(kept, garbage(self._owed_revision)) >= TABLES_GARBAGE_BYTES_MIN
-            if is_large or self._owes_erased_value(engine, erasures):
-                force, self._owed_revision = True, 0
+            force |= min(kept, garbage(self._owed_revision)) >= TABLES_GARBAGE_BYTES_MIN
+            self._owed_revision = 0
         if not force and not is_worth_it(compact_revision):
             return None
         if read_through >= compact_revision:
@@ -170,20 +164,6 @@ class Space:
             if unread > HISTORY_UNREAD_BYTES_MAX:
                 return compact_revision
         return read_through if force or is_worth_it(read_through) else None
-
-    def _owes_erased_value(self, engine: Engine, erasures: tuple[ErasureRecord, ...]) -> bool:
-        """Whether an erasure covers a row that a defragmentation has kept. Many rows are not searched, since
-        their keys might not fit into memory."""
-        if erasures == self._searched_erasures:
-            return False
-        owed = self._owed_revision
-        if self._dropped_at(engine, owed) >= TABLES_GARBAGE_BYTES_MIN:
-            return True
-        kept = f"main <= {owed} AND NOT tombstone AND NOT {is_needed(engine, owed, owed)}"
-        if _covers_any(erasures, engine.query(f"SELECT key, main FROM {SIZED} WHERE {kept}")):
-            return True
-        self._searched_erasures = erasures
-        return False
 
     def rewritten(self, engine: Engine, applied_index: Index, revision: int) -> None:
         """Account for a rewrite at `revision`, after `garbage_share` was called for it; `engine` has the new
@@ -201,7 +181,6 @@ class Space:
         """Remember for a later rewrite the compacted rows that a defragmentation at `revision` has kept."""
         compact_revision = self._counted_revision or 0
         self._owed_revision = compact_revision if revision < compact_revision else 0
-        self._searched_erasures = ()
 
 
 def quota_needs_compression(live_bytes: int, size_bytes: int, quota_bytes: int) -> bool:
@@ -218,18 +197,6 @@ def _is_worth_it(garbage: int, size_bytes: int, live_bytes: int, quota_bytes: in
     if 0 < quota_bytes * QUOTA_TIGHT_SHARE < used and gain >= quota_bytes * QUOTA_GAIN_SHARE_MIN:
         return True
     return garbage >= TABLES_GARBAGE_BYTES_MIN and garbage >= size_bytes // 2
-
-
-def _covers_any(records: Sequence[ErasureRecord], rows: Iterable[tuple[bytes, int]]) -> bool:
-    """Whether a record covers one of the rows. A row is given as its key and its revision."""
-    by_age = sorted(records, key=lambda one: one.before)
-    keys = {one.key: one.before for one in by_age if not one.is_prefix}
-    prefixes = {one.key: one.before for one in by_age if one.is_prefix}
-    lengths = {len(prefix) for prefix in prefixes}
-    for key, revision in rows:
-        if revision < keys.get(key, 0) or any(revision < prefixes.get(key[:n], 0) for n in lengths):
-            return True
-    return False
 
 
 def _revisions_bytes(engine: Engine, condition: str) -> int:

@@ -61,7 +61,6 @@ from etcray_storage.mvcc.tables.space import NOTHING_UNREAD, Space, quota_needs_
 from etcray_storage.mvcc.tables.staged import first_of, insert_staged, large_bytes_of, rows_between
 from etcray_storage.mvcc.tables.table_file import TableFile
 from etcray_storage.mvcc.tables.verification import FindDifference, Verifier
-from etcray_storage.protocol.control import ErasureRecord
 from etcray_storage.protocol.limits import CACHE_BYTES, DISK_FREE_LOW_BYTES, KIB, MIB
 from etcray_storage.protocol.types import Index, Membership, Term
 
@@ -424,11 +423,10 @@ class Tables:
         read_through: int = NOTHING_UNREAD,
         quota_bytes: int = 0,
         pinned: int = NOTHING_UNREAD,
-        erasures: tuple[ErasureRecord, ...] = (),
     ) -> None:
         """Checkpoint or rewrite the tables if that is worthwhile; `force` rewrites them now. Compacted rows
         after `read_through` are kept for the history (see `space`), and the rows of revision `pinned` are
-        always kept. A forced rewrite is repeated later if it had to keep a row that `erasures` cover.
+        always kept.
 
         Writes wait for a checkpoint (about 4 ms for each MiB of WAL) and for the end of a rewrite; reads wait
         only while the file is switched. On StorageFullError the old file stays in use.
@@ -443,7 +441,7 @@ class Tables:
             read_through = max(min(read_through, pinned), self._complete_from)
             with self._file.cursor() as engine:
                 compact_revision = self._space.rewrite_at(
-                    engine, self.size_bytes, read_through, quota_bytes, is_required, erasures
+                    engine, self.size_bytes, read_through, quota_bytes, is_required
                 )
             if compact_revision is not None and compact_revision <= max(pinned, self._complete_from):
                 self._rewrite(compact_revision, compress_all)
