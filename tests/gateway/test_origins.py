@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from etcray.gateway.http.origins import ANY, PRIVATE, Origins, is_origin
+from etcray.gateway.http.origins import ANY, LOCAL, PRIVATE, Origins, is_origin
 from etcray.gateway.http.request_head import HeaderFields
+from etcray.protocol.spec import DEFAULT_AUTH
 from tests.gateway.json_calls import request
 from tests.gateway.serving import ServingGateway
 
@@ -37,6 +38,8 @@ def may(origin: str | None, allowed: str = PRIVATE, site: str = "", host: str = 
 )
 def test_programs_and_pages_of_private_networks_may_ask(origin: str | None) -> None:
     assert may(origin)
+    is_local = origin is None or any(word in origin for word in ("localhost", "127.", "::1", "extension"))
+    assert may(origin, DEFAULT_AUTH.cors, host="db.example") == is_local
 
 
 @pytest.mark.parametrize(
@@ -62,7 +65,7 @@ def test_a_list_is_the_whole_list() -> None:
 
 
 def test_what_is_no_origin_is_refused_as_an_option() -> None:
-    assert all(map(is_origin, ("*", "private", "https://tools.example.com:8443", "http://[::1]:80")))
+    assert all(map(is_origin, ("*", LOCAL, "private", "https://tools.example.com:8443", "http://[::1]:80")))
     assert not any(
         map(is_origin, ("", "tools.example.com", "https://tools.example.com/", "https://a b", "null"))
     )
@@ -85,4 +88,4 @@ def test_a_stranger_is_refused_at_every_door(shared_gateway: ServingGateway) -> 
         ("GET", "/health", {}),
     ):
         answer = request(shared_gateway.address, method, path, "", {"origin": STRANGER, **headers})
-        assert (answer.status, f"--cors private,{STRANGER}" in answer.body) == (403, True), path
+        assert (answer.status, f"--cors local,{STRANGER}" in answer.body) == (403, True), path

@@ -25,7 +25,7 @@ def check(auth: ClientAuth) -> None:
     for origin in auth.cors.split(","):
         if not is_origin(origin):
             raise OptionsError(
-                f"--cors takes origins such as https://HOST:PORT, private and *, not {origin!r}"
+                f"--cors takes origins such as https://HOST:PORT, local, private and *, not {origin!r}"
             )
 
 

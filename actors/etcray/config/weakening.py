@@ -46,6 +46,7 @@ def _protections(before: ClusterSpec, now: ClusterSpec) -> Iterator[tuple[str, o
     yield "auth-token-ttl", new.token_ttl_seconds > old.token_ttl_seconds, "unused tokens stay valid longer"
     yield "bcrypt-cost", new.bcrypt_cost < old.bcrypt_cost, "new passwords are faster to guess"
     origins = old.cors.split(",")
+    origins += ["local"] if "private" in origins else []
     yield (
         "cors",
         "*" not in origins and _admits_more(origins, new.cors.split(",")),

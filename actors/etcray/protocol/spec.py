@@ -369,7 +369,7 @@ class ClientAuth(msgspec.Struct, frozen=True, kw_only=True):
     machine."""
     token_ttl_seconds: int = 300
     bcrypt_cost: int = 10
-    cors: str = "private"
+    cors: str = "local"
     """The comma-separated origins that CORS allows; see `gateway.http.origins`."""
 
 

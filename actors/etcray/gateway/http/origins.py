@@ -2,8 +2,8 @@
 """Restricts which web pages may call a gateway. Any site's page can send requests to the user's own machine.
 
 A browser sends the page's origin with each request and WebSocket. Other clients send none, and are
-unaffected. The gateway's own site is allowed, and so are the origins in `--cors`: by default this machine and
-private networks. Other sites are refused, so that opening a page does not expose the keys.
+unaffected. The gateway's own site is allowed, and so are the origins in `--cors`: by default the browser's
+own machine. Other sites are refused, so that opening a page does not expose the keys.
 
 A host name is classified by its form, without a DNS lookup. Defence against DNS rebinding is left to the
 browser.
@@ -18,8 +18,10 @@ from urllib.parse import urlsplit
 
 from etcray.gateway.http.messages import Headers, HttpResponse
 
+LOCAL: Final = "local"
+"""In a list of origins, this word stands for the browser's own machine and its extensions."""
 PRIVATE: Final = "private"
-"""In a list of origins, this word stands for the same machine and private networks."""
+"""In a list of origins, this word stands for `LOCAL` and private networks."""
 ANY: Final = "*"
 
 _OWN_SITES: Final = (b"same-origin", b"same-site")
@@ -32,8 +34,8 @@ _EXTENSIONS: Final = ("chrome-extension", "moz-extension", "safari-web-extension
 
 
 class Origins:
-    def __init__(self, allowed: str = PRIVATE) -> None:
-        """`allowed`: a comma-separated list of origins as browsers write them, PRIVATE or ANY."""
+    def __init__(self, allowed: str = LOCAL) -> None:
+        """`allowed`: a comma-separated list of origins as browsers write them, LOCAL, PRIVATE or ANY."""
         self._allowed = frozenset(allowed.lower().split(","))
 
     def refusal(self, headers: Headers) -> HttpResponse | None:
@@ -47,7 +49,7 @@ class Origins:
             return None
         text = (
             f"requests from the origin {origin} are not allowed; allow them with `etcray up --cors "
-            f"private,{origin}`\n"
+            f"{LOCAL},{origin}`\n"
         )
         return HttpResponse(403, "text/plain; charset=utf-8", text.encode(), is_shared=False)
 
@@ -61,12 +63,24 @@ class Origins:
                 return True
         except ValueError:  # not a valid URL
             return False
-        return PRIVATE in self._allowed and (site.scheme in _EXTENSIONS or _is_private(name))
+        if site.scheme in _EXTENSIONS or _is_local(name):
+            return LOCAL in self._allowed or PRIVATE in self._allowed
+        return PRIVATE in self._allowed and _is_private(name)
 
 
 def is_origin(text: str) -> bool:
     """Whether the text is valid in a list of origins."""
-    return text in (PRIVATE, ANY) or re.fullmatch(r"[a-z][a-z0-9+.-]*://[^/\s?#@]+", text.lower()) is not None
+    return (
+        text in (LOCAL, PRIVATE, ANY)
+        or re.fullmatch(r"[a-z][a-z0-9+.-]*://[^/\s?#@]+", text.lower()) is not None
+    )
+
+
+def _is_local(name: str) -> bool:
+    try:
+        return ip_address(name).is_loopback
+    except ValueError:
+        return name == "localhost" or name.endswith(".localhost")
 
 
 def _is_private(name: str) -> bool:
