@@ -156,6 +156,9 @@ _PAIR_COLUMNS: Final = f"""key, value, key_text, try(decode(value)) AS value_tex
     create_revision, version, lease{{op}}, make_timestamptz(time_ms * 1000) AS committed_at,
     CASE WHEN author = {_EXPIRY_AUTHOR} THEN '' WHEN {_IS_OWN} THEN author END AS author"""
 _STATE_COLUMNS: Final = f"{_PAIR_COLUMNS.format(op='')}, {_TIME_SOURCE}"
+_STATE_TYPES: Final = (
+    "BLOB BLOB VARCHAR VARCHAR JSON BIGINT INTEGER BIGINT BIGINT BIGINT TIMESTAMPTZ VARCHAR VARCHAR"
+)
 _CHANGE_COLUMNS: Final = _PAIR_COLUMNS.format(op=", CASE WHEN tombstone THEN 'delete' ELSE 'put' END AS op")
 _HISTORY_COLUMNS: Final = f"{_CHANGE_COLUMNS}, {_LEASE_EXPIRED} AS lease_expired, {_TIME_SOURCE}"
 
@@ -402,13 +405,25 @@ def _revision_of(parameter: str) -> str:
     return f"CASE WHEN {is_time} THEN {_revision_at(moment)} ELSE store.known_revision({number}) END"
 
 
+def _checking(types: str, *revisions: str) -> str:
+    """A last branch for a query with these column types. It has no rows, and raises if a revision is unknown.
+
+    The query itself checks a revision only when it compares a row with it, and a filter may leave no row. No
+    filter is moved below an aggregate, so none can skip this branch."""
+    columns = ", ".join(f"any_value(NULL::{one})" for one in types.split())
+    return f"""UNION ALL SELECT {columns} FROM (SELECT least({", ".join(revisions)}) AS checked_revision)
+        WHERE checked_revision < 1 GROUP BY checked_revision"""
+
+
 def _states(position: int, with_values: WithValues) -> dict[str, str]:
+    def state(at: str) -> str:
+        return f"SELECT {_STATE_COLUMNS} FROM {_newest(at, with_values)} {_checking(_STATE_TYPES, at)}"
+
+    at_revision, at_time = "store.known_revision(revision::BIGINT)", _revision_at('"timestamp"::TIMESTAMPTZ')
     return {
         "kv": f"CREATE VIEW kv AS SELECT {_STATE_COLUMNS} FROM {_newest(str(position), with_values)}",
-        "kv_at": f"""CREATE MACRO kv_at(revision) AS TABLE SELECT {_STATE_COLUMNS}
-            FROM {_newest("store.known_revision(revision::BIGINT)", with_values)}""",
-        "kv_as_of": f"""CREATE MACRO kv_as_of("timestamp") AS TABLE SELECT {_STATE_COLUMNS}
-            FROM {_newest(_revision_at('"timestamp"::TIMESTAMPTZ'), with_values)}""",
+        "kv_at": f"CREATE MACRO kv_at(revision) AS TABLE {state(at_revision)}",
+        "kv_as_of": f'CREATE MACRO kv_as_of("timestamp") AS TABLE {state(at_time)}',
     }
 
 
@@ -506,6 +521,7 @@ _CORRELATED_KEYS: Final = f"""(
 
 def _changes(with_values: WithValues, is_correlated: bool) -> str:
     keys = _CORRELATED_KEYS if is_correlated else _CHANGED_KEYS
+    types = "BLOB VARCHAR VARCHAR BLOB BLOB VARCHAR VARCHAR BIGINT BIGINT JSON JSON"
     return f"""CREATE MACRO changes(from_revision, to_revision) AS TABLE SELECT key, key_text,
         CASE WHEN old_main IS NULL THEN 'added' WHEN new_main IS NULL THEN 'removed' ELSE 'changed'
             END AS change,
@@ -513,7 +529,8 @@ def _changes(with_values: WithValues, is_correlated: bool) -> str:
         old_main AS old_mod_revision, new_main AS new_mod_revision,
         store.value_json(old_value, old_main, old_decoded) AS old_value_json,
         store.value_json(new_value, new_main, new_decoded) AS new_value_json
-    FROM {with_values(keys, old_value="old_main", new_value="new_main")}"""
+    FROM {with_values(keys, old_value="old_main", new_value="new_main")}
+    {_checking(types, _revision_of("from_revision"), _revision_of("to_revision"))}"""
 
 
 def _history_of(with_values: WithValues) -> str:
