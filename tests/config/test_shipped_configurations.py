@@ -51,7 +51,7 @@ def test_a_file_is_read_by_the_types_of_its_options(tmp_path, capsys):
         ("-listen-client-urls http://127.0.0.1:1 -max-txn-ops=9", "listen", "127.0.0.1:1"),
         ("--quota-backend-bytes -1", "quota-backend-bytes", "off"),
         ("--quota-backend-bytes= --name=", "quota-backend-bytes", "2G"),
-        ("--auto-compaction-mode=periodic", "auto-compaction-retention", "0"),
+        ("--auto-compaction-mode=periodic", "auto-compaction-retention", "auto"),
         ("--auto-compaction-retention=0.5h", "auto-compaction-retention", "30m"),
         ("--heartbeat-interval=200", "election-timeout", "1000"),
         ("--heartbeat-interval=50", "election-timeout", "600"),

@@ -40,7 +40,10 @@ def test_what_is_not_said_stays() -> None:
     assert chosen(stored, None, None, None) == stored
     assert chosen(stored, OFF, None, None) == Upkeep(keep_seconds=60)
     assert chosen(stored, None, "revision", "1000") == Upkeep(quota_bytes=8 * GIB, keep_revisions=1000)
-    assert chosen(stored, None, None, "0") == Upkeep(quota_bytes=8 * GIB)
+    assert chosen(stored, None, None, "auto") == Upkeep(quota_bytes=8 * GIB)
+    assert (never := chosen(stored, None, None, "0")) == Upkeep(quota_bytes=8 * GIB, keeps_all=True)
+    assert not chosen(never, None, "revision", None).compacts_when_needed
+    assert chosen(DEFAULT_UPKEEP, None, "revision", None).compacts_when_needed
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("8", 8 * 3600), ("1h30m", 5400), ("5m0s", 300), ("45s", 45)])

@@ -83,7 +83,8 @@ def test_a_leader_does_not_compact_until_it_has_applied_the_newest_settings(tmp_
         cluster.open_session(7)
         cluster.put(7, 1, b"key", b"")
         applier = cluster.leader()._require_open().applier
-        duties = LeaderDuties(spec.members[0].id, applier, commands, Mock(), spec, count(0, HOUR).__next__)
+        clock = count(0, HOUR).__next__
+        duties = LeaderDuties(spec.members[0].id, applier, commands, Mock(), spec, clock, int, int)
         duties.set_overrides(replace(spec.overrides, settings_version=spec.settings_version + 1))
         duties.poll()
         commands.propose.assert_not_called()

@@ -171,6 +171,7 @@ def loaded(rows: Sequence[RevisionRow]) -> LoadedRows:
             pair_of(row) if new else b"" if row.tombstone else SUPERSEDED
             for row, new in zip(rows, is_newest, strict=True)
         ],
+        [len(row.value) for row in rows],
     )
 
 

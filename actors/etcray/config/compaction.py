@@ -1,4 +1,4 @@
-"""The options for automatic compaction, with etcd's meanings."""
+"""The options for automatic compaction, with etcd's meanings, and `auto` for the default."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from etcray.support.quantities import parse_count, parse_duration, show_seconds,
 
 PERIODIC: Final = "periodic"
 REVISION: Final = "revision"
+AUTO: Final = "auto"
 
 
 def mode_of(upkeep: Upkeep) -> str:
@@ -28,17 +29,23 @@ def with_compaction(stored: Upkeep, mode: str | None, retention: str | None) -> 
             return stored
         if stored.keep_revisions or stored.keep_seconds:
             raise OptionsError("changing --auto-compaction-mode needs --auto-compaction-retention")
-        retention = "0"
-    if mode == REVISION:
-        count = parse_count(retention)
-        return with_fields(stored, keep_revisions=count, keep_seconds=0, is_by_revision=not count)
-    return with_fields(stored, keep_seconds=parse_span(retention), keep_revisions=0, is_by_revision=False)
+        return with_fields(stored, is_by_revision=mode == REVISION)
+    is_auto = retention.strip().lower() == AUTO
+    kept = 0 if is_auto else parse_count(retention) if mode == REVISION else parse_span(retention)
+    return with_fields(
+        stored,
+        keep_revisions=kept if mode == REVISION else 0,
+        keep_seconds=kept if mode == PERIODIC else 0,
+        is_by_revision=mode == REVISION and not kept,
+        keeps_all=not kept and not is_auto,
+    )
 
 
 def settings(upkeep: Upkeep) -> dict[str, str]:
     """The compaction settings as text, by option name."""
     kept = show_seconds(upkeep.keep_seconds) if upkeep.keep_seconds else str(upkeep.keep_revisions)
-    return {"auto-compaction-mode": mode_of(upkeep), "auto-compaction-retention": kept}
+    retention = AUTO if upkeep.compacts_when_needed else kept
+    return {"auto-compaction-mode": mode_of(upkeep), "auto-compaction-retention": retention}
 
 
 def parse_span(text: str) -> int:

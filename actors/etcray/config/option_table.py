@@ -373,9 +373,9 @@ class LaunchOptions:
     )
     auto_compaction_retention: str | None = _etcds(
         text("RETENTION", off="0"),
-        "What automatic compaction keeps: a duration (1h30m, or a number of hours) or a number of revisions; "
-        "0 disables it. Compacted revisions remain in SQL.",
-        "0",
+        "What automatic compaction keeps: a duration (1h30m, or a number of hours) or a number of revisions. "
+        "auto: as much as the quota and the memory allow. 0: everything. Compacted revisions remain in SQL.",
+        "auto",
         changeable=True,
     )
 

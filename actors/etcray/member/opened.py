@@ -64,6 +64,7 @@ from etcray_storage.errors import EtcdError, OperatingError, StorageCorruptError
 from etcray_storage.log import LogWriter
 from etcray_storage.log.table import read_piece
 from etcray_storage.machine.machine import StateMachine
+from etcray_storage.mvcc.tables.space import NOTHING_UNREAD
 from etcray_storage.proto.rpc_pb2 import CORRUPT
 from etcray_storage.protocol import versions
 from etcray_storage.protocol.limits import APPENDS_IN_FLIGHT_BYTES_MAX, DISK_FREE_LOW_BYTES, KIB
@@ -233,7 +234,16 @@ class OpenMember:
             clock,
             election_seconds,
         )
-        self.duties = LeaderDuties(member, applier, commands, self.alarms, cluster, clock)
+        self.duties = LeaderDuties(
+            member,
+            applier,
+            commands,
+            self.alarms,
+            cluster,
+            clock,
+            lambda: self.storage.tables.size_in_use_bytes,
+            lambda: self.row_feed.progress.position if cluster.history else NOTHING_UNREAD,
+        )
         write_seconds_max = PROPOSAL_WRITE_SECONDS_MAX[cluster.transport]
         self.calls = Calls(
             self.fence,

@@ -60,6 +60,10 @@ UNFLUSHED_QUOTA_SHARE_MAX: Final = 0.05
 FLUSH_BYTES_MIN: Final = 4 * MIB
 """The lowest flush threshold. The quota counts only flushed rows, so the threshold falls near the quota."""
 
+TRIM_ROUNDS_MAX: Final = 2_000
+TRIM_PAUSE_SECONDS: Final = 0.001
+"""In one turn, the maintainer frees compacted changes in so many steps, with this pause after each."""
+
 VERIFY_STEP_SECONDS: Final = 10.0
 """The interval between two steps of scrubbing, which alternate between the log and the tables."""
 
@@ -278,6 +282,7 @@ class MemberStorage:
     def maintain(self) -> None:
         """The slow or deferrable work, run while the maintainer has no job. Scrubbing reads one piece at a
         time, so that it never competes for the disk, and starts over when it has read everything."""
+        self._free_compacted()
         now = time.monotonic()
         with suppress(StorageFullError):  # the file is being reopened; the next round counts
             self.tables.count_space()
@@ -308,6 +313,14 @@ class MemberStorage:
         read_through, pinned = self.read_by_history, self._applier.values.pinned
         is_due = self.tables.complete_from < due <= min(read_through, pinned)
         self.tables.maintain(is_due, read_through, self.quota_bytes, pinned)
+
+    def _free_compacted(self) -> None:
+        """Entries free only a few changes each, and an idle member has no entries."""
+        for _ in range(TRIM_ROUNDS_MAX):
+            with self._applier.state:
+                if not self._applier.machine.trim():
+                    return
+            time.sleep(TRIM_PAUSE_SECONDS)  # or this thread would take the lock again before any other
 
     def _current_tables_verifier(self) -> Verifier:
         """The verifier of the current tables. It is recreated after a snapshot has replaced them."""

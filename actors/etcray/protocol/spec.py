@@ -300,6 +300,13 @@ class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
     """Remembers `--auto-compaction-mode revision` while compaction is disabled."""
     is_version_held: bool = False
     """The supervisor does not raise `cluster_version` beyond `versions.FLOOR` after an upgrade."""
+    keeps_all: bool = False
+    """A retention of 0 was asked for: as in etcd, only clients compact."""
+
+    @property
+    def compacts_when_needed(self) -> bool:
+        """Whether the leader compacts when old revisions press on the quota or on memory."""
+        return not (self.keeps_all or self.keep_seconds or self.keep_revisions)
 
 
 NO_UPKEEP: Final = Upkeep()

@@ -46,6 +46,7 @@ from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.flush import Flush
 from etcray_storage.mvcc.memory import references
 from etcray_storage.mvcc.memory.change import NO_CHANGES, Changes
+from etcray_storage.mvcc.memory.freeable import Freeable
 from etcray_storage.mvcc.memory.range import Selection
 from etcray_storage.mvcc.memory.store import WHOLE, Store
 from etcray_storage.mvcc.rows import LoadedRows, Point, RevisionRow, StateItem, ValueReader
@@ -126,6 +127,20 @@ class StateMachine:
     def compact_revision(self) -> int:
         """The oldest revision that can be read; -1 if the store never was compacted."""
         return self._store.compact_revision
+
+    @property
+    def freeable(self) -> Freeable:
+        """What a compaction would free."""
+        return self._store.freeable
+
+    @property
+    def current_bytes(self) -> int:
+        """About what the keys that exist now count towards the quota."""
+        return self._store.current_bytes
+
+    def trim(self) -> bool:
+        """Free some of the memory of compacted revisions. Returns whether more is left."""
+        return self._store.trim()
 
     @property
     def membership(self) -> Membership:

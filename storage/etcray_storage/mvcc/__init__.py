@@ -24,8 +24,8 @@ only long-lived object that a put allocates. The data for the state hash and the
 other changes of its entry (`memory.change`), and its row is appended to `columns`.
 
 Compacting at revision R keeps all revisions above R and, for each key, the newest at or below R unless that
-is a tombstone. Reads below R fail from then on. Memory drops unreachable revisions incrementally as later
-entries are applied, at a cost proportional to what is dropped. Reads cannot see that, so members need not be
+is a tombstone. Reads below R fail from then on. Memory drops unreachable revisions in small steps, with each
+entry and in between, at a cost proportional to what is dropped. Reads cannot see that, so members need not be
 in step. On disk, `tables.space` counts the live bytes exactly, for the quota, and decides when
 `tables.rewrite` copies them into a new file.
 

@@ -46,6 +46,7 @@ class LoadedRows(NamedTuple):
     pairs: list[bytes]
     """The pair of a key's newest revision, whole or as a reference (see `pair`); SUPERSEDED for an older one;
     empty for a tombstone."""
+    value_sizes: list[int]
 
 
 SUPERSEDED: Final = b"?"

@@ -79,12 +79,15 @@ class CopyProgress:
             self._positions = live | {copy: (through, now)}
 
     @property
+    def position(self) -> int:
+        """The revision that all live copies have read; 0 before the first report."""
+        return min((through for through, _ in self._positions.values()), default=0)
+
+    @property
     def read_through(self) -> int:
-        """The revision that all live copies have read, for `Tables.maintain`."""
-        positions, times = zip(*self._positions.values() or [(0, self._started_at)], strict=True)
-        return (
-            NOTHING_UNREAD if self._clock() > max(times) + HISTORY_UNREAD_SECONDS_MAX else int(min(positions))
-        )
+        """The position for `Tables.maintain`, which keeps no rows for copies that have long been silent."""
+        heard_at = max((at for _, at in self._positions.values()), default=self._started_at)
+        return NOTHING_UNREAD if self._clock() > heard_at + HISTORY_UNREAD_SECONDS_MAX else self.position
 
 
 class RowFeed:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from etcray.member.consensus.applier import Applier
 from etcray.member.consensus.cluster_version import PeerVersions
 from etcray.member.consensus.internal_commands import InternalCommands
+from etcray.member.maintenance import pressure
 from etcray.member.maintenance.alarms import AlarmMonitor
 from etcray.member.maintenance.compactor import Compactor
 from etcray.protocol.logged_settings import decode
@@ -35,13 +36,20 @@ class LeaderDuties:
         alarms: AlarmMonitor,
         cluster: ClusterSpec,
         clock: Callable[[], float],
+        used_bytes: Callable[[], int],
+        history_position: Callable[[], int],
     ) -> None:
+        """`used_bytes` is what the quota counts. `history_position` is the last revision that the history
+        needs no more."""
         self.member = member
         self.applier = applier
         self.alarms = alarms
         self.versions = PeerVersions(cluster.timing.election_seconds)
         self._commands = commands
         self._clock = clock
+        self._used_bytes = used_bytes
+        self._history_position = history_position
+        self._settling = pressure.Settling(clock())
         self._upkeep = cluster.upkeep
         self._cached = cluster
         """Its settings stand in for the log's while that has none, or older ones."""
@@ -59,10 +67,32 @@ class LeaderDuties:
         machine = self.applier.machine
         self._limit_prefixes(machine)
         self._raise_version(machine)
-        at = self.compactor.due(self._clock(), machine.revision, machine.compact_revision)
+        now = self._clock()
+        self._settling.note(now, machine.revision)
+        at = self.compactor.due(now, machine.revision, machine.compact_revision)
+        if self._upkeep.compacts_when_needed and self._commands.leads:
+            at = self._needed_compaction(machine)
         if at is not None and self._commands.leads and not self._lacks_settings:
             request = CompactionRequest(revision=at).SerializeToString()
             self._commands.propose("compaction", CommandKind.COMPACT, request)
+
+    def _needed_compaction(self, machine: StateMachine) -> int | None:
+        freeable = machine.freeable
+        use = pressure.Use(
+            quota=self._upkeep.quota_bytes,
+            used=self._used_bytes(),
+            current=machine.current_bytes,
+            old=freeable.stored,
+            old_memory=freeable.memory,
+            is_refusing=bool(machine.low_on_space),
+        )
+        if (relief := pressure.relief_for(use)) is None:
+            return None
+        with self.applier.state:
+            at = min(freeable.revision_leaving(relief.stored, relief.memory), self._settling.revision)
+        if not relief.is_urgent:
+            at = min(at, self._history_position())
+        return at if at > max(machine.compact_revision, 0) else None
 
     def set_overrides(self, overrides: Overrides) -> None:
         """Take the supervisor's overrides, from any thread."""

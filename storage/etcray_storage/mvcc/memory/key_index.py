@@ -327,9 +327,9 @@ class KeyIndex:
                 yield_gil()
         return keys, ended
 
-    def trim(self, compact_revision: int, steps_max: int | None = None) -> None:
-        """Drop what no read at or above `compact_revision` can see, in at most `steps_max` steps.
-        Reads do not notice whether it happened."""
+    def trim(self, compact_revision: int, steps_max: int | None = None) -> bool:
+        """Drop what no read at or above `compact_revision` can see, in at most `steps_max` steps, and return
+        whether more is left. Reads do not notice whether it happened."""
         mains, changed = self._changed_mains, self._changed
         position, end = self._trimmed, len(mains)
         if steps_max is not None:
@@ -341,18 +341,20 @@ class KeyIndex:
             position += 1
             if position % EVERY == 0:
                 yield_gil()
+        has_more = position < len(mains) and mains[position] <= compact_revision
         if position * 2 > len(mains):
             self._changed_mains = mains[position:]
             del changed[:position]
             position = 0
         self._trimmed = position
+        return has_more
 
     def restore(self, batches: Iterable[LoadedRows]) -> None:
         """Fill an empty index with every revision of the tables."""
         newest, superseded = self._newest, SUPERSEDED
         assert not newest, f"restore into an index of {len(newest)} keys"
         missing: i64 = 0
-        for mains, keys, found in batches:
+        for mains, keys, found, _ in batches:
             for position in range(len(mains)):
                 key, main, pair = keys[position], mains[position], found[position]
                 before = newest.get(key)

@@ -24,6 +24,7 @@ from etcray_storage.mvcc.columns import Rows, RowWriter
 from etcray_storage.mvcc.memory import references
 from etcray_storage.mvcc.memory.cache import ValueCache
 from etcray_storage.mvcc.memory.change import Changes, ChangeWriter, RecentChanges
+from etcray_storage.mvcc.memory.freeable import FIELD_BYTES, Freeable, stored_bytes
 from etcray_storage.mvcc.memory.key_index import AHEAD, KeyIndex, KeyRecord, record_of, reference_of
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, SUPERSEDED, LoadedRows, Point, RevisionRow, ValueReader
 from etcray_storage.protocol import wire
@@ -33,7 +34,7 @@ from etcray_storage.support.gil import EVERY, yield_gil
 FIRST_REVISION: Final = 1
 NEVER_COMPACTED: Final = -1
 TRIM_STEPS_MAX: Final = 1_000
-"""After a compaction, the most changes that one entry's apply trims from the index."""
+"""After a compaction, the most changes that one step trims from the index."""
 
 RECENT_BYTES: Final = 16 * MIB
 """The size of the recent changes kept in memory. A paginated list at one revision needs the values replaced
@@ -78,6 +79,9 @@ class Store:
         self._changes = ChangeWriter()
         """The changes since `end_entry`, so its size is bounded by what one entry can change."""
         self._recent = RecentChanges(RECENT_BYTES)
+        self.freeable = Freeable()
+        self.current_bytes: i64 = 0
+        """About what the keys that exist now count towards the quota."""
         self.used: dict[bytes, int] = {}
         """The bytes of the pairs under each prefix with a quota. `Quotas` adds the prefixes; every change
         updates them."""
@@ -299,10 +303,14 @@ class Store:
     def _changed(self, main: i64, sub: i64, key: bytes, pair: bytes, previous: bytes) -> None:
         self._changes.add(main, sub, self._time_ms, key, pair, previous, self.author)
         self.cache.changed(key, previous, pair)
+        before = pairs.size(previous)
+        self.current_bytes += stored_bytes(len(pair)) - stored_bytes(before)
+        if before:
+            self.freeable.add(main, len(key), before, not pair)
         if len(self.used):
             for prefix in self.used:
                 if key.startswith(prefix):
-                    self.used[prefix] += len(pair) - pairs.size(previous)
+                    self.used[prefix] += len(pair) - before
 
     def end(self) -> None:
         """Close the change; the revision moves if there was one."""
@@ -325,10 +333,11 @@ class Store:
         if revision > self.revision:
             raise error_by_number(errors.FUTURE_REV.number)
         self.compact_revision = revision
+        self.freeable.compacted(revision)
 
-    def trim(self) -> None:
-        """Do a bounded step of freeing compacted revisions from the index."""
-        self.index.trim(self.compact_revision, TRIM_STEPS_MAX)
+    def trim(self) -> bool:
+        """Do a bounded step of freeing compacted revisions from the index. Returns whether more are left."""
+        return self.index.trim(self.compact_revision, TRIM_STEPS_MAX)
 
     # --- tables -------------------------------------------------------------------------------
     @property
@@ -356,16 +365,25 @@ class Store:
         assert self.revision == FIRST_REVISION, f"restore into a store at revision {self.revision}"
         self.revision = self._taken_revision = revision
         self.compact_revision = compact_revision
-        self.index.restore(self._cached(rows))
+        self.index.restore(self._counted(rows))
+        self.freeable.compacted(compact_revision)
         self.index.trim(compact_revision)
         self.cache.evict()
 
-    def _cached(self, batches: Iterable[LoadedRows]) -> Iterator[LoadedRows]:
+    def _counted(self, batches: Iterable[LoadedRows]) -> Iterator[LoadedRows]:
+        """Pass the rows on, after telling the cache and `freeable` of them."""
+        superseded: dict[bytes, int] = {}  # the size of each pair whose successor is yet to come
         for rows in batches:
-            keys, found = rows.keys, rows.pairs
+            mains, keys, found, value_sizes = rows
             for place in range(len(keys)):
-                if len(found[place]) > len(SUPERSEDED):
-                    self.cache.changed(keys[place], b"", found[place])
+                key, pair = keys[place], found[place]
+                if superseded and (before := superseded.pop(key, 0)):
+                    self.freeable.add(mains[place], len(key), before, not pair)
+                if len(pair) > len(SUPERSEDED):
+                    self.cache.changed(key, b"", pair)
+                    self.current_bytes += stored_bytes(pairs.size(pair))
+                elif pair:
+                    superseded[key] = len(key) + value_sizes[place] + FIELD_BYTES
             yield rows
 
 

@@ -89,13 +89,14 @@ def loaded_rows(batch: pa.RecordBatch, newest: NewestValues) -> LoadedRows:
     ends, content = _texts(batch.column(2))
     creates, versions = _numbers(batch.column(3), 8), _numbers(batch.column(4), 8)
     leases, sizes = _numbers(batch.column(5), 8), _numbers(batch.column(6), 4)
-    loaded = LoadedRows([], [], [])
-    all_mains, keys, found = loaded
+    loaded = LoadedRows([], [], [], [])
+    all_mains, keys, found, all_sizes = loaded
     writer = BytesWriter()
     rows: i64 = batch.num_rows
     for row in range(rows):
         main, create = read_i64_le(mains, row * 8), read_i64_le(creates, row * 8)
         key = content[read_i32_le(ends, row * 4) : read_i32_le(ends, row * 4 + 4)]
+        size = i64(read_i32_le(sizes, row * 4))
         pair = SUPERSEDED if create else b""
         if newest.main == main and newest.sub == i64(read_i32_le(subs, row * 4)):
             version, lease = read_i64_le(versions, row * 8), read_i64_le(leases, row * 8)
@@ -103,11 +104,11 @@ def loaded_rows(batch: pa.RecordBatch, newest: NewestValues) -> LoadedRows:
             if value:
                 pair = wire.write_key_value(writer, key, create, main, version, value, lease)
             else:
-                size = i64(read_i32_le(sizes, row * 4))
                 pair = pairs.write_reference(writer, key, create, main, version, size, lease)
         all_mains.append(main)
         keys.append(key)
         found.append(pair)
+        all_sizes.append(size)
     return loaded
 
 
