@@ -18,13 +18,14 @@ from etcray_storage.protocol import control
 from etcray_storage.protocol.commands import INTERNAL_SESSION, Batch, CommandKind
 from tests.history.searching import files_with, secret
 from tests.member.local_cluster import STEADY, LocalCluster, make_spec
+from tests.suites import seeds
 from tests.waiting import wait_for
 
 OLD = secret("old")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(3, long=12))
 def test_an_erasure_finishes_whatever_the_order_and_whoever_restarts(tmp_path, monkeypatch, seed):
     """A redaction at revision 1 covers later values, which only a defragmentation removes."""
     monkeypatch.setattr(flusher, "MAINTENANCE_INTERVAL_SECONDS", 0.05)

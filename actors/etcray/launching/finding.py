@@ -16,6 +16,7 @@ from etcray.protocol.status import ClusterStatus, GatewayReport, decode_status, 
 from etcray.runtime import ray_connection, ray_private, ray_runtime, run_file
 from etcray.support import release
 from etcray.support.own_address import is_loopback
+from etcray.support.shell import shell_word
 from etcray_storage.protocol.types import MemberId
 
 GATEWAY_SECONDS: Final = 2.0
@@ -94,7 +95,8 @@ def advice(name: str, in_ray: Sequence[str] = ()) -> str:
     launched = [record.name for record in run_file.read_all() if record.launcher_lives]
     if running := ", ".join(sorted({*launched, *in_ray})):
         return f"Running clusters: {running}. Choose one by its name, or give the address of its Ray"
-    return f"Start it with `etcray up --name {name} --data-dir DIRECTORY`, or give the address of its Ray"
+    word = shell_word(name)
+    return f"Start it with `etcray up --name {word} --data-dir DIRECTORY`, or give the address of its Ray"
 
 
 def client_urls(status: ClusterStatus) -> dict[MemberId, tuple[str, ...]]:

@@ -17,6 +17,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from etcray.gateway.http.messages import Headers, HttpResponse
+from etcray.support.shell import shell_word
 
 LOCAL: Final = "local"
 """In a list of origins, this word stands for the browser's own machine and its extensions."""
@@ -49,7 +50,7 @@ class Origins:
             return None
         text = (
             f"requests from the origin {origin} are not allowed; allow them with `etcray up --cors "
-            f"{LOCAL},{origin}`\n"
+            f"{shell_word(f'{LOCAL},{origin}')}`\n"
         )
         return HttpResponse(403, "text/plain; charset=utf-8", text.encode(), is_shared=False)
 
