@@ -192,6 +192,9 @@ SUPERSEDED_CLUSTER: Final = _define(
     Code.FAILED_PRECONDITION,
     "etcray: this cluster is superseded, and a restore would lose its writes; see `etcray status`",
 )
+CATCHING_UP: Final = _define(
+    71, Code.UNAVAILABLE, "etcray: this copy (--follow) is still fetching the keys of its source"
+)
 
 
 class OperatingError(Exception):

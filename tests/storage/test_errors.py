@@ -78,6 +78,7 @@ NAMES = (
     "TOO_MUCH_DELETED",
     "READ_ONLY",
     "SUPERSEDED_CLUSTER",
+    "CATCHING_UP",
 )
 """In the order of their numbers, from 1. A new one goes to the end; none is ever taken out."""
 

@@ -296,6 +296,7 @@ class Handlers:
             request = RangeRequest.FromString(data if by is None else by.request)
             if self._auth.is_enabled:
                 self._access.range(request)
+            self._refuse_mixed_read()
             validate.check_range(request)
             selection = select(self._store, request, with_count)
         except (DecodeError, EtcdError):
@@ -423,7 +424,14 @@ class Handlers:
             raise error_by_number(errors.NO_SPACE.number)
 
     # --- reads --------------------------------------------------------------------------------
+    def _refuse_mixed_read(self) -> None:
+        if self._source.is_catching_up:
+            by = self._access.by
+            if by is None or by.user != OWN:
+                raise error_by_number(errors.CATCHING_UP.number)
+
     def _range(self, request: PlainOperation | RangeRequest) -> bytes:
+        self._refuse_mixed_read()
         self.ranges += 1
         if isinstance(request, PlainOperation):
             return self._store.marked(references.RANGE, plain_apply.read_key(self._store, request.key))
@@ -431,6 +439,7 @@ class Handlers:
         return self._store.marked(references.RANGE, execute_range(self._store, request))
 
     def _read_only_txn(self, request: PlainTxn | TxnRequest) -> bytes:
+        self._refuse_mixed_read()
         if isinstance(request, PlainTxn):
             if not request.is_read_only():
                 raise error_by_number(errors.MALFORMED_REQUEST.number)

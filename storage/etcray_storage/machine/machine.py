@@ -383,6 +383,8 @@ class StateMachine:
         """A fast path for KEY reads that never uses the disk. None if a request is no `wire.plain_get`,
         authentication is enabled, or a value may be on disk only."""
         store = self._store
+        if self._source.is_catching_up:
+            return None
         if self._auth.is_enabled or (store.cache.references and not with_references):
             return None
         self._begin_read(None, INLINE_BYTES if with_references else WHOLE)

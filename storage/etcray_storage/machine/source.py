@@ -15,6 +15,7 @@ import msgspec
 
 from etcray_storage import errors
 from etcray_storage.errors import error_by_number
+from etcray_storage.lineage import IMPORT_MARKER
 from etcray_storage.machine.leases import Leases
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.store import Store
@@ -41,6 +42,11 @@ class Source:
         self._taken: _Identity | None = None
         self.effects: list[bytes] = []
         """The current entry's changes, for the state hash."""
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the keys are a mix that the source never had. Clients may not read them then."""
+        return self._identity is not None and bool(self._store.index.pair(IMPORT_MARKER))
 
     def apply(self, command: SourceChanges, index: Index, time_ms: int) -> bytes:
         """Returns an encoded `SourceState`. Raises MALFORMED_REQUEST before anything has changed."""

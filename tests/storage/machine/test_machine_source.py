@@ -6,16 +6,20 @@ import msgspec
 import pytest
 
 from etcray_storage import errors
+from etcray_storage.lineage import IMPORT_MARKER
 from etcray_storage.mvcc.rows import StateItem
-from etcray_storage.proto.rpc_pb2 import RangeRequest
+from etcray_storage.proto.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from etcray_storage.protocol.commands import (
     INTERNAL_SESSION,
+    OWN,
     Batch,
     CommandKind,
+    ReadKind,
     SourceChange,
     SourceChanges,
     SourceState,
     decode_source_changes,
+    read_by,
 )
 from etcray_storage.protocol.limits import LEASE_TTL_SECONDS_MAX
 from tests.storage.machine_driver import MachineDriver
@@ -51,6 +55,24 @@ def test_changes_keep_their_numbers_and_apply_once_from_one_source():
         assert send(driver, refused) == SourceState(False, 900, 42, "")
     assert send(driver, SourceChanges(900, 42, deletion)).revision == 901
     assert driver.lease_ids() == []
+
+
+def test_only_the_clusters_own_parts_read_a_copy_that_is_catching_up():
+    driver, one, many = MachineDriver(), RangeRequest(key=b"k"), RangeRequest(key=b"a", range_end=b"z")
+    txn = TxnRequest(success=[RequestOp(request_range=one)])
+    key, whole = one.SerializeToString(), many.SerializeToString()
+    reads = (ReadKind.KEY, key), (ReadKind.RANGE, whole), (ReadKind.TXN, txn.SerializeToString())
+    for after, changes, error in (
+        (1, [SourceChange(2, IMPORT_MARKER, b"901", 2, 1, 0), PUT], errors.CATCHING_UP.number),
+        (900, [SourceChange(901, IMPORT_MARKER, b"", 0, 0, 0)], 0),
+    ):
+        send(driver, SourceChanges(after, 42, changes))
+        machine = driver.machine
+        for kind, request in reads:
+            assert machine.read(kind, request).error == error
+            assert machine.read(*read_by((OWN, 0, 0, 0), kind, request)).error == 0
+        assert (machine.select(ReadKind.RANGE, whole, machine.tables, True) is None) == bool(error)
+        assert (machine.read_keys([key]) is None) == bool(error)
 
 
 @pytest.mark.parametrize(
