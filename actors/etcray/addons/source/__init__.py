@@ -4,7 +4,8 @@ Guarantees of a syncer
 ------------------------
 - It only reads the source, in time linear in the source's data, unless the user chooses `CatchUp.WATCH`.
 - The copy has the source's revisions and versions. Each state of the copy is one that the source had at that
-  revision, except while the key `plan.MARKER` exists. The history reports those revisions as a gap.
+  revision, except while the key `plan.MARKER` exists. Members then refuse clients' reads, and the history
+  reports those revisions as a gap.
 - Dropped values are replaced where `store` and `snapshot` decode them. Before that they are only in memory,
   or in a `spool.PrivateFile`.
 - It keeps no state of its own, and each command names the revision that it continues. So it may be killed at
