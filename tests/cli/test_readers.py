@@ -22,11 +22,11 @@ app()
 
 
 @pytest.mark.parametrize("lines", ["2", "100000"])
-def test_a_reader_that_goes_away_is_no_error(lines: str) -> None:
+def test_a_reader_that_goes_away_ends_the_command_as_sigpipe_would(lines: str) -> None:
     told = subprocess.run(
         ["bash", "-c", '"$@" | true; echo "${PIPESTATUS[0]}"', "", sys.executable, "-c", COMMAND, lines],
         capture_output=True,
         text=True,
         check=True,
     )
-    assert (told.stdout, told.stderr) == ("0\n", "")
+    assert (told.stdout, told.stderr) == ("141\n", "")

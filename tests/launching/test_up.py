@@ -22,7 +22,7 @@ from etcray.health.supervised import conclude
 from etcray.launching.serving.readiness import describe_missing
 from etcray.launching.serving.systemd import Notifier
 from etcray.runtime import ray_private, ray_settings, run_file
-from etcray.runtime.ray_connection import RayDiedError
+from etcray.runtime.ray_connection import RayDiedError, RaySession
 from tests.cli.test_running_clusters import STATUS
 from tests.examples.blocks import example
 
@@ -33,6 +33,7 @@ class Scripted:
     """In place of `Cluster`: each look returns or raises the next item."""
 
     name = "jobs"
+    _session = RaySession("127.0.0.1:1", "", is_own=True)
 
     def __init__(self, *looks):
         self.looks = list(looks)
