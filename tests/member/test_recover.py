@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 
 import msgspec
@@ -12,6 +13,7 @@ from etcray.errors import ClusterRunningError, OptionsError
 from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import state_file
+from etcray.supervisor.placement.disks import Copy, inspector
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.files import data_directory
 from etcray_storage.mvcc.tables.tables import Tables
@@ -103,6 +105,15 @@ def test_the_survivor_goes_on_alone_and_grows(tmp_path: Path) -> None:
         status = cluster.leader().status()
         assert len(status.membership.voters) == 3
         assert {member.id for member in old.members[1:]} <= set(status.removed_ids)
+
+
+def test_a_survivor_that_was_copied_here_is_the_original_afterwards(tmp_path: Path) -> None:
+    path = Path(stopped_cluster(tmp_path).members[0].data_directory)
+    lose(tmp_path, "m2", "m3")
+    shutil.copytree(path.rename(tmp_path / "elsewhere"), path)
+    assert Copy(*inspector()(str(path))).is_copied
+    carry_out(tmp_path)
+    assert not Copy(*inspector()(str(path))).is_copied
 
 
 def test_members_that_were_left_out_are_set_aside_and_not_heard(tmp_path: Path) -> None:

@@ -180,7 +180,8 @@ class DataDirectory:
 
     def move_to_cluster(self, cluster_id: ClusterId) -> None:
         """Durably change the cluster ID. Only for recovery from a lost quorum: members with the old ID and
-        this one ignore each other from then on."""
+        this one ignore each other from then on. So a copy becomes the original."""
+        self.mark_original()
         self.identity = msgspec.structs.replace(self.identity, cluster_id=f"{cluster_id:x}")
         _write_identity(self.path, self.identity)
 
