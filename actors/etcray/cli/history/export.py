@@ -71,8 +71,8 @@ def export(
             "to_revision": run.end,
         }
         content |= {"database": database, "erased_values": run.erased_values}
-        path = f"./{database}" if database.startswith("-") else database
-        at.answer(content, [*lines, f"open it with: duckdb {shell_word(path)}"])
+        opened_as = f"./{database}" if database.startswith("-") else database
+        at.answer(content, [*lines, f"open it with: duckdb {shell_word(opened_as)}"])
 
 
 def _below(target: str, name: str) -> str:
