@@ -14,7 +14,7 @@ import pyarrow.compute as compute
 
 from etcray_storage.backup import Point
 from etcray_storage.backup.directories import Directory, as_directory
-from etcray_storage.backup.erased import keys_without_value
+from etcray_storage.backup.erased import keys_erased_later, keys_without_value
 from etcray_storage.backup.generations import Generation, Generations
 from etcray_storage.backup.manifests import Backup, Checker, SizeChecker, damaged_manifest, newest_part_number
 from etcray_storage.errors import STORAGE_FAILURES, DataDirectoryError
@@ -122,6 +122,7 @@ def _find(
     if point == Point():
         found = found._replace(time_ms=_end_ms(chosen.directory, found.backup))
     found = _with_values(chosen.directory, chosen.backups, found)
+    found = _without_erased(chosen.directory, chosen.backups[-1], found)
     if not found.lost_keys:
         return found
     gone = _values_gone(found)
@@ -222,6 +223,19 @@ def _with_values(directory: Directory, backups: list[Backup], found: Found) -> F
     with _reading_verified(directory):
         lost = keys_without_value(directory.fetched, found.backup.parts, files, found.revision)
     return found._replace(values=files, lost_keys=lost)
+
+
+def _without_erased(directory: Directory, last: Backup, found: Found) -> Found:
+    """Count as lost the values that this backup still has, but that were erased before the `last` one."""
+    erasures = [one for one in last.erasures if one.kind == "erase" and one.revision > found.revision]
+    if not erasures:
+        return found
+    checker, end = Checker(directory, keeps_downloads=True), max(one.revision for one in erasures)
+    between = (one for one in last.parts if one.last_revision > found.revision and one.first_revision <= end)
+    later = [one for one in between if not checker.check(one)]
+    with _reading_verified(directory):
+        keys = keys_erased_later(directory.fetched, found.backup.parts, later, erasures, found.revision)
+    return found._replace(lost_keys=tuple(sorted({*found.lost_keys, *keys})))
 
 
 def _values_gone(found: Found) -> str:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pyarrow as pa
 
 from etcray_storage.files.engine import Engine
+from etcray_storage.history.erasures import Erasure
 from etcray_storage.history.manifest import PARTS, Part
 from etcray_storage.history.parts import quoted_list
 from etcray_storage.history.rows import ROWS_SCHEMA
@@ -31,6 +32,29 @@ def keys_without_value(
         )
     with closing(Engine.open(None)) as engine:
         return tuple(key for batch in engine.query_batches(f"{query} ORDER BY key") for (key,) in batch)
+
+
+def keys_erased_later(
+    directory: Path, parts: Sequence[Part], later: Sequence[Part], erasures: Sequence[Erasure], revision: int
+) -> tuple[bytes, ...]:
+    """The keys whose values at the revision one of the erasures has removed since. `parts` have the state at
+    the revision, and `later` show which keys changed between it and an erasure."""
+    if not (parts and later and erasures):
+        return ()
+    ranges = ", ".join(
+        f"(unhex('{one.key.hex()}'), unhex('{one.range_end.hex()}'), {one.before}, {one.revision})"
+        for one in erasures
+    )
+    query = f"""SELECT DISTINCT key
+        FROM (SELECT key, max(main) AS written FROM {_read(directory, parts)} WHERE main <= {revision}
+              GROUP BY key HAVING NOT arg_max(tombstone, main))
+        JOIN (SELECT key, min(main) AS replaced FROM {_read(directory, later)} WHERE main > {revision}
+              GROUP BY key) USING (key)
+        JOIN (VALUES {ranges}) erasures(first_key, end_key, below, through)
+            ON key >= first_key AND (key < end_key OR end_key = ''::BLOB)
+            AND written < below AND replaced <= through"""
+    with closing(Engine.open(None)) as engine:
+        return tuple(key for batch in engine.query_batches(query) for (key,) in batch)
 
 
 def restorable_rows(directory: Path, part: Part, values: Sequence[Part], revision: int) -> str:

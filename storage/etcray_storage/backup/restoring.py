@@ -191,10 +191,16 @@ def copy_history(
                 parts += filter(None, [_copy_through(source, part, revision, history)])
                 on_progress(sum(one.rows for one in parts))
         store.commit(tuple(parts), tuple(gap for gap in manifest.gaps if gap.last < revision), revision)
-        with store.changing:
-            store.amend(erasures=tuple(one.cut_at(revision) for one in manifest.erasures))
-        compactions = [one for one in manifest.compactions if one.revision <= position]
         rows = ROWS_SCHEMA.empty_table() if later_rows is None else later_rows
+        erasures = [one.cut_at(revision) for one in manifest.erasures]
+        if rows.num_rows:  # an erasure keeps current values, so it must come after their deletion
+            erasures = [
+                msgspec.structs.replace(cut, revision=position) if one.revision > revision else cut
+                for one, cut in zip(manifest.erasures, erasures, strict=True)
+            ]
+        with store.changing:
+            store.amend(erasures=tuple(erasures))
+        compactions = [one for one in manifest.compactions if one.revision <= position]
         store.append(HistoryBatch(revision, position, rows, compactions))
         erase_due(store)
     finally:
