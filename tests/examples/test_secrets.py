@@ -23,7 +23,7 @@ def test_redaction_erasure_and_following(machine):
 
     told = machine.run(example("secrets.md", "history erase /app/token"))
     assert "erased 1 past value of /app/token, written before revision 5" in told
-    assert "etcdctl compact 4; etcdctl defrag --cluster" in told
+    assert "until you run: etcdctl compact 4\n" in told
     record = machine.run(f"etcray sql --format csv {shlex.quote(example('secrets.md', 'FROM erasures'))}")
     assert ",redact,/secrets/,,0\n" in record
     assert ",erase,/app/token,5,1\n" in record
@@ -37,7 +37,7 @@ def test_redaction_erasure_and_following(machine):
     assert files_with(b"hunter2", machine.home / "etcray-data/default/history") == []
     assert "keeps no values under /secrets/" in machine.run("etcray history status")
 
-    machine.run(example("secrets.md", "etcdctl compact 4\n"))
+    machine.run(example("secrets.md", "compact 4\netcray backup"))
 
     def remaining():
         return [name for name in files_with(LEAKED, machine.var) if not name.startswith("scripts/")]

@@ -100,7 +100,6 @@ def test_an_erased_secret_is_in_no_table_and_after_the_printed_steps_in_no_file(
         served.cluster.wait_until_equal()
         for member in served.cluster.board.members.values():
             wait_for(lambda member=member: member.status().compact_revision == revision or None, "compaction")
-            member.defragment()
         back_up(served, backups, keep=1)
         wait_for(lambda: not files_with(OLD, tmp_path) or None, "no file with the secret")
         assert kv.get("/s/a").value == NEW
@@ -125,7 +124,7 @@ def test_a_restore_says_which_values_are_gone_and_does_not_bring_erased_ones_bac
         shutil.copytree(backups, older)
         back_up(served, backups, keep=1)
 
-    with restored(backups, tmp_path / "newest") as (keys, _, told):
+    with restored(backups, tmp_path / "newest", bump_revision=0) as (keys, _, told):
         assert keys == {b"/s/a": NEW, b"/public": b"3"}
         assert "revisions before 5 are compacted" in told
     with pytest.raises(DataDirectoryError, match=r"'/s/a' had then were erased .* --accept-data-loss"):
@@ -143,6 +142,11 @@ def test_a_restore_says_which_values_are_gone_and_does_not_bring_erased_ones_bac
         assert keys == {b"/s/a": NEW, b"/public": b"1"}
     assert files_with(OLD, older)
     assert files_with(OLD, tmp_path / "from-older") == []
+    with pytest.raises(DataDirectoryError, match=r"that '/s/a' had then were erased"):
+        restore(BackupMoment(str(older), revision=3), tmp_path / "revived", LaunchOptions())
+    with restored(older, tmp_path / "not-revived", revision=3, accept_data_loss=True) as (keys, _, _):
+        assert keys == {b"/public": b"1"}
+    assert files_with(OLD, tmp_path / "not-revived") == []
 
 
 @pytest.mark.slow
@@ -317,7 +321,7 @@ def test_a_stopped_history_is_erased_in_its_directory_and_the_user_is_told_what_
         "erased 1 past value of /s/a, written before revision 3",
         "kept 1 current value",
         "only revisions up to 4",
-        "etcdctl compact 4",
+        "compact it at revision 4",
         "etcray backup --name jobs DIR --keep 1",
         "history.removed-1",
     ):

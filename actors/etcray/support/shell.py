@@ -1,4 +1,3 @@
-# etcray: pure
 """Writes the words of commands that etcray prints, so that they can be pasted into any POSIX shell."""
 
 from __future__ import annotations

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import getpass
 import os
-import shlex
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
@@ -13,6 +12,8 @@ from pathlib import Path
 
 import msgspec
 
+from etcray.cli.client_options import DEFAULT_ENDPOINTS
+from etcray.cli.cluster.screen import files_to_show
 from etcray.cli.history.prune import ask_history, stopped_history, sync_copies
 from etcray.cli.options import Running
 from etcray.cluster import Cluster
@@ -20,8 +21,9 @@ from etcray.errors import ClusterNotFoundError, CommandFailedError, OptionsError
 from etcray.operations.backing_up import wait_for_history
 from etcray.protocol.erasing import EraseReply, EraseRequest, decode_erase_reply
 from etcray.protocol.history import SyncReply, encode
-from etcray.protocol.status import HistoryReport
+from etcray.protocol.status import ClusterStatus, HistoryReport
 from etcray.support.quantities import show_key
+from etcray.support.shell import shell_word
 from etcray.support.times import parse_time
 from etcray_storage.files import urls
 
@@ -29,13 +31,26 @@ from etcray_storage.files import urls
 def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running) -> None:
     """Raises OptionsError, CommandFailedError or DataDirectoryError."""
     request = make_request(key, prefix, before)
-    by_actor = None
+    by_actor, compact = None, ""
     with suppress(ClusterNotFoundError), at.connected() as cluster:
         by_actor = _by_actor(request, cluster)
+        compact = compact_command(cluster.status())
     reply = by_actor or _in_directory(request, data_dir, at.name)
     if reply.problem:
         raise CommandFailedError(reply.problem)
-    at.answer(msgspec.to_builtins(reply), lines(request, reply, at.name, is_running=by_actor is not None))
+    told = lines(request, reply, at.name, is_running=by_actor is not None, compact=compact, ray=at.address)
+    at.answer(msgspec.to_builtins(reply), told)
+
+
+def compact_command(status: ClusterStatus) -> str:
+    """The command that compacts this cluster and no other, without its revision; empty without a gateway."""
+    if not status.endpoints:
+        return ""
+    command = f"etcdctl{files_to_show(status.client_tls)[0]} compact"
+    if os.environ.get("ETCDCTL_ENDPOINTS", DEFAULT_ENDPOINTS) in status.endpoints:
+        return command
+    # etcdctl refuses --endpoints while this variable is set.
+    return f"ETCDCTL_ENDPOINTS={shell_word(','.join(status.endpoints))} {command}"
 
 
 def _by_actor(request: EraseRequest, cluster: Cluster) -> EraseReply | None:
@@ -107,7 +122,15 @@ def _in_directory(request: EraseRequest, data_dir: str, name: str) -> EraseReply
     )
 
 
-def lines(request: EraseRequest, reply: EraseReply, name: str, *, is_running: bool) -> Iterator[str]:
+def lines(
+    request: EraseRequest,
+    reply: EraseReply,
+    name: str,
+    *,
+    is_running: bool,
+    compact: str = "",
+    ray: str | None = None,
+) -> Iterator[str]:
     what = f"{'under' if request.is_prefix else 'of'} {show_key(request.key)}"
     erased = _values(reply.erased_values, "past")
     yield f"erased {erased} {what}, written before revision {reply.before_revision}"
@@ -118,11 +141,12 @@ def lines(request: EraseRequest, reply: EraseReply, name: str, *, is_running: bo
             f"the history is not running, and has only revisions up to {reply.revision}: if the key changed "
             "later, erase it again when the history runs"
         )
-    named = "" if name == "default" else f" --name {shlex.quote(name)}"
-    directory = shlex.quote(reply.backup_directory or "DIR")
-    compaction = f"etcdctl compact {reply.revision}; etcdctl defrag --cluster"
+    named = "" if name == "default" else f" --name {shell_word(name)}"
+    named += f" --address {shell_word(ray)}" if ray else ""
+    directory = shell_word(reply.backup_directory or "DIR")
+    compaction = f"run: {compact}" if compact else "start the cluster, and compact it at revision"
     yield "Copies remain in:"
-    yield f"  the members' tables and Raft logs, until you run: {compaction}"
+    yield f"  the members' tables and Raft logs, until you {compaction} {reply.revision}"
     yield f"  older backups, until you run, for each directory: etcray backup{named} {directory} --keep 1"
     yield "  exports, until you run `etcray history export` on them again"
     yield "  snapshot files, and directories of removed members, until you delete them"
