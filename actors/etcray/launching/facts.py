@@ -62,8 +62,9 @@ class Disks(NamedTuple):
     """A majority of the voters was read, so `recency` covers every committed entry."""
     heartbeat_ms: int = 0
     """The time of the last heartbeat that was sent from these disks."""
-    original: Path | None = None
-    """The directory on this machine from which the data was copied, if that still has the cluster."""
+    original: Path | str | None = None
+    """Where the data was copied from: a directory on this machine that still has the cluster, or the name of
+    one on another machine, which may."""
 
 
 class Facts(NamedTuple):

@@ -115,10 +115,10 @@ class RevivesAccess(Struct, frozen=True):
 
 
 class CopiedData(Struct, frozen=True):
-    """The data was copied from a directory that still has the cluster, and both name the same backups."""
+    """The data was copied from a directory that may still have the cluster, and names the same backups."""
 
     directory: Path
-    original: Path
+    original: Path | str
     backups: Overview
     is_reconfiguration: bool
 

@@ -22,7 +22,7 @@ from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import BackupPlan, HistorySpec, stored_history
 from etcray.runtime import state_file
 from etcray_storage.backup.directories import Directory
-from etcray_storage.backup.heartbeat import Heartbeat, read_heartbeat
+from etcray_storage.backup.heartbeat import Heartbeat, read_heartbeat, write_heartbeat
 from etcray_storage.backup.overview import overview_of
 from etcray_storage.protocol import control, versions
 from etcray_storage.protocol.commands import INTERNAL_SESSION, Batch, CommandKind
@@ -162,6 +162,33 @@ def test_a_copy_that_has_run_gets_its_originals_backups_in_no_way(tmp_path: Path
         launch.accepted(Inquiry(gathering.with_backups(facts), print).decide())
     with pytest.raises(OptionsError, match=r"nothing was changed: .* is a copy of"):
         reconfiguring._check_backup_location(spec, merged(spec, options, copy))
+
+
+@pytest.mark.parametrize("is_copied", [True, False], ids=["copied", "moved"])
+def test_a_copy_on_another_machine_gets_the_backups_only_if_asked(tmp_path: Path, is_copied: bool) -> None:
+    there, here = tmp_path / "there", tmp_path / "data" / "test"
+    plan = BackupPlan(directory=str(tmp_path / "b"), every_seconds=3600)
+    with LocalCluster(there, 1) as cluster, serving_history(cluster, there / "history", plan) as service:
+        spec = replace(cluster.spec, history=HistorySpec(directory="history"), formed=True)
+        wait_for(lambda: service.status().backup.time_ms, "a backup")
+        service.finish_backups()
+        wait_for(lambda: overview_of(plan.directory).has_stopped, "the last heartbeat")
+    beat = replace(overview_of(plan.directory).heartbeat, host="far", directory="/data/test")
+    write_heartbeat(Directory(tmp_path / "b"), beat)
+    here.parent.mkdir()
+    (shutil.copytree if is_copied else shutil.move)(there, here)
+
+    def start(**more: object) -> Action:
+        facts = gathering.of_options(options_in(tmp_path, name="test", **more), here)
+        facts = gathering.with_backups(facts._replace(disks=Disks(stored=spec)))
+        return launch.accepted(Inquiry(facts, print).decide()).action
+
+    assert start(take_over=True) is start(backup_dir=tmp_path / "other") is Action.REOPEN
+    if is_copied:
+        with pytest.raises(OptionsError, match="is a copy of /data/test on far"):
+            start()
+    else:
+        assert start() is Action.REOPEN
 
 
 def test_the_formats_of_the_heartbeat_and_of_a_snapshots_removals_are_read(tmp_path: Path) -> None:

@@ -33,7 +33,8 @@ from etcray.runtime.inventory import HERE, Nodes
 from etcray.support.job_paths import is_object_url, location_to_read, persistent_location, to_read
 from etcray.support.quantities import OFF
 from etcray.support.tick_clock import wall_ms
-from etcray_storage.errors import DataDirectoryError
+from etcray_storage.errors import DataDirectoryError, OperatingError
+from etcray_storage.files.data_directory import read_identity
 from etcray_storage.protocol import versions
 from etcray_storage.protocol.types import MemberId
 from etcray_storage.recency import Recency, furthest
@@ -221,13 +222,26 @@ def with_backups(facts: Facts) -> Facts:
 
 
 def _with_writer_of_backups(facts: Facts) -> Facts:
-    """After a copy's first start, only the heartbeat in the backups still names its original."""
+    """After a copy's first start, and on another machine, only the heartbeat in the backups names its
+    original. A recovery gathers copies on purpose."""
     stored, beat = facts.disks.stored, facts.backups.heartbeat if facts.backups else None
     if stored is None or beat is None or not beat.directory:
         return facts
-    if not state_file.is_copy_of(facts.directory, Path(beat.directory), stored.cluster_id):
-        return facts
-    return facts._replace(disks=facts.disks._replace(original=Path(beat.directory)))
+    if state_file.is_copy_of(facts.directory, Path(beat.directory), stored.cluster_id):
+        return facts._replace(disks=facts.disks._replace(original=Path(beat.directory)))
+    if beat.host != os.uname().nodename and not facts.is_recovery:
+        voters = [facts.directory / member.name for member in stored.members if not member.is_replica]
+        if 2 * sum(map(_is_copied, voters)) > len(voters):
+            return facts._replace(disks=facts.disks._replace(original=f"{beat.directory} on {beat.host}"))
+    return facts
+
+
+def _is_copied(member: Path) -> bool:
+    """Whether the member last ran in another directory. A disk that has moved keeps its inode numbers."""
+    with suppress(OSError, OperatingError):
+        if (found := read_identity(member)) is not None and found.inodes:
+            return found.inodes[0] != member.stat().st_ino
+    return False
 
 
 def _check_kind(path: Path, *, is_backup: bool) -> None:
