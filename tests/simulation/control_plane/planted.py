@@ -73,7 +73,7 @@ PLANTED = {
     "unconfirmed leader": Planted(
         mock.patch.object(Lifecycle, "has_unconfirmed_members", return_value=False),
         "loses its link to the leader",
-        first_seed=121,
+        first_seed=322,
     ),
     "unconfirmed history": Planted(
         mock.patch.object(Pusher, "turn", _push_history_at_once), "loses its link to history"

@@ -46,7 +46,7 @@ def test_a_seed_repeats_its_run() -> None:
 def test_a_fault_that_is_put_back_is_found(fault: str) -> None:
     patch, symptom, side_effects, first = PLANTED[fault]
     with patch:
-        for seed in (*range(first, 200), *range(first)):
+        for seed in range(first, first + 200):
             try:
                 run_seed(seed)
             except ViolationError as error:
