@@ -30,6 +30,7 @@ PARTS: Final = {
     "cuts-ray": "the consistency campaign under network cuts, beside etcd; .ci/run has one cut",
     "cuts-direct": "the other half of those cuts, on the transport `direct`",
     "churn": "soak runs on five hosts",
+    "unattended": "a soak run of ten million items through a queue, with default options",
     "busy": "soak runs on three nodes that occupy every core",
     "laboratory": "measurements: every experiment at one point",
     "experiments": "measurements: the manual's examples",

@@ -80,6 +80,8 @@ class Plan:
     cache_bytes: int = CACHE_BYTES
     rest_operations: int = 1_000
     """Calls between two moments of rest, at each of which a window for the search begins."""
+    compaction_seconds: float = 0.0
+    """If it is set, the store is also compacted this often, during all faults."""
     mistake: str = ""
     """That the members make, by its name in `tests.simulation.mutants`: it has to be found."""
 
@@ -99,6 +101,8 @@ class Result:
     """Each fault, in order."""
     revisions: int = 0
     watch_breaks: int = 0
+    compactions: int = 0
+    """Those that `Plan.compaction_seconds` asked for."""
     snapshots: int = 0
     """Pieces of snapshots that lagging members were sent."""
     comparisons: int = 0
@@ -171,11 +175,11 @@ class Campaign:
                     await asyncio.sleep(CALM_SECONDS)
                     await self._rest()
                     at = self.clients.issued
-                    told = f"{at}, {time.monotonic() - began:.0f} s: {await self.faults.do(kind)}"
+                    told = f"{at}, {time.monotonic() - began:.0f} s: {await self._do(kind)}"
                     self.result.told.append(told)
                     self._tell(told)
-                    if kind == "compaction":  # which members may have applied, or not yet
-                        await self.faults.healed()
+                    if kind == "compaction" or self.plan.compaction_seconds:
+                        await self.faults.healed()  # members may have applied a compaction, or not yet
                     else:
                         await self.dumps.compare(told)
                     if not told.endswith(NO_EFFECT):
@@ -184,6 +188,14 @@ class Campaign:
             self.result.faults = dict(done)
         self.clients.stop()
         await self.clients.idle()
+
+    async def _do(self, kind: str) -> str:
+        fault = asyncio.ensure_future(self.faults.do(kind))
+        while self.plan.compaction_seconds and not fault.done():
+            await self.clients.compact(self.truth.revision - 1)
+            self.result.compactions += 1
+            await asyncio.wait([fault], timeout=self.plan.compaction_seconds)
+        return await fault
 
     def _next_round(self) -> list[str]:
         self._round += 1

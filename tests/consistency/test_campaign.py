@@ -56,6 +56,15 @@ def test_a_history_under_faults_is_strictly_serializable(
     assert result.windows > result.windows_undecided
 
 
+@LONG
+def test_a_history_is_strictly_serializable_with_frequent_compactions(tmp_path: Path) -> None:
+    faults = ("kill", "pause", "cut", "gateway", "gateway-cut", "deposed", "snapshot")
+    plan = campaign.Plan(seed=2, operations=20_000, faults=faults, clients=64, compaction_seconds=0.2)
+    result = campaign.run_campaign(plan, tmp_path / "results.jsonl")
+    assert result.ok, campaign.describe(result)
+    assert result.compactions > 5 * len(faults)
+
+
 def test_members_hold_the_same_after_every_kill(tmp_path: Path) -> None:
     result = kill_cycles.run_cycles(4, seed=1, output=tmp_path / "cycles.jsonl")
     assert result.ok, kill_cycles.describe(result)

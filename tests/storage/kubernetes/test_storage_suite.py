@@ -60,8 +60,11 @@ def module(tmp_path_factory):
     return folder
 
 
-@pytest.mark.parametrize("package", ["etcd3", "cacher"])
-def test_all_tests_of_a_package_pass(module, package, monkeypatch):
+@pytest.mark.parametrize(("package", "compacts"), [("etcd3", False), ("cacher", False), ("etcd3", True)])
+def test_all_tests_of_a_package_pass(module, package, compacts, monkeypatch):
+    if compacts:  # as often as the leader ever does
+        monkeypatch.setattr("etcray.member.maintenance.pressure.MEMORY_BYTES_MAX", 0)
+        monkeypatch.setattr("etcray_storage.mvcc.memory.freeable.MARK_BYTES", 1)
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Lender) as lender:
         lender.stores = Counter()
         threading.Thread(target=lender.serve_forever).start()
