@@ -376,6 +376,7 @@ def test_a_job_stops_before_it_fills_the_store_and_goes_on_in_files(jobs, local,
 
     quota = 400_000
     monkeypatch.setattr(space.Budget, "_ask", lagging)
+    monkeypatch.setattr(space, "LAG_SECONDS_MAX", 0)
     monkeypatch.setattr(driver, "BATCH_ITEMS_MAX", 1_000)
     local.put("/other", "x" * (quota // 4))
     for _ in range(3):

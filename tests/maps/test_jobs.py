@@ -21,18 +21,21 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
+import grpc
 import numpy
 import pytest
 from typer.testing import CliRunner
 
 from etcray.cli.main import app
-from etcray.client import CodecError, CompactedError
+from etcray.client import CodecError, CompactedError, ExhaustedError
 from etcray.config.option_table import LaunchOptions
 from etcray.launching.inspection.claiming import claim_name
 from etcray.launching.launch import first_facts
-from etcray.maps import MapChangedError, MapError, space
+from etcray.maps import MapChangedError, MapError, records, space
 from etcray.maps.running import draining, driver
+from etcray.member.maintenance import pressure
 from etcray.runtime import run_file
+from etcray_storage.proto.rpc_pb2 import NOSPACE, AlarmRequest
 from tests.client.objects.inline import InlinePool, InlinePrograms
 from tests.waiting import wait_for
 
@@ -362,7 +365,7 @@ def test_a_second_driver_waits_for_a_live_one_and_not_for_a_dead_one(jobs, local
 
 
 @pytest.mark.slow
-def test_a_deletion_compacts_only_when_asked_or_when_space_is_short(jobs, local, monkeypatch):
+def test_a_deletion_compacts_only_when_asked(jobs, local, monkeypatch):
     def deleted(**options):
         jobs.map(abs, [1], name="j")
         revision = local.put("/mark", "").revision
@@ -372,31 +375,40 @@ def test_a_deletion_compacts_only_when_asked_or_when_space_is_short(jobs, local,
         except CompactedError:
             return True
 
+    half_full = SimpleNamespace(db_size_quota=100_000, db_size_in_use=60_000, errors=[])
     monkeypatch.setattr(space, "WATCH_GRACE_SECONDS", 0)
-    assert (deleted(), deleted(compact=True)) == (False, True)
-    monkeypatch.setattr(space, "_is_short", lambda status: True)
-    assert not deleted(compact=False)
-    with pytest.warns(RuntimeWarning, match="watches of older revisions will fail"):
-        assert deleted()
+    monkeypatch.setattr(space, "_status", lambda client: half_full)
+    first = local.put("/mark", "").revision
+    assert (deleted(), deleted(compact=False)) == (False, False)
+    jobs.map(abs, [1, 2], name="k", key=str)
+    jobs.map(abs, [1], name="k", key=str, prune=True)
+    jobs.map(round, [1], name="k", key=str, on_change="restart", progress=False)
+    assert local.get("/mark", revision=first)
+    assert deleted(compact=True)
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:over half of the store's quota")
 @pytest.mark.parametrize("seed", range(4))
 def test_the_space_of_deleted_jobs_stops_no_job(jobs, local, monkeypatch, seed):
-    """The store's figure lags by `seed` readings. Each job fits below 70 % of the quota by itself."""
-    rng, sizes, readings = random.Random(seed), {}, deque([0] * (seed + 1), seed + 1)
+    """The store compacts as the leader does, and its figure lags by `seed` readings."""
+    rng, quota, readings = random.Random(seed), 100_000, deque([0] * (seed + 1), seed + 1)
+    current, old = {}, deque()
 
     def note():
-        sizes.update(((pair.key, pair.mod_revision), len(pair.value)) for pair in local.get_prefix("/"))
+        now = {(pair.key, pair.mod_revision): len(pair.value) for pair in local.get_prefix("/")}
+        old.extend(current.pop(gone) for gone in sorted(current.keys() - now.keys()))
+        current.update(now)
 
     def status(client):
         note()
-        readings.append(sum(sizes.values()))
-        return SimpleNamespace(db_size_quota=100_000, db_size_in_use=readings[0], errors=[])
+        live = sum(current.values())
+        readings.append(live + sum(old))
+        relief = pressure.relief_for(pressure.Use(quota, readings[0], live, sum(old), 0, is_refusing=False))
+        while relief and sum(old) > relief.stored:
+            old.popleft()
+        return SimpleNamespace(db_size_quota=quota, db_size_in_use=readings[0], errors=[])
 
     monkeypatch.setattr(space, "_status", status)
-    monkeypatch.setattr(space, "_compact", lambda client, revision: sizes.clear() or True)
     monkeypatch.setattr(space, "time", SimpleNamespace(monotonic=itertools.count().__next__, sleep=float))
     for version in range(8):
         items = ["x" * 5_000] * rng.randint(5, 11)
@@ -404,6 +416,41 @@ def test_the_space_of_deleted_jobs_stops_no_job(jobs, local, monkeypatch, seed):
         note()
         if rng.random() < 0.7:
             jobs.delete_map("j")
+
+
+@pytest.mark.parametrize("full_at", [None, 0, 2])
+def test_a_job_waits_for_a_full_store_to_have_space(jobs, local, monkeypatch, full_at):
+    """The store is full at the start, or from an item on."""
+
+    def alarm(action):
+        with grpc.insecure_channel(local.endpoints[0]) as channel:
+            request = AlarmRequest(action=action, memberID=local.status().member_id, alarm=NOSPACE)
+            channel.unary_unary("/etcdserverpb.Maintenance/Alarm")(request.SerializeToString(), timeout=5)
+
+    def fill():
+        alarm(AlarmRequest.ACTIVATE)
+        with pytest.raises(ExhaustedError):
+            local.put("/other", "")
+        clearing.start()
+
+    def work(item):
+        if item == full_at:
+            fill()
+        return item
+
+    clearing = threading.Timer(0.3, alarm, [AlarmRequest.DEACTIVATE])
+    monkeypatch.setattr(records, "FULL_POLL_SECONDS", 0.05)
+    if full_at is None:
+        fill()
+    assert jobs.map(work, range(3), name="j", version=1) == [0, 1, 2]
+    clearing.join()
+    monkeypatch.setattr(records, "FULL_SECONDS_MAX", 0.1)
+    alarm(AlarmRequest.ACTIVATE)
+    try:
+        with pytest.raises(MapError, match="the store refuses the writes"):
+            jobs.map(abs, [1], name="k")
+    finally:
+        alarm(AlarmRequest.DEACTIVATE)
 
 
 @pytest.mark.parametrize(

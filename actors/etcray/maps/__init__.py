@@ -30,7 +30,7 @@ Modules
     results       reads results without the function
     notes         prints notes about a job
     deleting      deletes a job
-    space         a job's share of the quota, and compaction
+    space         a job's share of the quota, and compaction on request
 """
 
 from etcray.maps.errors import MapChangedError, MapError

@@ -396,13 +396,12 @@ class Programs:
         """Delete a job of `map` and its files. A run that is under way fails. With `storage`, delete the
         job in that directory or URL, even if the store does not know it. Warns if results may be left.
 
-        Its space is free once the whole store is compacted, which ends other clients' access to older
-        revisions. By default that is done, with a warning, only if half of the quota is used; `compact`
-        forces or forbids it."""
+        The cluster frees its space when that is needed. `compact=True` frees it at once, by compacting the
+        whole store, which ends other clients' access to older revisions."""
         from etcray.maps import deleting, errors
 
         with self._store(client) as store:
-            for warning in deleting.delete(store, name, compact, storage):
+            for warning in deleting.delete(store, name, bool(compact), storage):
                 errors.warn(warning, stacklevel=2)
 
     def drain(

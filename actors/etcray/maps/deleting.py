@@ -18,7 +18,7 @@ from etcray_storage.files import urls
 
 
 def delete(
-    client: Client, name: str, compact: bool | None, storage: str | os.PathLike[str] | None = None
+    client: Client, name: str, compact: bool, storage: str | os.PathLike[str] | None = None
 ) -> list[str]:
     """With `storage`, no results are deleted but those in that folder. Returns warnings. Raises MapError."""
     context, prefix = client._objects, records.prefix_of(name)
@@ -40,7 +40,9 @@ def delete(
         warnings.append(
             f"the files of the job {name!r} are no longer in {urls.shown(stored.folder)}. {advice}"
         )
-    _delete_from_store(client, name, compact)
+    _delete_from_store(client, name)
+    if compact:
+        space.compact(client, name)
     left = [urls.shown(pair.text) for pair in former if may_have_results(pair.text)]
     return warnings + [f"earlier results of the job {name!r} are still in {one}. {advice}" for one in left]
 
@@ -60,15 +62,13 @@ def may_have_results(folder: str) -> bool:
         return True
 
 
-def _delete_from_store(client: Client, name: str, compact: bool | None) -> None:
+def _delete_from_store(client: Client, name: str) -> None:
     """Needs no put, so it works when the store is full. The folders' keys go last: if this is interrupted,
     the next call still finds their files."""
     prefix = records.prefix_of(name)
     parts = (prefix + b"a", prefix + b"folders/"), (prefix_end(prefix + b"folders/"), prefix_end(prefix))
-    answer, is_resent = run(client, steps.commit(client._objects, when().then(*(Delete(*p) for p in parts))))
+    run(client, steps.commit(client._objects, when().then(*(Delete(*p) for p in parts))))
     remove_folders(client, name, ())
-    if compact or is_resent or any(getattr(response, "deleted", 0) for response in answer.responses):
-        space.reclaim(client, name, compact)
 
 
 def remove_folders(client: Client, name: str, spared: Sequence[bytes]) -> None:

@@ -26,6 +26,7 @@ import hashlib
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, TypeVar
 
 import msgspec
@@ -34,7 +35,7 @@ from etcray.client.compare import Condition, CreateRevision, ModRevision, Value
 from etcray.client.core import steps
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range
 from etcray.client.core.steps import Context, Steps, as_range, as_txn, when
-from etcray.client.errors import EtcrayError
+from etcray.client.errors import EtcrayError, ExhaustedError
 from etcray.client.results import KeyValue, RangeResult, TxnResult
 from etcray.client.values import prefix_end
 from etcray.maps.errors import MapError
@@ -64,6 +65,9 @@ CHUNKS_PER_READ: Final = 1_000
 KEYS_PER_READ: Final = 1_000
 ERROR_CHARACTERS_MAX: Final = 8_000
 INDEX_DIGITS: Final = 10
+FULL_SECONDS_MAX: Final = 30.0
+"""How long a write waits for a full store to have space again."""
+FULL_POLL_SECONDS: Final = 0.5
 _OVER_A_LIMIT: Final = (TOO_MANY_OPS.message, REQUEST_TOO_LARGE.message, "message larger than max")
 """Parts of the messages with which the store, or its gRPC server, refuses a request for its size."""
 
@@ -182,9 +186,21 @@ def decoded(pair: KeyValue | None, kind: type[T]) -> T | None:
         return None
 
 
+def with_space(attempt: Callable[[], Steps[T]]) -> Steps[T]:
+    """Repeat a write while the store is full: it may be about to compact old revisions."""
+    for _ in range(int(FULL_SECONDS_MAX / FULL_POLL_SECONDS)):
+        try:
+            return (yield from attempt())
+        except ExhaustedError as error:
+            if "space exceeded" not in error.message:
+                raise
+        yield steps.Pause(FULL_POLL_SECONDS)
+    return (yield from attempt())
+
+
 def write(context: Context, job: Job, *operations: Operation) -> Steps[TxnResult]:
     """Commit idempotent operations. Raises MapError if the job no longer belongs to this run."""
-    answer, _ = yield from steps.commit(context, when(job.is_current).then(*operations))
+    answer, _ = yield from with_space(partial(steps.commit, context, when(job.is_current).then(*operations)))
     if not answer.succeeded:
         raise replaced(job.name)
     return answer
@@ -229,7 +245,8 @@ def define(context: Context, before: Job, definition: Definition, *, discards: b
     elif discards:
         names.append(CURRENT_FOLDER)
     defining = when(before.is_current).then(*puts, *(Delete(prefix + name, prefix=True) for name in names))
-    answer, _ = yield from steps.commit(context, defining.otherwise(Range(prefix + b"job")))
+    defining = defining.otherwise(Range(prefix + b"job"))
+    answer, _ = yield from with_space(partial(steps.commit, context, defining))
     if answer.succeeded:
         return Job(before.name, answer.revision)
     for pair in as_range(answer.responses[0]):
@@ -275,19 +292,17 @@ def discard_from(context: Context, job: Job, start: int, kept: bytes) -> Steps[N
     yield from write(context, job, Nested(only_once))
 
 
-def discard_unless(context: Context, job: Job, is_kept: Callable[[bytes], bool]) -> Steps[int]:
-    """Delete the results whose ids are not kept, and return their number."""
+def discard_unless(context: Context, job: Job, is_kept: Callable[[bytes], bool]) -> Steps[None]:
+    """Delete the results whose ids are not kept."""
     start = folder = job.prefix + b"results/"
-    deleted = 0
     while True:
         (page,) = yield from read(
             context, job, Range(start, prefix_end(folder), limit=KEYS_PER_READ, keys_only=True)
         )
         keys = [pair.key for pair in page if not is_kept(pair.key[len(folder) :])]
         yield from _fitted(steps.batches(keys, len), lambda some: write(context, job, *map(Delete, some)))
-        deleted += len(keys)
         if not page.more:
-            return deleted
+            return
         start = page.kvs[-1].key + b"\0"
 
 

@@ -1,4 +1,6 @@
-"""Keeps jobs from filling the store, and frees the space of deleted results."""
+"""Keeps jobs from filling the store, and compacts it on request.
+
+Deleted results are old revisions, which the cluster compacts by itself when they press on the quota."""
 
 from __future__ import annotations
 
@@ -6,21 +8,16 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from etcray.client import AccessDeniedError, Client, CompactedError, ExhaustedError, Put, Range, StatusResult
+from etcray.client import AccessDeniedError, Client, CompactedError, Range, StatusResult
 from etcray.client.core import calls, steps
-from etcray.client.core.steps import when
 from etcray.client.generated.object_base import run
 from etcray.maps import records
-from etcray.maps.errors import MapError, warn
+from etcray.maps.errors import MapError
 from etcray.maps.records import Job
 from etcray_storage.protocol.limits import FLUSH_INTERVAL_SECONDS, MIB
 
-QUOTA_SHARE: Final = 0.5
-"""Discarding results compacts the store if at least this share of the quota is used."""
 WATCH_GRACE_SECONDS: Final = 1.0
 """Time for watchers to receive the deletions before they are compacted."""
-ALARM_SECONDS_MAX: Final = 30.0
-ALARM_POLL_SECONDS: Final = 0.2
 STOP_SHARE: Final = 0.7
 """A job with results in the store stops when so much of the quota is used. The store warns at 80 %."""
 SMALL_JOB_SHARE: Final = 0.01
@@ -32,10 +29,8 @@ STATUS_SECONDS: Final = 5.0
 REVISION_BYTES: Final = 57
 """What the quota counts for a revision, besides its key and value."""
 SAMPLE_RESULTS: Final = 10
-LAG_SECONDS_MAX: Final = 1.5 * FLUSH_INTERVAL_SECONDS
-"""The store's figure shows a compaction after the next flush has been counted."""
-LAST_DELETION: Final = b"/etcray/maps-deleted"
-"""Written after results were deleted. A compaction at its revision frees their space."""
+LAG_SECONDS_MAX: Final = 2 * FLUSH_INTERVAL_SECONDS
+"""By then, a compaction that is due has been made, and a flush has brought it into the store's figure."""
 
 
 class Budget:
@@ -47,8 +42,6 @@ class Budget:
         self._client = client
         self._job = job
         self._quota = self._reported = self._added = self._at_start = 0
-        self._freed_through = 0
-        """The revision of the last deletion whose space this run has freed."""
         self._ask()
         self._at_start = self._reported
         sample = Range(job.prefix + b"results/", prefix=True, limit=SAMPLE_RESULTS)
@@ -74,15 +67,12 @@ class Budget:
         is_small = self._earlier + self._added < self._quota * SMALL_JOB_SHARE
         return self._used >= self._quota * STOP_SHARE and not is_small
 
-    def _free_deleted_results(self) -> None:
-        revision = _last_deletion(self._client)
-        if revision <= self._freed_through:
-            return
-        self._freed_through = revision
-        _compact_unasked(self._client, revision, "deleted jobs")
+    def _wait_for_compaction(self) -> None:
+        """The figure does not tell current keys from old revisions that are about to be compacted."""
         deadline = time.monotonic() + LAG_SECONDS_MAX
+        self._ask()
         while self._is_spent and time.monotonic() < deadline:
-            time.sleep(ALARM_POLL_SECONDS)
+            time.sleep(records.FULL_POLL_SECONDS)
             self._ask()
         self._at_start = self._reported - self._added
 
@@ -96,88 +86,30 @@ class Budget:
         if self._quota <= 0:
             return None
         if self._is_spent:
-            self._free_deleted_results()
+            self._wait_for_compaction()
         if self._is_spent:
             used, own = self._used, self._earlier + self._added
             raise MapError(
                 f"the job {self._job.name!r} has stopped, to leave space for the store's other clients: "
                 f"{used / self._quota:.0%} of the quota of {self._quota / MIB:,.0f} MiB is used, about "
                 f"{own / MIB:,.0f} MiB by its results. Call it again with storage=, a directory or URL: that "
-                "moves its results to files and computes the rest. Or free space, or raise the quota"
+                "moves its results to files and computes the rest. Or raise the quota, or delete keys and "
+                "run `etcray compact`"
             )
         return int(self._quota * RUNNING_SHARE / tasks)
-
-
-def _is_full(status: StatusResult) -> bool:
-    return any("NOSPACE" in error for error in status.errors)
-
-
-def _is_short(status: StatusResult) -> bool:
-    return _is_full(status) or 0 < status.db_size_quota * QUOTA_SHARE <= status.db_size_in_use
 
 
 def _status(client: Client) -> StatusResult:
     return run(client, steps.send(client._objects, calls.status()))
 
 
-def _last_deletion(client: Client) -> int:
-    with suppress(AccessDeniedError):
-        if pair := run(client, steps.get(client._objects, LAST_DELETION)):
-            return pair.mod_revision
-    return 0
-
-
-def free_if_full(client: Client) -> None:
-    """A run needs space to begin, and deleted results may hold it."""
-    with suppress(AccessDeniedError):
-        if (revision := _last_deletion(client)) and _is_full(_status(client)):
-            _compact_unasked(client, revision, "deleted jobs")
-
-
-def reclaim(client: Client, name: str, compact: bool | None) -> None:
-    """Deleted keys count against the quota until the whole store is compacted. With `compact` None, that is
-    done only if space is short: now, or when a later job would have to stop."""
-    if compact is False:
-        return
+def compact(client: Client, name: str) -> None:
+    """Compact the whole store after the job was deleted, and wait until a full store accepts puts again."""
     context = client._objects
-    is_noted = _note_deletion(client)
     revision = run(client, steps.read(context, Range(records.prefix_of(name) + b"job")))[0].revision
-    if compact:
-        _compact(client, revision)
-    else:
-        with suppress(AccessDeniedError):
-            if _is_short(_status(client)):
-                _compact_unasked(client, revision, repr(name))
-    if not is_noted:  # the store may have been full
-        _note_deletion(client)
-
-
-def _note_deletion(client: Client) -> bool:
-    with suppress(AccessDeniedError, ExhaustedError):
-        run(client, steps.commit(client._objects, when().then(Put(LAST_DELETION, b""))))
-        return True
-    return False
-
-
-def _compact_unasked(client: Client, revision: int, owner: str) -> None:
-    try:
-        if _compact(client, revision):
-            warn(
-                f"over half of the store's quota is used, so it was compacted at revision {revision} to free "
-                f"the results of {owner}: reads and watches of older revisions will fail with CompactedError"
-            )
-    except AccessDeniedError:
-        warn(f"this user may not compact the store, so the results of {owner} still count against its quota")
-
-
-def _compact(client: Client, revision: int) -> bool:
-    """Returns False if the store was already compacted so far."""
     time.sleep(WATCH_GRACE_SECONDS)
-    try:
-        run(client, steps.send(client._objects, steps.repeatable(calls.compact(revision, True))))
-    except CompactedError:
-        return False
-    deadline = time.monotonic() + ALARM_SECONDS_MAX
-    while _is_full(_status(client)) and time.monotonic() < deadline:
-        time.sleep(ALARM_POLL_SECONDS)
-    return True
+    with suppress(CompactedError):  # it is already compacted so far
+        run(client, steps.send(context, steps.repeatable(calls.compact(revision, True))))
+    deadline = time.monotonic() + records.FULL_SECONDS_MAX
+    while any("NOSPACE" in error for error in _status(client).errors) and time.monotonic() < deadline:
+        time.sleep(records.FULL_POLL_SECONDS)

@@ -60,8 +60,7 @@ def remove_map(
     *,
     at: ClientOptions,
 ) -> None:
-    """Delete a job with its results and files. A run that is under way fails. If half of the quota is used,
-    the store is compacted."""
+    """Delete a job with its results and files. A run that is under way fails."""
     from etcray.maps import MapError, deleting, records
     from etcray.maps.folder import folders
 
@@ -75,7 +74,7 @@ def remove_map(
                     f"there is no job {name!r}: `etcray map ls` lists those of the store, and --storage "
                     "names the parent of a job's folder"
                 )
-            for warning in deleting.delete(client, name, None, storage):
+            for warning in deleting.delete(client, name, False, storage):
                 typer.echo(f"warning: {warning.replace('storage=', '--storage')}", err=True)
         except MapError as error:
             raise CommandFailedError(str(error)) from error

@@ -7,7 +7,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from etcray.client import Client, Delete
-from etcray.maps import deleting, records, space
+from etcray.maps import deleting, records
 from etcray.maps.errors import MapError, warn
 from etcray.maps.folder import files
 from etcray.maps.folder.files import Catalog
@@ -75,9 +75,6 @@ def _record(opened: OpenJob, before: Definition | None, *, discards: bool) -> No
         opened.run(records.write, records.former_folder_put(opened.job, before.folder))
     opened.job = opened.run(records.define, opened.definition, discards=discards)
     deleting.remove_folders(client, name, spared)
-    had_results_in_store = before is not None and before.format < OLDER_FILES_FORMAT
-    if had_results_in_store and (discards or opened.writer is not None):
-        space.reclaim(client, name, compact=None)
 
 
 def _copy_from_other_folder(opened: OpenJob, writer: Writer, found: Found) -> None:

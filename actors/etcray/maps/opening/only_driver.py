@@ -7,6 +7,7 @@ import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -46,11 +47,12 @@ def as_only_driver(client: Client, name: str) -> Iterator[None]:
                 announced = other
             run(client, _wait_for_change(key, pair.mod_revision))
             continue
-        lease = run(client, steps.kept_lease(context, DRIVER_TTL))
+        lease = run(client, records.with_space(partial(steps.kept_lease, context, DRIVER_TTL)))
         try:
             is_free = ModRevision(key) == (pair.mod_revision if pair else 0)
             put = Put(key, msgspec.json.encode(me), lease=lease)
-            if run(client, steps.commit(context, when(is_free).then(put)))[0].succeeded:
+            taking = partial(steps.commit, context, when(is_free).then(put))
+            if run(client, records.with_space(taking))[0].succeeded:
                 yield
                 return
         finally:

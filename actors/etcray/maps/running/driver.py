@@ -23,7 +23,7 @@ from etcray.client import Client, EtcrayError, ExhaustedError, Put
 from etcray.client.core import steps
 from etcray.client.core.requests import Operation
 from etcray.client.generated.object_base import run
-from etcray.maps import records, space
+from etcray.maps import records
 from etcray.maps.errors import MapError
 from etcray.maps.notes import tell
 from etcray.maps.opening import gathering, jobs
@@ -57,7 +57,6 @@ def run_map(
     access: RayAccess, client: Client, function: Any, inputs: Inputs, name: str, options: Options
 ) -> Generator[Finished, None, None]:
     call = gathering.call_of(name, function, inputs, options)
-    space.free_if_full(client)
     try:
         with as_only_driver(client, name), ExitStack() as stack:
             opened = jobs.open_job(client, call)

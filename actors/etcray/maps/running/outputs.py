@@ -97,8 +97,7 @@ class StoreOutput:
         pass
 
     def keep_only(self, is_kept: Callable[[bytes], bool]) -> None:
-        if self._opened.run(records.discard_unless, is_kept):
-            space.reclaim(self._opened.client, self._opened.job.name, compact=None)
+        self._opened.run(records.discard_unless, is_kept)
 
     def finish(self) -> None:
         pass
