@@ -216,7 +216,7 @@ def test_maintenance(machine):
     machine.run("etcray config set quota-backend-bytes=16M")
     machine.run("for n in {1..30}; do openssl rand 1000000 | etcdctl put /big/$n || break; done")
     machine.retry("etcdctl alarm list | grep NOSPACE")
-    assert "/big/" in machine.run(example("maintenance.md", "etcdctl compact"))
+    assert "/big/" in machine.run(example("maintenance.md", "etcray compact"))
     machine.retry("etcdctl put greeting hello")
 
     machine.run(example("maintenance.md", "quota-backend-bytes=8G"))

@@ -23,7 +23,7 @@ def test_redaction_erasure_and_following(machine):
 
     told = machine.run(example("secrets.md", "history erase /app/token"))
     assert "erased 1 past value of /app/token, written before revision 5" in told
-    assert "until you run: etcdctl compact 4\n" in told
+    assert "until you run: etcray compact 4\n" in told
     record = machine.run(f"etcray sql --format csv {shlex.quote(example('secrets.md', 'FROM erasures'))}")
     assert ",redact,/secrets/,,0\n" in record
     assert ",erase,/app/token,5,1\n" in record
@@ -45,7 +45,7 @@ def test_redaction_erasure_and_following(machine):
     wait_for(lambda: not remaining() or None, lambda: f"the secret to leave {remaining()}")
     assert files_with(b"hunter2", machine.home / "backups")
 
-    machine.run("etcray put /jobs/17/state queued && etcray put /jobs/17/state running && etcdctl compact 6")
+    machine.run("etcray put /jobs/17/state queued && etcray put /jobs/17/state running && etcray compact 6")
     (machine.home / "consumer.py").write_text(example("sql.md", "position.txt"))
     consumer = machine.start("python consumer.py", until="queued -> running")
     log = machine.start(example("sql.md", "log --follow"), until=r"v2  running  \(was: queued\)")

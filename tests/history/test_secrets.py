@@ -321,7 +321,7 @@ def test_a_stopped_history_is_erased_in_its_directory_and_the_user_is_told_what_
         "erased 1 past value of /s/a, written before revision 3",
         "kept 1 current value",
         "only revisions up to 4",
-        "compact it at revision 4",
+        "start the cluster, and run on it: etcray compact 4",
         "etcray backup --name jobs DIR --keep 1",
         "history.removed-1",
     ):

@@ -27,7 +27,7 @@ Modules
     interrupts      signal handling and the exit code of a command that is cut short
     output          printing bytes, text and JSON
     cluster/        up, down, list, status, config, console, logs and top
-    keys/           get, put, del, txn, watch, leases, locks, elections, queues and maps
+    keys/           get, put, del, compact, txn, watch, leases, locks, elections, queues and maps
     history/        SQL and the commands that read or manage the history
     operations/     membership, restart, backup, migrate, recover and delete
 

@@ -141,12 +141,12 @@ class ClientOptions(OutputOptions, Login):
         words = [
             f" {option}={shell_word((user or '') if option == '--user' else value)}"
             for option, value in given.items()
-            if value and value != _without(option)
+            if value and value != value_without(option)
         ]
         return "".join(words) + (" --insecure-skip-tls-verify" if self.insecure_skip_tls_verify else "")
 
 
-def _without(option: str) -> str:
+def value_without(option: str) -> str:
     """The value that an option has if the command line omits it."""
     default = DEFAULT_ENDPOINTS if option == "--endpoints" else ""
     return next(filter(None, map(os.environ.get, _variables(option))), default)

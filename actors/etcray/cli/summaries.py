@@ -40,6 +40,7 @@ GROUPS: Final = {
         "resize": "Change the number of voting members.",
         "move-leader": "Transfer leadership to another member.",
         "restart": "Restart all processes, one at a time.",
+        "compact": "Discard old revisions to free their space.",
         "backup": "Make a backup, or verify the existing ones.",
         "migrate": "Copy a running etcd into a cluster.",
         "recover": "Continue from one member after the loss of a quorum.",

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from etcray.cli.client_options import DEFAULT_ENDPOINTS
+from etcray.cli.client_options import value_without
 from etcray.cli.cluster.screen import files_to_show
 from etcray.cli.history.prune import ask_history, stopped_history, sync_copies
 from etcray.cli.options import Running
@@ -46,11 +46,10 @@ def compact_command(status: ClusterStatus) -> str:
     """The command that compacts this cluster and no other, without its revision; empty without a gateway."""
     if not status.endpoints:
         return ""
-    command = f"etcdctl{files_to_show(status.client_tls)[0]} compact"
-    if os.environ.get("ETCDCTL_ENDPOINTS", DEFAULT_ENDPOINTS) in status.endpoints:
+    command = f"etcray compact{files_to_show(status.client_tls)[0]}"
+    if value_without("--endpoints") in status.endpoints:
         return command
-    # etcdctl refuses --endpoints while this variable is set.
-    return f"ETCDCTL_ENDPOINTS={shell_word(','.join(status.endpoints))} {command}"
+    return f"{command} --endpoints={shell_word(','.join(status.endpoints))}"
 
 
 def _by_actor(request: EraseRequest, cluster: Cluster) -> EraseReply | None:
@@ -144,7 +143,7 @@ def lines(
     named = "" if name == "default" else f" --name {shell_word(name)}"
     named += f" --address {shell_word(ray)}" if ray else ""
     directory = shell_word(reply.backup_directory or "DIR")
-    compaction = f"run: {compact}" if compact else "start the cluster, and compact it at revision"
+    compaction = f"run: {compact}" if compact else "start the cluster, and run on it: etcray compact"
     yield "Copies remain in:"
     yield f"  the members' tables and Raft logs, until you {compaction} {reply.revision}"
     yield f"  older backups, until you run, for each directory: etcray backup{named} {directory} --keep 1"

@@ -1,4 +1,4 @@
-"""Declares get, put, del, txn and watch: names, options and help. Their code is imported when they run.
+"""Declares get, put, del, compact, txn and watch: names, options and help. Their code is imported later.
 
 The input lines of `txn` and `watch --interactive` take the same options; `read_line` parses them.
 """
@@ -103,6 +103,28 @@ def delete(
     from etcray.cli.keys import kv
 
     kv.delete(kv.delete_from(context.params), at)
+
+
+@app.command()
+def compact(
+    revision: Annotated[
+        int | None,
+        typer.Argument(
+            metavar="[REVISION]",
+            min=1,
+            max=2**63 - 1,
+            help="The oldest revision to keep. By default the newest.",
+            show_default=False,
+        ),
+    ] = None,
+    *,
+    at: ClientOptions,
+) -> None:
+    """Discard the values that were overwritten or deleted up to a revision, which frees their share of the
+    quota. Reads and watches of earlier revisions then fail. The SQL history keeps them."""
+    from etcray.cli.keys import kv
+
+    kv.compact(revision, at)
 
 
 @app.command()

@@ -1,4 +1,4 @@
-"""get, put, del and txn: options to requests, results to output.
+"""get, put, del, compact and txn: options to requests, results to output.
 
 The options of one command are read in one place, whether they come from the shell or from a line of a
 transaction: `*_from` take what typer parsed, by the parameter names in `commands`.
@@ -15,7 +15,7 @@ from etcray.cli.client_options import ClientOptions
 from etcray.cli.keys.lease import lease_id_from
 from etcray.cli.keys.txn_grammar import parse_condition, split_operation
 from etcray.cli.output import pair_lines, result_json, result_lines
-from etcray.client import Delete, Put, Range
+from etcray.client import CompactedError, Delete, Put, Range
 from etcray.client.compare import Condition
 from etcray.client.core.requests import DeleteOptions, Operation, PutOptions, RangeOptions, SortTarget
 from etcray.errors import OptionsError
@@ -84,6 +84,18 @@ def delete(arguments: DeleteArguments, at: ClientOptions) -> None:
     with at.client() as client:
         result = client.delete(arguments.key, arguments.range_end, **arguments.options)
     at.answer(result_json(result), result_lines(result))
+
+
+def compact(revision: int | None, at: ClientOptions) -> None:
+    """A revision that is already compacted is no error, because the cluster also compacts by itself."""
+    with at.client() as client:
+        revision = revision or client.get_prefix(b"\0", count_only=True).revision
+        told = f"compacted revision {revision}"
+        try:
+            client.compact(revision)
+        except CompactedError:
+            told = f"revision {revision} is already compacted"
+    at.answer({"compact_revision": revision}, [told])
 
 
 def txn(interactive: bool, at: ClientOptions, read_line: ReadLine) -> None:
