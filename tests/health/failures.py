@@ -22,7 +22,7 @@ from etcray_storage.machine.alarms import SUPERSEDED
 from etcray_storage.proto.rpc_pb2 import CORRUPT, NOSPACE
 from etcray_storage.protocol import versions
 from etcray_storage.protocol.limits import MIB
-from tests.simulation.control_plane.actors import Directory, Disk, Gateway, History, Member
+from tests.simulation.control_plane.actors import NO_COUNTS, Directory, Disk, Gateway, History, Member
 from tests.simulation.control_plane.scenario import Scenario
 
 STATUSES = {Member: MemberStatus, History: HistoryStatus, Gateway: GatewayStatus}
@@ -112,6 +112,11 @@ def victim(cluster):
     return cluster.victim.host.name
 
 
+def fill_memory(cluster):
+    counts = replace(NO_COUNTS, process=replace(NO_COUNTS.process, resident_bytes=800 * MIB))
+    cluster.report(Member, cluster.victim, counts=counts, free_memory_bytes=200 * MIB)
+
+
 def end_process(cluster, kind):
     """It cannot open again, so the operator has the time to see it."""
     cluster.refuse(kind, "open")
@@ -123,6 +128,11 @@ def end_all(cluster, kind):
     for actor in cluster.world.running(kind):
         actor.is_alive = False
     cluster.refuse(kind, "open")
+
+
+def hang_gateways(cluster):
+    for gateway in cluster.world.running(Gateway):
+        gateway.trouble = "hung"
 
 
 def crash_repeatedly(cluster):
@@ -258,6 +268,8 @@ FAILURES = (
     Failure("A process dies", "gateway", lambda c: end_process(c, Gateway), 4, "GatewayDown"),
     Failure("A process dies", "all gateways", lambda c: end_all(c, Gateway), 4, "NoGateway GatewayDown",
             "serving", NOT_READY),
+    Failure("A machine is sick", "hung gateways", hang_gateways, 8, "NoGateway GatewayDown", "serving",
+            NOT_READY),
     Failure("Out of memory", "killed again and again", crash_repeatedly, 0, "CrashLoop", "healing"),
     Failure("A machine fails", "silent", lambda c: setattr(c.victim.host, "is_paused", True), 12,
             f"{DOWN} GatewayDown", "healing", host=victim, info=CHANGING),
@@ -339,6 +351,9 @@ FAILURES = (
     Failure("", "source is away", reports(History, follow=source("retrying", True)), 33, "FollowBehind"),
     Failure("", "source differs", reports(History, follow=source("diverged", True)), 3, "FollowDiverged"),
     Failure("", "Secrets", serve_secrets, 3, "SecretsExposed"),
+    Failure("", "growing history", reports(History, free_bytes=9_000 * MIB, week_growth_bytes=9_001 * MIB), 3,
+            "HistoryFillsDisk"),
+    Failure("", "memory", fill_memory, 33, "MemoryNearlyFull", host=victim),
     Failure("", "compaction", reports(Member, compaction_due=9), 63, "CompactionOverdue"),
     Failure("", "certificate", reports(Gateway, tls_warnings=("it expires",)), 3, "TlsFilesNeedRenewal"),
     Failure("", "expired certificate", reports(Gateway, certificate_problem="it expired"), 3,

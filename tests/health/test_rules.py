@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -9,11 +11,13 @@ from msgspec.structs import replace
 from etcray.gateway import request_notes
 from etcray.gateway.audit import Answered
 from etcray.health import kinds
+from etcray.health.alarms import of_memory
 from etcray.health.supervised import Copies, Observations, assess
 from etcray.health.timeline import Timeline
 from etcray.health.unsupervised import with_reads
 from etcray_storage.errors import Code
 from tests.cli.test_running_clusters import STATUS
+from tests.simulation.control_plane.actors import NO_COUNTS
 
 SOME_KINDS = st.sets(st.sampled_from(sorted(kinds.KINDS)))
 
@@ -75,3 +79,17 @@ def test_audit_records_that_wait_or_are_dropped_are_reported(monkeypatch):
     monkeypatch.setattr(request_notes, "NOTES_WAITING_MAX", 1)
     notes.add(record)
     assert notes.problem.startswith("has dropped 1 audit records")
+
+
+@given(
+    st.lists(st.tuples(st.sampled_from("ab"), st.integers(1, 999)), max_size=5),
+    st.none() | st.integers(0, 500),
+)
+def test_the_members_of_a_node_share_its_memory(members, free):
+    def status(node, size):
+        counts = replace(NO_COUNTS, process=replace(NO_COUNTS.process, resident_bytes=size))
+        return SimpleNamespace(name="member", host=node, ray_node=node, counts=counts, free_memory_bytes=free)
+
+    taken = {node: sum(size for other, size in members if other == node) for node, _ in members}
+    short = [node for node in sorted(taken) if free is not None and taken[node] >= 4 * free]
+    assert sorted(one.host for one in of_memory([status(*one) for one in members])) == short

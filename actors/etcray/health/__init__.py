@@ -4,7 +4,7 @@
 decide nothing themselves. So do the older fields of the status, such as `ready` and `quorum_warning`.
 
     kinds         every kind of condition, with its severity and its default advice
-    alarms        rules for etcd's alarms, and for the disks and quotas that are about to raise one
+    alarms        rules for etcd's alarms, for the disks and quotas that will raise one, and for memory
     rules         the other rules that need only the answers of the members and the history
     supervised    the list as the supervisor sees it, and the status fields that follow from it
     unsupervised  the list as a gateway sees it while the supervisor does not answer

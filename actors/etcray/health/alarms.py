@@ -1,5 +1,5 @@
 # etcray: pure
-"""The conditions for alarms, and for the disks and quotas that are about to raise one."""
+"""The conditions for alarms, for the disks and quotas that are about to raise one, and for memory."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Final
 
 from etcray.health import kinds
 from etcray.protocol.conditions import Condition
+from etcray.protocol.counts import MemberCounts
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import BACKUPS, HISTORY, MEMBERS, OTHER, QUOTA_ENOUGH_PERCENT, MemberStatus
 from etcray.protocol.status import AlarmReport
@@ -21,8 +22,9 @@ from etcray_storage.protocol.types import MemberId
 
 GIB: Final = 1024 * MIB
 QUOTA_WARNING_PERCENT: Final = 80
+MEMORY_WARNING_PERCENT: Final = 80
 KIND_OF_ALARM: Final = {"NOSPACE": kinds.NO_SPACE, "CORRUPT": kinds.CORRUPT, "SUPERSEDED": kinds.SUPERSEDED}
-_MEMBERS_ADVICE: Final = "delete keys, compact, and run `etcdctl defrag`"
+_MEMBERS_ADVICE: Final = "delete keys, and run `etcray compact` and `etcdctl defrag`"
 _REFUSED: Final[dict[int, str]] = {NOSPACE: "puts", CORRUPT: "writes", SUPERSEDED: "writes"}
 
 
@@ -107,7 +109,7 @@ def of_space(statuses: Sequence[MemberStatus], copies: Mapping[str, HistoryStatu
         if percent >= QUOTA_WARNING_PERCENT:
             yield kinds.QUOTA_NEARLY_FULL.found(f"{_use_of_quota(fullest)}, {percent} %")
     reported = {alarm.host for alarm in alarms}
-    for found in (*_of_member_disks(statuses), *_of_history_disks(copies)):
+    for found in (*_of_member_disks(statuses), *_of_history_disks(copies), *_of_history_growth(copies)):
         if found.host not in reported:
             reported.add(found.host)
             yield found
@@ -142,6 +144,34 @@ def _of_history_disks(copies: Mapping[str, HistoryStatus]) -> Iterator[Condition
                 directory.rpartition("/")[2],
                 status.host,
                 _history_advice(directory, status.size_bytes, status.free_bytes),
+            )
+
+
+def _of_history_growth(copies: Mapping[str, HistoryStatus]) -> Iterator[Condition]:
+    for directory, status in copies.items():
+        if status.free_bytes is not None and status.week_growth_bytes > status.free_bytes:
+            left = _space_left("the history", status.host, status.free_bytes, directory)
+            message = f"{left}, and at its recent rate grows by {_size(status.week_growth_bytes)} in a week"
+            yield kinds.HISTORY_FILLS_DISK.found(message, directory.rpartition("/")[2], status.host)
+
+
+def of_memory(statuses: Sequence[MemberStatus]) -> Iterator[Condition]:
+    """The members of one Ray node share its memory. As with disks, what is left is compared with their own
+    usage, so that other programs cause no warning while the keys have room to grow."""
+    nodes: dict[str, list[tuple[MemberStatus, MemberCounts, int]]] = {}
+    for status in sorted(statuses, key=lambda status: status.name):
+        if status.counts is not None and status.free_memory_bytes is not None:
+            nodes.setdefault(status.ray_node, []).append((status, status.counts, status.free_memory_bytes))
+    for members in nodes.values():
+        first, counts, free = members[0]
+        own = sum(one.process.resident_bytes for _, one, _ in members)
+        if own * 100 >= (own + free) * MEMORY_WARNING_PERCENT:
+            names = ", ".join(status.name for status, *_ in members)
+            yield kinds.MEMORY_NEARLY_FULL.found(
+                f"{_size(free)} of memory is left on {first.host}, where {_size(own)} is taken by {names}, "
+                f"with {counts.keys:,} keys",
+                first.name,
+                first.host,
             )
 
 

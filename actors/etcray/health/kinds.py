@@ -56,7 +56,8 @@ class Kind:
 _LOGS: Final = "See `etcray logs`"
 _NETWORK: Final = "Check both processes, and the network between them"
 _RAISE_QUOTA: Final = (
-    "Delete keys and compact, or raise the quota with `etcray config set quota-backend-bytes=SIZE`"
+    "Delete keys and run `etcray compact`, or raise the quota with "
+    "`etcray config set quota-backend-bytes=SIZE`"
 )
 
 SUPERSEDED: Final = Kind(
@@ -103,7 +104,7 @@ NO_SPACE: Final = Kind(
     "NoSpace",
     CRITICAL,
     "a disk or the quota is full, so puts are refused",
-    "Free disk space, or compact",
+    "Free disk space, or delete keys and run `etcray compact`",
     (HEALING,),
     state="refuses puts",
 )
@@ -260,6 +261,21 @@ OTHER_ALARM: Final = Kind(
 QUOTA_NEARLY_FULL: Final = Kind("QuotaNearlyFull", WARNING, "keys take 80 % of the quota", _RAISE_QUOTA)
 DISK_NEARLY_FULL: Final = Kind(
     "DiskNearlyFull", WARNING, "the disk of a member or of the history is nearly full", "Free disk space"
+)
+MEMORY_NEARLY_FULL: Final = Kind(
+    "MemoryNearlyFull",
+    WARNING,
+    "members, which keep all keys in memory, take 80 % of what their machine or container leaves them",
+    "Add or free memory there, lower --cache-bytes, or delete keys and run `etcray compact`",
+    (),
+    30,
+)
+HISTORY_FILLS_DISK: Final = Kind(
+    "HistoryFillsDisk",
+    WARNING,
+    "at its recent rate, the history will fill its disk within a week",
+    "Add disk space, or limit the history with `etcray config set history-retention-bytes=SIZE`, which drops "
+    "its oldest revisions",
 )
 PREFIX_NEARLY_FULL: Final = Kind(
     "PrefixQuotaNearlyFull",

@@ -8,7 +8,7 @@ from statistics import median_low
 from typing import Final
 
 from etcray.health import kinds
-from etcray.health.alarms import of_alarms, of_space
+from etcray.health.alarms import of_alarms, of_memory, of_space
 from etcray.protocol.conditions import Condition
 from etcray.protocol.history import BackupStatus, HistoryStatus, SourceStatus
 from etcray.protocol.member import MemberStatus
@@ -28,6 +28,7 @@ def of_answers(members: Sequence[MemberStatus], copies: Mapping[str, HistoryStat
     """`copies` are the running copies of the history, by directory."""
     yield from of_alarms(members)
     yield from of_space(members, copies)
+    yield from of_memory(members)
     yield from of_members(members)
     yield from of_clocks(members)
     yield from of_erasures(members)
@@ -68,7 +69,7 @@ def of_erasures(members: Sequence[MemberStatus]) -> Iterator[Condition]:
     if newest is not None and newest.erasure_needs:
         yield kinds.ERASURE_PENDING.found(
             "the members still have erased values, and serve them to reads of past revisions",
-            advice=f"Compact this cluster at revision {newest.erasure_needs} or later",
+            advice=f"Run `etcray compact {newest.erasure_needs}` on this cluster",
         )
     for one in members:
         if one.has_erased_values:

@@ -481,6 +481,7 @@ class HistoryService:
             parts=store.parts,
             size_bytes=directory_bytes(opened.store.directory),
             free_bytes=_free_bytes(opened.store.directory),
+            week_growth_bytes=opened.store.expected_growth(),
             queries=running,
             query_count=count,
             problem=opened.problem,

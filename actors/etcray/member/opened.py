@@ -532,6 +532,7 @@ class OpenMember:
             free_bytes=self.storage.free_bytes,
             low_on_space=self.storage.free_bytes < DISK_FREE_LOW_BYTES,
             disk_use=self.storage.disk_use,
+            free_memory_bytes=self.storage.free_memory_bytes,
             incarnation=self.directory.incarnation,
             process_id=os.getpid(),
             ray_node=self._ray_node,

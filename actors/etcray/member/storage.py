@@ -19,6 +19,7 @@ from etcray.member.maintenance import disk_use
 from etcray.member.maintenance.purge import Purge
 from etcray.member.recovery import RecoveredMember, machine_of
 from etcray.protocol.spec import ClusterSpec
+from etcray.support.memory import free_memory
 from etcray_storage.errors import StorageFullError
 from etcray_storage.files.data_directory import DataDirectory
 from etcray_storage.files.disk_space import Ballast
@@ -108,6 +109,7 @@ class MemberStorage:
         """The compact revision when this process last retired the log's files."""
         self.table_writes = disk_histogram()
         self.defragmentations = Histogram(0.1, 13)
+        self.free_memory_bytes: int | None = None
         self.disk_use: dict[str, int] = {}
         """See `disk_use.measure`. The flusher and the maintainer replace it as a whole."""
 
@@ -289,6 +291,7 @@ class MemberStorage:
         if now >= self._measure_at:
             self._measure_at = now + disk_use.MEASURE_SECONDS
             self.disk_use = disk_use.measure(self.directory.path, self.cluster, self.free_bytes)
+            self.free_memory_bytes = free_memory()
         if now >= self._maintain_at:
             try:
                 self._maintain_files()

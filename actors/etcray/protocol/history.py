@@ -220,6 +220,8 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Why the last records could not be appended to the audit log."""
     supported_version: int = 1
     """The highest cluster version that the copy's release supports."""
+    week_growth_bytes: int = 0
+    """The expected growth within a week."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -545,6 +545,8 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The member has yet to remove erased values that are compacted from its files."""
     erasure_needs: int = 0
     """Erased values stay readable until the store is compacted at this revision; 0 if none do."""
+    free_memory_bytes: int | None = None
+    """The memory that is left on the member's machine or in its container; None if that is unknown."""
 
 
 SEEKS_LEADER: Final = b"\1"

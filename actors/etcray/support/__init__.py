@@ -6,6 +6,7 @@ event_log      writes an actor's event log; `log_files` reads such logs
 processes      whether a process is alive, and waiting for it to end
 process_usage  this process's CPU and memory
 cpus           how many CPUs this process may use
+memory         how much more memory it can get; `cgroups` finds a container's limits
 documents      reads the YAML and JSON that users write
 job_paths      keeps data out of Ray's package cache
 older_pickles  lets a class with slots gain fields

@@ -26,6 +26,7 @@ tail is removed. Unlisted files are removed at the next start. `retention` repla
 the same way, and `pruning` does so on request; `base` restarts the store after a gap. Arrow writes all files,
 and `merge` reads several parts at once in bounded memory. `rows` has the columns. `imports` finds the
 revisions that a migration wrote, whose states its source never had. `digests` summarizes Kubernetes objects.
+`growth` predicts the size.
 
 Between copies of the history, `copying` decides and `receiving` moves parts; `removal` deletes a copy.
 Parts are not merged, so a query about one key reads each of them. A damaged part and all later ones are

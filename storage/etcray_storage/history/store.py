@@ -26,6 +26,7 @@ from etcray_storage.files.locks import open_lock_file, take_lock
 from etcray_storage.files.syncing import sync_directory
 from etcray_storage.history.base import BaseBuilder
 from etcray_storage.history.erasures import Erasure, at_position, redacted
+from etcray_storage.history.growth import growth_in_a_week
 from etcray_storage.history.imports import Mark, imported, marks_in_part
 from etcray_storage.history.manifest import FORMAT, NAME, PARTS, Manifest, Part, read_manifest, write_manifest
 from etcray_storage.history.merge import in_groups_by_key, newest_rows, side_by_side, without_deletions
@@ -484,6 +485,10 @@ class HistoryStore:
                 damage=list(self.damage),
                 imports=imported([*self._sealed_marks(), *tail.marks]),
             )
+
+    def expected_growth(self) -> int:
+        """The bytes that the store will gain within a week, if it goes on as it has lately."""
+        return growth_in_a_week(self._manifest.parts, self.retention, self._now_ms())
 
     def verify(self) -> list[str]:
         """Check every part's checksum. The first damaged part and all later ones are dropped: the position
