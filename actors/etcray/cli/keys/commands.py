@@ -110,7 +110,7 @@ def compact(
     revision: Annotated[
         int | None,
         typer.Argument(
-            metavar="[REVISION]",
+            metavar="REVISION",
             min=1,
             max=2**63 - 1,
             help="The oldest revision to keep. By default the newest.",
