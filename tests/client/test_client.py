@@ -179,6 +179,22 @@ def test_txns_nest(client: Client) -> None:
     assert pair.text == "inner"
 
 
+def test_txns_nest_up_to_the_limit(client: Client, request: pytest.FixtureRequest) -> None:
+    client.put("a", "before")
+    deepest = Nested(TxnParts().then(Put("a", "inner", prev_kv=True)))
+    for _ in range(48):
+        deepest = Nested(TxnParts().then(deepest))
+    done = result = client.txn().then(deepest).commit()
+    for _ in range(50):
+        assert result.succeeded
+        (result,) = result.responses
+    assert isinstance(result, PutResult)
+    assert result.revision == done.revision == client.get("a").mod_revision
+    if "etcray" in request.node.callspec.id:  # etcd has only its limit on operations
+        with pytest.raises(InvalidRequestError, match="may be nested at most 49 deep"):
+            client.txn().then(Nested(TxnParts().then(deepest))).commit()
+
+
 def test_a_range_larger_than_grpcs_default_limit_arrives(client: Client) -> None:
     for number in range(5):
         client.put(f"k{number}", bytes(1_000_000))

@@ -70,6 +70,20 @@ def test_pairs_are_written_and_read(shared_gateway: ServingGateway) -> None:
     assert request(address, "POST", "/v3beta/kv/range", json.dumps({"key": b64(b"json")})).fields == got
 
 
+@pytest.mark.parametrize("depth", [49, 50, 51, 290])
+def test_transactions_nest_up_to_the_limit(shared_gateway: ServingGateway, depth: int) -> None:
+    body = json.dumps({"success": [{"request_put": {"key": b64(b"deep")}}]})
+    body = '{"success": [{"request_txn": ' * depth + body + "}]}" * depth
+    fields = request(shared_gateway.address, "POST", "/v3/kv/txn", body).fields
+    if depth == 49:
+        assert json.dumps(fields).count('"succeeded": true') == 50
+    else:
+        assert (fields["code"], fields["message"]) == (
+            3,
+            "etcray: transactions may be nested at most 49 deep",
+        )
+
+
 def test_errors_say_their_text_in_both_fields(shared_gateway: ServingGateway) -> None:
     answer = post(shared_gateway.address, "lease/revoke", {"ID": 4711})
     text = "etcdserver: requested lease not found"

@@ -1,5 +1,5 @@
 # etcray: pure, compiled
-"""The limits on requests that `--max-request-bytes` and `--max-txn-ops` set.
+"""The limits on requests that `--max-request-bytes` and `--max-txn-ops` set, and the fixed one on nesting.
 
 A process has one gateway, which sets `LIMITS` before it serves. So framing, HTTP and the services read them
 here, without a parameter on the path of every request.
@@ -10,6 +10,8 @@ from __future__ import annotations
 from typing import Final, final
 
 from etcray.protocol.spec import ClientApi
+from etcray_storage.errors import Code, EtcdError
+from etcray_storage.machine.plain import NESTING_MAX
 from etcray_storage.protocol.limits import GRPC_RECEIVE_BYTES_MAX, HTTP_BODY_BYTES_MAX, REQUEST_BYTES_MAX
 
 
@@ -30,3 +32,7 @@ class RequestLimits:
 
 
 LIMITS: Final = RequestLimits()
+
+
+def nested_too_deeply() -> EtcdError:
+    return EtcdError(Code.INVALID_ARGUMENT, f"etcray: transactions may be nested at most {NESTING_MAX} deep")

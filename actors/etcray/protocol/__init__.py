@@ -13,6 +13,6 @@ two versions serve together during a rolling upgrade, so messages only grow: see
     gateway        a gateway's status
     history        requests to the history actor, and its replies; `erasing` has those of an erasure
     history_copies the names and directories of the history's copies
-    rpcs           the table of client RPCs
+    rpcs           the table of client RPCs; `responses` parses what they return
     http2_frames   HTTP/2 framing, for the gateway and the client
 """

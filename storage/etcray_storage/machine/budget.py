@@ -16,6 +16,7 @@ from mypy_extensions import i64
 
 from etcray_storage import errors
 from etcray_storage.errors import error_by_number
+from etcray_storage.machine.key_set import KeySet
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.key_index import UNBOUNDED
 from etcray_storage.mvcc.memory.listing import total_size
@@ -66,12 +67,8 @@ class Budget:
         if not self._is_enforced:
             return
         index = self._store.index
-        deleted: i64 = 0
-        for delete in deletes:
-            if delete.range_end:
-                deleted += _keys_bytes(index.keys(delete.key, delete.range_end))
-                if deleted > self._deleted_bytes_max:
-                    raise error_by_number(errors.TOO_MUCH_DELETED.number)
+        if deletes and self._deleted_bytes(deletes) > self._deleted_bytes_max:
+            raise error_by_number(errors.TOO_MUCH_DELETED.number)
         read = _own_keys_bytes(ranges, puts)
         for put in puts:
             if put.ignore_value:
@@ -85,6 +82,17 @@ class Budget:
             is_alone_too_much = read > self._read_bytes_max
             refusal = errors.TOO_MUCH_READ if is_alone_too_much else errors.REQUEST_TOO_MANY_REQUESTS
             raise error_by_number(refusal.number)
+
+    def _deleted_bytes(self, deletes: list[DeleteRangeRequest]) -> i64:
+        """A key counts for each range that holds it, but is listed only once."""
+        index = self._store.index
+        ranges = [(delete.key, delete.range_end) for delete in deletes if delete.range_end]
+        if len(ranges) == 1:
+            return _keys_bytes(index.keys(ranges[0][0], ranges[0][1]))
+        keys: list[bytes] = []
+        for key, range_end in KeySet(ranges).ranges():
+            keys += index.keys(key, range_end)
+        return _bytes_in_ranges(keys, ranges)
 
     def _range_bytes(self, request: RangeRequest, enough: i64) -> i64:
         """The bytes that a range counts against the budget. Counting may stop once they exceed `enough`.
@@ -113,11 +121,15 @@ def _own_keys_bytes(ranges: list[RangeRequest], puts: list[PutRequest]) -> i64:
     """A transaction's ranges also list the keys that it puts itself."""
     if not ranges or not puts:
         return 0
-    keys = sorted([put.key for put in puts])
+    listed = [(one.key, one.range_end) for one in ranges if one.range_end and not one.count_only]
+    return _bytes_in_ranges(sorted([put.key for put in puts]), listed)
+
+
+def _bytes_in_ranges(keys: list[bytes], ranges: list[tuple[bytes, bytes]]) -> i64:
+    """The sum, over all ranges, of the bytes of those of the sorted `keys` that a range holds."""
     before = [0, *accumulate([len(key) + KEY_BYTES for key in keys])]
     size: i64 = 0
-    for request in ranges:
-        if request.range_end and not request.count_only:
-            end = len(keys) if request.range_end == UNBOUNDED else bisect_left(keys, request.range_end)
-            size += max(0, before[end] - before[bisect_left(keys, request.key)])
+    for key, range_end in ranges:
+        end = len(keys) if range_end == UNBOUNDED else bisect_left(keys, range_end)
+        size += max(0, before[end] - before[bisect_left(keys, key)])
     return size

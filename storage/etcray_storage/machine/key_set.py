@@ -46,3 +46,7 @@ class KeySet:
     def intervals(self) -> tuple[tuple[bytes, bytes], ...]:
         """The disjoint, sorted [start, end) intervals; an empty end is unbounded."""
         return tuple(zip(self._starts, self._ends, strict=True))
+
+    def ranges(self) -> list[tuple[bytes, bytes]]:
+        """The intervals as in a request."""
+        return [(start, end or OPEN_END) for start, end in self.intervals()]

@@ -14,6 +14,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from etcray_storage.machine import plain
+from etcray_storage.machine.key_set import KeySet
 from etcray_storage.proto.counter_pb2 import AddRequest
 from etcray_storage.proto.rpc_pb2 import (
     Compare,
@@ -42,6 +43,9 @@ def needed_ranges(batch: Batch, for_responses: bool) -> list[KeyRange]:
                 _of_command(kinds[place], requests[place], for_responses, found)
             except (DecodeError, UnicodeDecodeError, msgspec.DecodeError):
                 continue
+    ranges = [one for one in found if one[1]]
+    if plain.overlap_much(ranges):  # the member would go through the same keys again and again
+        return [one for one in found if not one[1]] + KeySet(ranges).ranges()
     return found
 
 

@@ -4,7 +4,7 @@
 A plain transaction is what Kubernetes, STMs, locks and queues send: compares, reads of the newest revision,
 puts of a given value, deletes of single keys, and such transactions nested. `read_txn` and `read_range`
 return None for anything else, including invalid requests. Those go to protobuf, `validate` and `txn`, which
-give the same results for plain requests too.
+give the same results for plain requests too. So do compares that overlap much, which `txn` evaluates at once.
 
 As in protobuf, fields may come in any order, and the last of several counts. Unlike protobuf, this accepts a
 length that is padded beyond five bytes. Members of all versions must agree on such requests, and those up to
@@ -18,6 +18,7 @@ from typing import Final, final
 from google.protobuf.message import DecodeError
 from mypy_extensions import i64
 
+from etcray_storage.machine.key_set import KeySet
 from etcray_storage.proto.rpc_pb2 import TxnRequest
 
 RANGE: Final = 1
@@ -44,6 +45,13 @@ _SORT_TARGET_MAX: Final = 4
 
 DEPTH_MAX: Final = 24
 """Protobuf decides on transactions that are nested more deeply, because it has a limit of its own."""
+
+NESTING_MAX: Final = 49
+"""The levels of transactions below the outermost one. Protobuf decodes 100 levels of messages, and each
+transaction or operation takes two."""
+
+OVERLAPS_MAX: Final = 8
+"""A transaction's ranges are gone through one by one only if that visits no key more often again."""
 
 _NUMBER: Final = 0
 _BYTES: Final = 2
@@ -146,7 +154,42 @@ def read_txn(data: bytes) -> PlainTxn | None:
             TxnRequest.FromString(data)  # this costs little: objects are made only when fields are read
         except DecodeError:
             return None
+        compared: list[tuple[bytes, bytes]] = []
+        _list_costly_compares(txn, compared)
+        if overlap_much(compared):
+            return None
     return txn if _changes_no_key_twice(txn.success) and _changes_no_key_twice(txn.failure) else None
+
+
+def overlap_much(ranges: list[tuple[bytes, bytes]]) -> bool:
+    """False only if no key is in more than `OVERLAPS_MAX` + 1 of these ranges."""
+    return len(ranges) > OVERLAPS_MAX and len(ranges) - len(KeySet(ranges).intervals()) > OVERLAPS_MAX
+
+
+def _list_costly_compares(txn: PlainTxn, found: list[tuple[bytes, bytes]]) -> None:
+    for compare in txn.compares:
+        if compare.range_end or compare.target == VALUE:
+            found.append((compare.key, compare.range_end))
+    for operation in txn.success + txn.failure:
+        if operation.nested is not None:
+            _list_costly_compares(operation.nested, found)
+
+
+def is_nested_too_deeply(data: bytes) -> bool:
+    """Whether a serialized TxnRequest, which need not be valid, exceeds `NESTING_MAX`."""
+    return _has_levels(data, 0, len(data), 2 * (NESTING_MAX + 1))
+
+
+def _has_levels(data: bytes, position: i64, end: i64, levels: i64) -> bool:
+    """The message is a TxnRequest if `levels` is even, and a RequestOp if it is odd."""
+    if levels == 0:
+        return True
+    while position < end:
+        tag, start, position = _field(data, position, end)
+        leads_down = tag == TXN << 3 | _BYTES if levels & 1 else tag in (2 << 3 | _BYTES, 3 << 3 | _BYTES)
+        if leads_down and _has_levels(data, start, position, levels - 1):
+            return True
+    return False
 
 
 def read_range(data: bytes) -> PlainOperation | None:

@@ -6,6 +6,9 @@
 2. Every operation on the path is checked against that state. If one fails its check, or the path exceeds
    the `budget`, that error is the answer, and nothing has changed.
 3. The operations run in order. Reads see the writes before them. Nothing can fail any more.
+
+A transaction may name the same keys thousands of times. Then its compares share one pass over them
+(`overlaps`), and so do its ranges at earlier revisions (`old_ranges`). That changes no result.
 """
 
 from __future__ import annotations
@@ -17,10 +20,14 @@ from typing import NamedTuple
 from etcray_storage import errors
 from etcray_storage.errors import error_by_number
 from etcray_storage.machine.budget import Budget
+from etcray_storage.machine.key_set import KeySet
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.operations import check_put_applies, execute_delete_range, execute_put
+from etcray_storage.machine.overlaps import Condition, violated
+from etcray_storage.machine.plain import overlap_much
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.key_index import KeyRecord
+from etcray_storage.mvcc.memory.old_ranges import survey
 from etcray_storage.mvcc.memory.range import execute_range
 from etcray_storage.mvcc.memory.references import in_pieces
 from etcray_storage.mvcc.memory.store import Store
@@ -37,6 +44,11 @@ from etcray_storage.protocol.limits import MIB
 
 COMPARED_BYTES = 4 * MIB
 """A compare of the values of a range reads this much at once."""
+
+_UNKNOWN_TARGET = -1
+
+_Verdicts = dict[tuple[int, Condition], bool]
+"""Whether a compare holds, by its target and its condition."""
 
 
 @dataclass(slots=True)
@@ -64,25 +76,78 @@ def execute_txn(store: Store, leases: Leases, budget: Budget, request: TxnReques
     Raises KEY_NOT_FOUND, LEASE_NOT_FOUND, FUTURE_REV, COMPACTED, or as `Budget.charge`, before anything
     changed.
     """
-    path = _choose(store, request)
+    path = _choose(store, request, _evaluate_overlapping(store, request))
     operations = _Operations([], [], [])
     _check(store, leases, path, operations)
-    budget.charge(*operations)
-    return _execute(store, path)
+    _survey_overlapping(store, operations.ranges)
+    try:
+        budget.charge(*operations)
+        return _execute(store, path)
+    finally:
+        store.index.surveyed.clear()
 
 
-def _choose(store: Store, request: TxnRequest) -> Path:
-    succeeded = all(_holds(store, compare) for compare in request.compare)
+def _survey_overlapping(store: Store, requests: list[RangeRequest]) -> None:
+    old = [request for request in requests if request.range_end and request.revision > 0]
+    ranges = [(request.key, request.range_end) for request in old]
+    if overlap_much(ranges):
+        store.index.surveyed = survey(store.index, old, KeySet(ranges).ranges())
+
+
+def _choose(store: Store, request: TxnRequest, known: _Verdicts) -> Path:
+    succeeded = all(_holds(store, compare, known) for compare in request.compare)
     path = Path(succeeded, request.success if succeeded else request.failure)
     for op in path.ops:
         if op.HasField("request_txn"):
-            path.nested.append(_choose(store, op.request_txn))
+            path.nested.append(_choose(store, op.request_txn, known))
     return path
 
 
-def _holds(store: Store, compare: Compare) -> bool:
+def _evaluate_overlapping(store: Store, request: TxnRequest) -> _Verdicts:
+    """The verdicts of all costly compares that have keys, if they overlap much."""
+    compares: list[Compare] = []
+    _list_costly_compares(request, compares)
+    if not overlap_much([(compare.key, compare.range_end) for compare in compares]):
+        return {}
+    by_target: dict[int, set[Condition]] = {}
+    for compare in compares:
+        if store.index.count(compare.key, compare.range_end or compare.key + b"\0"):
+            target, condition = _taken_apart(compare)
+            by_target.setdefault(target, set()).add(condition)
+    verdicts: _Verdicts = {}
+    for target, conditions in sorted(by_target.items()):
+        failed = violated(conditions, _actuals(store, target, conditions))
+        verdicts.update({(target, condition): condition not in failed for condition in conditions})
+    return verdicts
+
+
+def _list_costly_compares(request: TxnRequest, found: list[Compare]) -> None:
+    """Those of ranges and of values, in all branches."""
+    found += [compare for compare in request.compare if compare.range_end or compare.target == Compare.VALUE]
+    for ops in (request.success, request.failure):
+        for op in ops:
+            if op.HasField("request_txn"):
+                _list_costly_compares(op.request_txn, found)
+
+
+def _taken_apart(compare: Compare) -> tuple[int, Condition]:
+    target = compare.target if Compare.VERSION <= compare.target <= Compare.LEASE else _UNKNOWN_TARGET
+    return target, Condition(compare.key, compare.range_end, compare.result, _expected(compare))
+
+
+def _actuals(store: Store, target: int, conditions: set[Condition]) -> Iterator[tuple[bytes, int | bytes]]:
+    """Each key in the conditions' ranges once, in order."""
+    union = KeySet([(condition.key, condition.range_end) for condition in conditions]).ranges()
+    records = [record for key, range_end in union for record in store.index.records(key, range_end)]
+    for record in _with_values(store, records) if target == Compare.VALUE else records:
+        yield record.key, _actual(target, record)
+
+
+def _holds(store: Store, compare: Compare, known: _Verdicts) -> bool:
     """The compare must hold for every key of its range. Without a key, all numbers count as 0 and a value
     compare fails."""
+    if known and (verdict := known.get(_taken_apart(compare))) is not None:
+        return verdict
     if compare.range_end:
         records = store.index.records(compare.key, compare.range_end)
     else:
@@ -104,22 +169,40 @@ def _with_values(store: Store, records: list[KeyRecord]) -> Iterator[KeyRecord]:
 _MISSING = KeyRecord(b"", wire.key_value(b"", 0, 0, 0, b"", 0))
 
 
-def _compare_record(compare: Compare, record: KeyRecord) -> bool:
-    """A target_union that does not fit the target counts as zero or empty. An unknown target is
-    equal to anything; an unknown result always holds."""
-    actual: int | bytes = 0
-    expected: int | bytes = 0
+def _actual(target: int, record: KeyRecord) -> int | bytes:
+    match target:
+        case Compare.VERSION:
+            return record.version
+        case Compare.CREATE:
+            return record.create_revision
+        case Compare.MOD:
+            return record.mod_revision
+        case Compare.LEASE:
+            return record.lease
+        case Compare.VALUE:
+            return record.value()
+    return 0
+
+
+def _expected(compare: Compare) -> int | bytes:
+    """A target_union that does not fit the target counts as zero or empty."""
     match compare.target:
         case Compare.VERSION:
-            actual, expected = record.version, compare.version
+            return compare.version
         case Compare.CREATE:
-            actual, expected = record.create_revision, compare.create_revision
+            return compare.create_revision
         case Compare.MOD:
-            actual, expected = record.mod_revision, compare.mod_revision
+            return compare.mod_revision
         case Compare.LEASE:
-            actual, expected = record.lease, compare.lease
+            return compare.lease
         case Compare.VALUE:
-            actual, expected = record.value(), compare.value
+            return compare.value
+    return 0
+
+
+def _compare_record(compare: Compare, record: KeyRecord) -> bool:
+    """An unknown target is equal to anything; an unknown result always holds."""
+    actual, expected = _actual(compare.target, record), _expected(compare)
     match compare.result:
         case Compare.EQUAL:
             return actual == expected

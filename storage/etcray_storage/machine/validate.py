@@ -14,7 +14,8 @@ DUPLICATE_KEY.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from bisect import bisect_left
+from collections.abc import Iterator
 from typing import NoReturn
 
 from etcray_storage import errors
@@ -31,8 +32,8 @@ from etcray_storage.proto.rpc_pb2 import (
 _SORT_ORDER_MAX = max(RangeRequest.SortOrder.values())
 _SORT_TARGET_MAX = max(RangeRequest.SortTarget.values())
 
-Interval = tuple[bytes, bytes]
-"""An interval is its start and its end. The end is empty for a single key."""
+_Change = tuple[bytes, bytes | None]
+"""The key and the range end of a delete, or the key of a put and None."""
 
 
 def _refuse(error: EtcdError) -> NoReturn:
@@ -68,8 +69,8 @@ def check_txn(request: TxnRequest, ops_max: int) -> None:
     operations' own checks, and DUPLICATE_KEY. The limit for a nested transaction is its parent's limit
     (`ops_max` at the top) minus the length of the parent's longest list."""
     _check_txn_ops(request, ops_max)
-    _check_changes(request.success)
-    _check_changes(request.failure)
+    if _may_change_a_key_twice(request):
+        _refuse(errors.DUPLICATE_KEY)
 
 
 def _check_txn_ops(request: TxnRequest, ops_max: int) -> None:
@@ -98,44 +99,69 @@ def _check_op(op: RequestOp, ops_max: int) -> None:
             _refuse(errors.KEY_NOT_FOUND)
 
 
-def _check_changes(ops: Sequence[RequestOp]) -> tuple[set[bytes], list[Interval]]:
-    """Raises DUPLICATE_KEY if a key could change twice when all `ops` run. Returns what they may put
-    and what they may delete."""
-    if len(ops) == 1 and ops[0].HasField("request_put"):  # the usual transaction
-        return {ops[0].request_put.key}, []
-    puts: set[bytes] = set()
-    deletes: list[Interval] = []
-    for op in ops:
-        match op.WhichOneof("request"):
-            case "request_put":
-                new_puts, new_deletes = {op.request_put.key}, []
-            case "request_delete_range":
-                new_puts, new_deletes = (
-                    set(),
-                    [(op.request_delete_range.key, op.request_delete_range.range_end)],
-                )
-            case "request_txn":
-                # Only one branch runs: the two may change the same keys.
-                success_puts, success_deletes = _check_changes(op.request_txn.success)
-                failure_puts, failure_deletes = _check_changes(op.request_txn.failure)
-                new_puts = success_puts | failure_puts
-                new_deletes = success_deletes + failure_deletes
-            case _:
-                continue
-        if not puts.isdisjoint(new_puts) or _hit(deletes, new_puts) or _hit(new_deletes, puts):
-            _refuse(errors.DUPLICATE_KEY)
-        puts |= new_puts
-        deletes += new_deletes
-    return puts, deletes
+def _list_changes(request: TxnRequest, changes: list[_Change]) -> list[int]:
+    """Append all puts and deletes to `changes`, each success branch before its failure branch. Returns their
+    places there in a second order, which has each failure branch first."""
+    success: list[int] = []
+    failure: list[int] = []
+    for ops, places in ((request.success, success), (request.failure, failure)):
+        for op in ops:
+            match op.WhichOneof("request"):
+                case "request_put":
+                    places.append(len(changes))
+                    changes.append((op.request_put.key, None))
+                case "request_delete_range":
+                    places.append(len(changes))
+                    changes.append((op.request_delete_range.key, op.request_delete_range.range_end))
+                case "request_txn":
+                    places += _list_changes(op.request_txn, changes)
+    return failure + success
 
 
-def _hit(deletes: list[Interval], keys: Iterable[bytes]) -> bool:
-    """Whether one of the keys is in one of the intervals."""
-    for key in keys:
-        for start, end in deletes:
-            if start <= key and (key < end or end == UNBOUNDED if end else key == start):
+def _may_change_a_key_twice(request: TxnRequest) -> bool:
+    """Whether a put can run together with another put or a delete of its key. Takes O(n log n) steps.
+
+    Two changes exclude each other if they are in opposite branches of one transaction, which is when the two
+    orders of `_list_changes` disagree about them. So this goes through the changes in the second order, and
+    looks for an earlier one of the same key that also has a lower place in the first."""
+    changes: list[_Change] = []
+    second_order = _list_changes(request, changes)
+    keys = sorted({key for key, range_end in changes if range_end is None})
+    if len(keys) in (0, len(changes)):  # only deletes, or only puts of different keys
+        return False
+    # Two segment trees of lowest places: leaf len(keys) + i is keys[i], and node n has the parent n // 2.
+    # A put marks all nodes above its key, and a delete the few nodes that make up its range.
+    put, deleted = [len(changes)] * (2 * len(keys)), [len(changes)] * (2 * len(keys))
+    for place in second_order:
+        key, range_end = changes[place]
+        if range_end is None:
+            node = len(keys) + bisect_left(keys, key)
+            if put[node] < place:
                 return True
+            while node:
+                if deleted[node] < place:
+                    return True
+                if place < put[node]:
+                    put[node] = place
+                node >>= 1
+        else:
+            for node in _nodes_of_range(keys, key, range_end):
+                if put[node] < place:
+                    return True
+                deleted[node] = min(deleted[node], place)
     return False
+
+
+def _nodes_of_range(keys: list[bytes], key: bytes, range_end: bytes) -> Iterator[int]:
+    """The nodes of a segment tree over `keys` whose leaves are exactly those in the range."""
+    low = len(keys) + bisect_left(keys, key)
+    high = len(keys) + (len(keys) if range_end == UNBOUNDED else bisect_left(keys, range_end or key + b"\0"))
+    while low < high:
+        if low & 1:
+            yield low
+        if high & 1:
+            yield high - 1
+        low, high = (low + 1) >> 1, high >> 1
 
 
 def is_read_only_txn(request: TxnRequest) -> bool:

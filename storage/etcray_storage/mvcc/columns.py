@@ -24,6 +24,8 @@ CHUNK_BYTES: Final = 1 * MIB
 """A chunk ends at this many rows, which is DuckDB's vector size, or at this many bytes."""
 ROW_BYTES: Final = 57
 """The size of a row's numbers and offsets."""
+REMEMBERED_ROWS_MIN: Final = 64
+"""`Rows.find` goes through a revision of this many rows only once, however often it is called."""
 
 
 @final
@@ -65,6 +67,8 @@ class RowWriter:
         self._creates, self._versions, self._leases = BytesWriter(), BytesWriter(), BytesWriter()
         self._tombstones = BytesWriter()
         self._keys, self._values, self._authors = _Texts(), _Texts(), _Texts()
+        self._searched = Rows([])
+        """The rows as `find` last copied them."""
 
     def add(
         self, main: i64, sub: i64, key: bytes, value: bytes, create_revision: i64, version: i64, lease: i64,
@@ -96,12 +100,21 @@ class RowWriter:
         create many small chunks."""
         return Rows([*self._chunks, self._open_chunk()] if self._open else self._chunks.copy())
 
+    def find(self, points: list[Point]) -> dict[Point, RevisionRow]:
+        """This works like `Rows.find`. It copies the rows again only if the last copy lacks a point."""
+        found = self._searched.find(points)
+        if all(point in found for point in points):
+            return found
+        self._searched = self.so_far()
+        return self._searched.find(points)
+
     def take(self) -> Rows:
         """All rows since the last call."""
         if self._open:
             self._end_chunk()
         rows = Rows(self._chunks)
         self._chunks, self.count, self.size = [], 0, 0
+        self._searched = Rows([])
         return rows
 
     def _open_chunk(self) -> Chunk:
@@ -182,6 +195,7 @@ class Rows:
             self._bytes.append(self._bytes[-1] + chunk.bytes_before(chunk.count))
         self.size: int = self._bytes[-1]
         """The approximate size in memory, and in DuckDB's WAL."""
+        self._remembered: dict[int, dict[bytes, int]] = {}
 
     def __len__(self) -> int:
         return self._places[-1]
@@ -220,30 +234,42 @@ class Rows:
         return max(begin, self.place(min(last, self.main(end - 1)) + 1))
 
     def find(self, points: Iterable[Point]) -> dict[Point, RevisionRow]:
-        """The rows that exist at these points. Each revision is scanned once."""
+        """The rows that exist at these points."""
         found: dict[Point, RevisionRow] = {}
         count = len(self)
         if not count:
             return found
         first, last = self.main(0), self.main(count - 1)
-        wanted: dict[int, set[bytes]] = {}
+        wanted: dict[int, list[Point]] = {}
         for point in points:
             if first <= point.main <= last:
-                wanted.setdefault(point.main, set()).add(point.key)
-        steps: i64 = 0
-        for main, keys in wanted.items():
-            for place in range(self.place(main), count):
-                chunk, row = self._locate(place)
-                if not keys or chunk.main(row) != main:
-                    break
-                key = chunk.key(row)
-                if key in keys:
-                    keys.remove(key)
-                    found[Point(key, main)] = chunk.row(row)
-                steps += 1
-                if steps % (EVERY // 8) == 0:
-                    yield_gil()
+                wanted.setdefault(point.main, []).append(point)
+        for main, of_revision in wanted.items():
+            places = self._places_by_key(main)
+            for point in of_revision:
+                place = places.get(point.key)
+                if place is not None:
+                    chunk, row = self._locate(place)
+                    found[point] = chunk.row(row)
+                    if len(found) % (EVERY // 8) == 0:
+                        yield_gil()
         return found
+
+    def _places_by_key(self, main: int) -> dict[bytes, int]:
+        remembered = self._remembered.get(main)
+        if remembered is not None:
+            return remembered
+        places: dict[bytes, int] = {}
+        for place in range(self.place(main), len(self)):
+            chunk, row = self._locate(place)
+            if chunk.main(row) != main:
+                break
+            places[chunk.key(row)] = place
+            if len(places) % (EVERY // 8) == 0:
+                yield_gil()
+        if len(places) >= REMEMBERED_ROWS_MIN:
+            self._remembered[main] = places
+        return places
 
     def _locate(self, place: int) -> tuple[Chunk, i64]:
         number = bisect_right(self._places, place) - 1

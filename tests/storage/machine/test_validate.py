@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import random
+from collections import Counter
+from collections.abc import Callable, Sequence
 
 import pytest
 
 from etcray.protocol.spec import TXN_OPS_MAX
 from etcray_storage import errors
 from etcray_storage.errors import EtcdError
-from etcray_storage.machine import validate
+from etcray_storage.machine import plain, validate
 from etcray_storage.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
+from etcray_storage.protocol import wire
 from tests.storage.machine.test_txn import delete, get, nested, put
 
 
@@ -122,6 +125,77 @@ def test_a_key_may_change_once(ops: list[RequestOp], duplicate: bool) -> None:
     error = errors.DUPLICATE_KEY.number if duplicate else 0
     assert txn_error(TxnRequest(success=ops)) == error
     assert txn_error(TxnRequest(failure=ops)) == error
+
+
+def naive_changes(ops: Sequence[RequestOp]) -> tuple[set[bytes], list[tuple[bytes, bytes]]]:
+    """The check by which released versions applied their logs. Raises KeyError for a duplicate."""
+
+    def hit(deletes: list[tuple[bytes, bytes]], keys: set[bytes]) -> bool:
+        return any(
+            start <= key and (key < end or end == b"\0" if end else key == start)
+            for key in keys
+            for start, end in deletes
+        )
+
+    puts: set[bytes] = set()
+    deletes: list[tuple[bytes, bytes]] = []
+    for op in ops:
+        match op.WhichOneof("request"):
+            case "request_put":
+                new_puts, new_deletes = {op.request_put.key}, []
+            case "request_delete_range":
+                new_puts = set()
+                new_deletes = [(op.request_delete_range.key, op.request_delete_range.range_end)]
+            case "request_txn":
+                success, failure = map(naive_changes, (op.request_txn.success, op.request_txn.failure))
+                new_puts, new_deletes = success[0] | failure[0], success[1] + failure[1]
+            case _:
+                continue
+        if not puts.isdisjoint(new_puts) or hit(deletes, new_puts) or hit(new_deletes, puts):
+            raise KeyError
+        puts |= new_puts
+        deletes += new_deletes
+    return puts, deletes
+
+
+def drawn_txn(draw: random.Random, keys: list[bytes], depth: int) -> TxnRequest:
+    def operation() -> RequestOp:
+        place = draw.randrange(len(keys))
+        key, near = keys[place], keys[min(place + draw.randrange(3), len(keys) - 1)]
+        if depth and draw.random() < 0.6:
+            return nested(drawn_txn(draw, keys, depth - 1))
+        end = draw.choice([b"", b"", near, near, near, key + b"\0", draw.choice([*keys, b"\0"]), keys[0]])
+        return draw.choice([put(key), put(key), delete(key, end), delete(key, end), get(key)])
+
+    success, failure = ([operation() for _ in range(draw.choice([0, 1, 1, 2, 3]))] for _ in range(2))
+    return TxnRequest(success=success, failure=failure)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_duplicates_are_those_of_the_naive_check(seed: int) -> None:
+    draw, verdicts = random.Random(seed), Counter[int]()
+    for _ in range(500):
+        count = draw.choice([2, 5, 20, 100])
+        keys = sorted({bytes(draw.choices(b"\0\1ab\xff", k=draw.randint(1, 3))) for _ in range(count)})
+        request = drawn_txn(draw, keys, draw.randrange(5))
+        try:
+            naive_changes([nested(request)])
+            expected = 0
+        except KeyError:
+            expected = errors.DUPLICATE_KEY.number
+        assert txn_error(request) == expected, request
+        verdicts[expected] += 1
+    assert min(verdicts[0], verdicts[errors.DUPLICATE_KEY.number]) > 100
+
+
+@pytest.mark.parametrize("branch", [2, 3])
+def test_protobuf_decodes_every_transaction_within_the_limit_on_nesting(branch: int) -> None:
+    data = TxnRequest(compare=[Compare(key=b"a", range_end=b"b")], success=[put(b"a")]).SerializeToString()
+    for _ in range(plain.NESTING_MAX):
+        data = wire.bytes_field(branch, wire.bytes_field(plain.TXN, data))
+    assert txn_error(TxnRequest.FromString(data)) == 0
+    assert not any(plain.is_nested_too_deeply(one) for one in (data, data[:-1], data + b"\xff"))
+    assert plain.is_nested_too_deeply(wire.bytes_field(branch, wire.bytes_field(plain.TXN, data)))
 
 
 def test_branches_are_checked_separately() -> None:

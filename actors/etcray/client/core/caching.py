@@ -21,6 +21,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
 
+from google.protobuf.message import DecodeError
+
 from etcray.client import results
 from etcray.client.core import calls
 from etcray.client.core.requests import Range, TxnParts
@@ -257,7 +259,10 @@ def written_ranges(call: calls.Call[Any]) -> list[tuple[bytes, bytes]]:
             request = rpc_pb2.DeleteRangeRequest.FromString(call.request)
             return [(request.key, request.range_end)]
         case "Txn":
-            return list(_written_by(rpc_pb2.TxnRequest.FromString(call.request)))
+            try:
+                return list(_written_by(rpc_pb2.TxnRequest.FromString(call.request)))
+            except DecodeError:  # nested too deeply for etcray, but not for etcd
+                return [(b"", FROM_KEY_END)]
         case "Add":
             add = counter_pb2.AddRequest.FromString(call.request)
             return [(add.key, b""), (add.receipt_key, b"")]

@@ -21,6 +21,7 @@ from etcray.client.core.requests import (
     range_request,
 )
 from etcray.client.values import Data
+from etcray.protocol.responses import parse_response
 from etcray_storage.proto import counter_pb2, rpc_pb2
 
 Result = TypeVar("Result")
@@ -52,7 +53,7 @@ def _call(
     return Call(
         f"/etcdserverpb.{method}",
         request.SerializeToString(),
-        lambda data: read(answer_type.FromString(data)),
+        lambda data: read(parse_response(answer_type, data)),
         writes,
     )
 

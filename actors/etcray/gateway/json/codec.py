@@ -23,6 +23,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
+from etcray.protocol.responses import parse_response
 from etcray_storage.errors import Code, EtcdError
 
 _WHITESPACE: Final = re.compile(r"[ \t\n\r]*")
@@ -229,7 +230,7 @@ class MessageCodec:
 
     def encode(self, message: bytes) -> bytes:
         """JSON text of a serialized message."""
-        return msgspec.json.encode(self.to_object(self._type.FromString(message)))
+        return msgspec.json.encode(self.to_object(parse_response(self._type, message)))
 
     def to_object(self, message: Message) -> dict[str, Any]:
         writers = self._writers

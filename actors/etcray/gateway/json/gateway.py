@@ -22,6 +22,7 @@ from time import monotonic
 from typing import Any, Final
 
 import msgspec
+from google.protobuf.message import DecodeError
 
 from etcray.gateway.grpc.calls import Audit, Call
 from etcray.gateway.grpc.framing import parse_timeout
@@ -39,7 +40,7 @@ from etcray.gateway.http.messages import (
 from etcray.gateway.http.request_head import HeaderFields
 from etcray.gateway.json.codec import parse_values
 from etcray.gateway.json.routes import ROUTES, Route
-from etcray.gateway.request_limits import LIMITS
+from etcray.gateway.request_limits import LIMITS, nested_too_deeply
 from etcray.protocol.member import PIECE_BYTES
 from etcray_storage.errors import Code, EtcdError
 
@@ -276,7 +277,10 @@ async def _requests(route: Route, first: list[bytes], values: Iterator[Any]) -> 
 
 
 def _encode_request(route: Route, value: object) -> bytes:
-    message = route.request.decode(value).SerializeToString()
+    try:
+        message = route.request.decode(value).SerializeToString()
+    except (DecodeError, RecursionError):  # only transactions contain their own type
+        raise nested_too_deeply() from None
     if len(message) > LIMITS.grpc_bytes:
         raise _larger_than_max(len(message), LIMITS.grpc_bytes)
     return message

@@ -12,8 +12,9 @@ from typing import Final, final
 from etcray.gateway.grpc.framing import parse_message
 from etcray.gateway.grpc.router import Router
 from etcray.gateway.grpc.unary_call import Responder, awaited
-from etcray.gateway.request_limits import LIMITS
+from etcray.gateway.request_limits import LIMITS, nested_too_deeply
 from etcray.gateway.services.context import ResponseTicket, ServiceContext, check_size
+from etcray_storage.errors import EtcdError
 from etcray_storage.machine import counters, plain, validate
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.counter_pb2 import AddRequest
@@ -71,7 +72,7 @@ class KvService:
         if txn is not None and txn.width() <= LIMITS.txn_ops:
             is_read_only, is_serializable = txn.is_read_only(), txn.is_serializable()
         else:
-            message = parse_message(rpc.TxnRequest, request)
+            message = _parse_txn(request)
             validate.check_txn(message, LIMITS.txn_ops)
             is_read_only = validate.is_read_only_txn(message)
             is_serializable = validate.is_serializable_txn(message)
@@ -95,3 +96,13 @@ class KvService:
     def _propose(self, kind: CommandKind, request: bytes, answer: Responder) -> None:
         check_size(request)
         self._dispatcher.submit(kind, request, ResponseTicket(self._context, answer), answer.by())
+
+
+def _parse_txn(request: bytes) -> rpc.TxnRequest:
+    """Protobuf enforces the limit on nesting, but reports it as a malformed request."""
+    try:
+        return parse_message(rpc.TxnRequest, request)
+    except EtcdError:
+        if plain.is_nested_too_deeply(request):
+            raise nested_too_deeply() from None
+        raise

@@ -37,6 +37,9 @@ AHEAD: Final = 64
 
 _NO_HISTORY: Final = vec[i64]()
 
+OldRange = tuple[bytes, bytes, int]
+"""A key, a range end and a revision."""
+
 
 @mypyc_attr(acyclic=True)
 @final
@@ -109,6 +112,8 @@ class KeyIndex:
         """A sink for the reads of `prefetch`, which the C compiler would otherwise remove."""
         self._trimmed: i64 = 0
         """How many leading items are trimmed. They are deleted once they are half of the lists."""
+        self.surveyed: dict[OldRange, tuple[int, list[bytes]]] = {}
+        """The count and the first keys of ranges that `old_ranges` has worked out for one transaction."""
 
     def pair(self, key: bytes) -> bytes:
         """The newest pair of a key; empty if it does not exist now."""
@@ -193,6 +198,8 @@ class KeyIndex:
     def count_at(self, key: bytes, range_end: bytes, revision: i64) -> int:
         """How many keys a range held at an earlier revision, computed from the changes since. Every page of a
         paginated list needs this count."""
+        if (surveyed := self.surveyed.get((key, range_end, revision))) is not None:
+            return surveyed[0]
         mains, changed = self._changed_mains, self._changed
         low: i64 = 0
         high: i64 = len(mains)
@@ -222,8 +229,12 @@ class KeyIndex:
     ) -> list[tuple[KeyRecord, int]]:
         """What a range held at an earlier revision: each key's record and the main revision that
         was its newest then. Ordered by key; at most `limit`. An empty `range_end` means the single key."""
-        if range_end:
-            names: Iterable[bytes] = _between(self._live, key, range_end)
+        names: Iterable[bytes]
+        surveyed = self.surveyed.get((key, range_end, revision)) if self.surveyed else None
+        if surveyed is not None and len(surveyed[1]) >= min(surveyed[0], limit or surveyed[0]):
+            names = surveyed[1]
+        elif range_end:
+            names = _between(self._live, key, range_end)
             dead = _between(self._dead, key, range_end)
             if limit is not None:
                 names = merge(names, dead)
@@ -242,6 +253,24 @@ class KeyIndex:
                     break
                 if len(found) % EVERY == 0:
                     yield_gil()
+        return found
+
+    def creations_and_deletions(self, key: bytes, range_end: bytes, after: i64) -> list[tuple[int, bytes]]:
+        """The revision and the key of each that happened in a range after a revision."""
+        found: list[tuple[int, bytes]] = []
+        names = [*_between(self._live, key, range_end), *_between(self._dead, key, range_end)]
+        for number, name in enumerate(names):
+            one = self._newest[name]
+            record = KeyRecord(name, one) if isinstance(one, bytes) else one
+            exists, history = _main_at(record, after) > 0, record.history
+            for position in range(_newest_at(history, after) + 1, len(history)):
+                if exists == (history[position] & 1 == 1):
+                    exists = not exists
+                    found.append((history[position] >> 1, name))
+            if record.key_value and not exists:
+                found.append((record.mod_revision, name))
+            if number % EVERY == 0:
+                yield_gil()
         return found
 
     def put(self, key: bytes, pair: bytes, main: i64, lease: i64, known: KeyRecord | None = None) -> None:

@@ -149,7 +149,7 @@ class Store:
 
     def _pending_rows(self, points: list[Point]) -> dict[Point, RevisionRow]:
         pending = [point for point in points if point.main > self._taken_revision]
-        return self._pending.so_far().find(pending) if pending else {}
+        return self._pending.find(pending) if pending else {}
 
     def in_memory(self, found: list[bytes]) -> list[bytes]:
         """Return these pairs, with the value of each that needs no call of the reader. Any row that is still
