@@ -7,6 +7,11 @@ Arrow lets a program limit the wait for a silent store on S3 only; the SDKs of G
 minutes. Every operation begins with a listing, so listings have a limit of their own. A write is never
 abandoned in that way, because it could take effect after a later one.
 
+S3 may take minutes to complete an upload or a copy. It sends spaces meanwhile, but too few for Amazon's SDK,
+which takes less than a byte a second for silence; other servers send nothing. So large writes have a long
+limit. All other requests to S3 are repeated soon, as Amazon advises for slow ones. Azure takes at most 60 s
+to complete an upload, and its SDK waits as long. On GCS, `RETRY_SECONDS` ends no attempt that has begun.
+
 The SDKs retry throttled and broken requests, so callers of `open_file_system` need only `retried_read`.
 """
 
@@ -16,6 +21,7 @@ import ctypes
 import errno
 import math
 import os
+import pickle
 import re
 import secrets
 import threading
@@ -23,6 +29,8 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import contextmanager, suppress
+from functools import lru_cache
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -31,7 +39,7 @@ import pyarrow as pa
 from etcray_storage.errors import DataDirectoryError
 from etcray_storage.files import urls
 from etcray_storage.files.engine import translated
-from etcray_storage.protocol.limits import MIB
+from etcray_storage.protocol.limits import KIB, MIB
 
 TEMPORARY: Final = ".etcray-upload-"
 """The prefix of the objects through which `replace` writes."""
@@ -40,11 +48,18 @@ RETRY_SECONDS: Final = 20
 """A request is retried for at least this long after a transient error. Arrow cannot set this for Azure."""
 S3_STALL_SECONDS: Final = 5
 """An attempt ends when no byte has moved for this long, so a slow transfer may take any time."""
+S3_LARGE_STALL_SECONDS: Final = 600
+"""The same for writing or copying a large object."""
+LARGE_BYTES: Final = 256 * KIB
+"""This is far below the size of an upload in parts, because a slow link also seems to stall while it empties
+the socket's buffer."""
+S3_CLIENTS_MAX: Final = 8
+"""The clients for large objects that are kept, with their connections and credentials."""
 S3_BACKOFF_SECONDS: Final = 0.025
 """Amazon's SDK retries at once, and then after 2, 4, 8... times this long."""
 PROBE_AFTER_SECONDS: Final = 5
-SILENCE_SECONDS: Final = 15
-"""A listing fails if a probe gets no answer for this long."""
+SILENCE_SECONDS: Final = 30
+"""A listing fails if a probe gets no answer for this long. Azure allows itself that time for a request."""
 _ERROR_TOO_LONG: Final = "Failed to flush response stream"
 _TIMED_OUT: Final = "curlCode: 28,"
 _UNREACHABLE: Final = re.compile(r"curlCode: [567],")
@@ -191,7 +206,8 @@ class ObjectStore:
         try:
             self.upload(source, temporary)
             with self._requesting("write", name):
-                self._files.copy_file(self._at(temporary), self._at(name))
+                files = _for_size(self._files, source.stat().st_size)
+                files.copy_file(self._at(temporary), self._at(name))
         except BaseException:
             with suppress(ObjectStoreError):
                 self.remove(temporary)
@@ -234,21 +250,43 @@ def open_file_system(url: str) -> tuple[Any, str]:
     elif urls.scheme_of(url) == "s3":
         url = urls.with_default(url, "allow_delayed_open", "true")
     files, path = fs.FileSystem.from_uri(url)
-    retries = math.ceil(math.log2(RETRY_SECONDS / S3_BACKOFF_SECONDS + 2))
-    return _with_s3_retries(files, url, retries), path
+    return _with_s3_retries(files, url, _s3_retries()), path
+
+
+def _s3_retries() -> int:
+    return math.ceil(math.log2(RETRY_SECONDS / S3_BACKOFF_SECONDS + 2))
 
 
 def _with_s3_retries(files: Any, url: str, retries: int) -> Any:
     """A copy with timeouts and this many retries, which a URL cannot set. Returns `files` itself for another
     store, or if the URL has an option that the constructor lacks."""
-    from pyarrow import fs
-
     if files.type_name != "s3":
         return files
     _, (arguments,) = files.__reduce__()
     if not urls.options_of(url).keys() <= arguments.keys():
         return files
-    arguments |= {"connect_timeout": S3_STALL_SECONDS, "request_timeout": S3_STALL_SECONDS}
+    timeouts = {"connect_timeout": S3_STALL_SECONDS, "request_timeout": S3_STALL_SECONDS}
+    return _s3(arguments | timeouts, retries)
+
+
+def _for_size(files: Any, size: int) -> Any:
+    """The file system through which to write or copy an object of this size."""
+    if size < LARGE_BYTES or files.type_name != "s3":
+        return files
+    _, (arguments,) = files.__reduce__()
+    if arguments["request_timeout"] != S3_STALL_SECONDS:  # `_with_s3_retries` could not copy it
+        return files
+    return _kept_s3(pickle.dumps(arguments | {"request_timeout": S3_LARGE_STALL_SECONDS}), _s3_retries())
+
+
+@lru_cache(S3_CLIENTS_MAX)
+def _kept_s3(pickled_arguments: bytes, retries: int) -> Any:
+    return _s3(pickle.loads(pickled_arguments), retries)
+
+
+def _s3(arguments: dict[str, Any], retries: int) -> Any:
+    from pyarrow import fs
+
     # The standard strategy draws its pauses at random from zero up, so it guarantees no duration.
     return fs.S3FileSystem(**arguments, retry_strategy=fs.AwsDefaultS3RetryStrategy(retries))
 
@@ -268,11 +306,14 @@ def retried_read(read: Callable[[], T]) -> T:
 
 
 def write_object(files: Any, path: str, pieces: Iterable[bytes]) -> None:
-    """Raises OSError, whose text the caller must scrub."""
-    stream = files.open_output_stream(path, compression=None)
+    """Every piece but the last must have at least `LARGE_BYTES`. Raises OSError, whose text the caller must
+    scrub."""
+    rest = iter(pieces)
+    first = next(rest, b"")
+    stream = _for_size(files, len(first)).open_output_stream(path, compression=None)
     try:
         with stream:
-            for piece in pieces:
+            for piece in chain([first], rest):
                 stream.write(piece)
     finally:
         if files.type_name == "abfs" and not stream.closed:

@@ -52,6 +52,7 @@ class Handler(BaseHTTPRequestHandler):
             self.rfile.readline()
         kind = self.kind()
         self.server.requests[kind] += 1
+        time.sleep(self.server.seconds.get(kind, 0))
         status = self.server.status(self.server.requests[kind])
         if status == RESET:
             self.close_connection = True
@@ -81,6 +82,8 @@ class S3(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.requests: Counter[str] = Counter()
         self.status: Callable[[int], int] = lambda _: 200
+        self.seconds: dict[str, float] = {}
+        """How long it is silent before it answers a kind of request."""
         self.url = url_at(self.server_port)
 
 
@@ -115,6 +118,18 @@ def test_every_kind_of_request_outlasts_every_transient_error(s3: S3, tmp_path: 
     files, path = open_file_system(f"{s3.url}&allow_delayed_open=false")
     write_object(files, f"{path}/z", [b"in parts"])
     assert {kind for kind, count in s3.requests.items() if count > len(failures)} == ANSWERS.keys()
+
+
+def test_completing_and_copying_a_large_object_may_take_longer_than_a_stall(
+    s3: S3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """curl averages over 5 s, so it notices a stall only after the request's own bytes have left that."""
+    monkeypatch.setattr(object_store, "S3_STALL_SECONDS", 1)
+    monkeypatch.setattr(object_store, "RETRY_SECONDS", 0)
+    (tmp_path / "large").write_bytes(bytes(11 << 20))
+    s3.seconds = {"complete": 8, "copy": 3}
+    ObjectStore(s3.url).replace(tmp_path / "large", "large")
+    assert (s3.requests["complete"], s3.requests["copy"]) == (1, 1)
 
 
 def test_retries_last_for_the_stated_time(s3: S3, monkeypatch: pytest.MonkeyPatch) -> None:
