@@ -179,9 +179,9 @@ MUTANTS = (
         "M8",
         (
             Edit(
-                "_check_changes",
-                "        if not puts.isdisjoint(new_puts) or _hit",
-                "        if _hit",
+                "_may_change_a_key_twice",
+                "            if put[node] < place:\n                return True\n            while node:",
+                "            while node:",
             ),
         ),
         (_VALIDATE,),
