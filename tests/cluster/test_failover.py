@@ -13,8 +13,11 @@ import pytest
 import ray
 
 from etcray import Client, Cluster
-from etcray.protocol.spec import member_actor_name
+from etcray.launching.finding import find_supervisor
+from etcray.protocol.spec import decode_spec, member_actor_name
 from etcray.runtime.ray_runtime import find_actor
+from etcray.supervisor.records import MemberRecord, records_of
+from etcray.supervisor.runtime import RayRuntime
 from etcray.support.processes import descendants
 from etcray_bench import failures
 from tests.cluster.leaders import (
@@ -143,6 +146,26 @@ def test_writes_reads_renewals_and_watches_go_through_relays_while_the_leader_is
             assert [event.value for event in islice(events, 2)] == [b"before", b"after"]
         assert lease.keep_alive_once() == 600
         writers.check(client)
+
+
+def test_a_gateway_and_a_history_that_hang_are_restarted(cluster: Cluster) -> None:
+    before = wait_until_healed(cluster, cluster.status())
+    for record in records_of(decode_spec(ray.get(find_supervisor(cluster.name).spec.remote()))):
+        if not isinstance(record, MemberRecord):
+            record.handle = find_actor(record.ray_name)
+            assert RayRuntime({}).look_at(record).result(60), f"{record.name} is idle, but it answers"
+    hung = {before.gateways[0].process_id, before.history.process_id}
+    try:
+        for process in hung:
+            send(process, signal.SIGSTOP)
+        wait_for(lambda: all(map(is_gone, hung)), "the end of the hung processes", 120)
+    finally:
+        for process in hung:
+            send(process, signal.SIGCONT)
+    wait_until_healed(cluster, before)
+    with Client(cluster.endpoints[0]) as client:
+        client.put("after", "the hang")
+        client.sql("SELECT count(*) FROM history")
 
 
 def test_a_pause_of_the_whole_machine_causes_no_election(tmp_path: Path) -> None:

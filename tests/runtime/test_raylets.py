@@ -1,6 +1,7 @@
 """Probes of Ray's nodes, and what follows from them. Listening sockets stand in for raylets."""
 
 import errno
+import random
 import socket
 from contextlib import ExitStack
 from unittest import mock
@@ -9,8 +10,8 @@ import pytest
 
 from etcray.launching import supervisors
 from etcray.launching.nodes import awaiting_nodes
-from etcray.runtime import cut_tolerance, ray_private, ray_runtime, raylets
-from etcray.runtime.raylets import Contact
+from etcray.runtime import cut_tolerance, node_verdict, ray_private, ray_runtime, raylets
+from etcray.runtime.node_verdict import Contact, State, Verdict
 from etcray.transport.reachability import Reachability
 from tests.waiting import wait_for
 
@@ -48,6 +49,45 @@ def test_a_lack_of_file_descriptors_is_no_silence(node):
         assert raylets.probe(node("one", runs=True), []) is Contact.ANSWERS
 
 
+@pytest.mark.parametrize(
+    ("error", "was_resolved", "contact"),
+    [
+        (socket.EAI_NONAME, True, Contact.SILENT),
+        (socket.EAI_AGAIN, False, Contact.SILENT),
+        (socket.EAI_AGAIN, True, Contact.ANSWERS),
+    ],
+)
+def test_a_name_that_does_not_resolve(node, monkeypatch, error, was_resolved, contact):
+    named, resolve = node("one", runs=True) | {"NodeManagerAddress": "one.test"}, socket.getaddrinfo
+
+    def getaddrinfo(host, *rest):
+        if host == "one.test" and has_failed:
+            raise socket.gaierror(error, "")
+        return resolve("127.0.0.1", *rest)
+
+    monkeypatch.setattr(raylets, "_last_addresses", {})
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    has_failed = not was_resolved
+    raylets.probe(named, [])
+    has_failed = True
+    assert raylets.probe(named, []) is contact
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_node_is_lost_exactly_when_it_was_missed_for_the_whole_timeout(seed):
+    generator, verdict = random.Random(seed), Verdict(4)
+    failed, missed, is_lost = 0, 0, False
+    for now in range(1000):
+        answers, counts = generator.random() < 0.05, generator.random() < 0.9
+        verdict.probed(Contact.ANSWERS if answers else Contact.SILENT, now, now)
+        verdict.count(now, 10, is_missed=counts)
+        failed = 0 if answers else failed + 1
+        missed = missed + 1 if failed > 4 and counts else 0
+        is_lost = missed > 10 or (is_lost and not answers)
+        states = {State.LOST: is_lost, State.MISSED: missed, State.SILENT: failed > 4, State.DOUBTED: failed}
+        assert verdict.state is next((state for state, holds in states.items() if holds), State.PRESENT)
+
+
 def test_calls_are_held_back_only_while_a_raylet_that_has_answered_is_silent(monkeypatch):
     monkeypatch.setattr(raylets, "answers", answers := mock.Mock(return_value=False))
     raylet = Reachability(("127.0.0.1", 0))
@@ -66,7 +106,7 @@ def test_a_start_without_data_waits_for_silent_nodes_and_warns_if_they_stay_away
     monkeypatch.setattr(ray_runtime, "probed_nodes", mock.Mock(side_effect=[silent, [], silent]))
     monkeypatch.setattr(awaiting_nodes, "REPORT_SECONDS", 0.0)
     awaiting_nodes.await_silent(lines.append)
-    monkeypatch.setattr(raylets, "LOST_SECONDS", 0.0)
+    monkeypatch.setattr(node_verdict, "LOST_SECONDS", 0.0)
     awaiting_nodes.await_silent(lines.append)
     assert [line.split()[0] for line in lines] == ["waiting", "warning:"]
 
@@ -82,7 +122,9 @@ def test_a_start_without_data_waits_for_silent_nodes_and_warns_if_they_stay_away
     ],
 )
 def test_a_supervisor_is_replaced_only_if_an_absent_node_may_hold_it(home, other, seconds):
-    assert supervisors.patience(home, {"head": Contact.ANSWERS, "other": other}, 600) == seconds
+    absence, contacts = supervisors.Absence(), {"head": Contact.ANSWERS, "other": other}
+    assert next((now for now in range(999) if absence.observe(home, contacts, 600, now)), None) == seconds
+    assert absence.is_suspected == (seconds is not None)
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from etcray.protocol.conditions import Condition
 from etcray.protocol.gateway import GatewayStatus
 from etcray.protocol.history import HistoryStatus
 from etcray.protocol.member import MemberStatus
-from etcray.protocol.status import ActorReport, ClusterStatus
+from etcray.protocol.status import ActorReport, ClusterStatus, GatewayReport
 from etcray_storage.protocol.types import NOBODY
 
 SILENT_SECONDS: Final = 5.0
@@ -75,7 +75,7 @@ def assess(status: ClusterStatus, seen: Observations) -> list[Condition]:
     found = [
         *(_while_reconnecting(one) if seen.is_reconnecting else one for one in leadership),
         *_of_members(status),
-        *_of_gateways(status, are_fixed=seen.has_fixed_gateways),
+        *_of_gateways(status, seen),
         *_of_history(status, seen.copies),
         *rules.of_answers(seen.members, seen.histories),
         *_of_gateway_jobs(seen.gateways),
@@ -184,13 +184,13 @@ def _of_members(status: ClusterStatus) -> Iterator[Condition]:
         yield kinds.MEMBERSHIP_CHANGING.found(status.membership)
 
 
-def _of_gateways(status: ClusterStatus, *, are_fixed: bool) -> Iterator[Condition]:
+def _of_gateways(status: ClusterStatus, seen: Observations) -> Iterator[Condition]:
     for gateway in status.gateways:
         if why := _why_down(gateway):
             yield kinds.GATEWAY_DOWN.found(why, gateway.name)
         if gateway.is_cut_off:
             found = kinds.GATEWAY_CUT_OFF.found(f"{gateway.name} {gateway.unreachable}", gateway.name)
-            yield replace(found, severity=kinds.CRITICAL) if are_fixed else found
+            yield replace(found, severity=kinds.CRITICAL) if seen.has_fixed_gateways else found
         elif gateway.unreachable and not why:
             found = kinds.LINK_BROKEN.found(f"{gateway.name} {gateway.unreachable}", gateway.name)
             yield replace(found, degrades=())
@@ -199,6 +199,12 @@ def _of_gateways(status: ClusterStatus, *, are_fixed: bool) -> Iterator[Conditio
         yield kinds.NO_GATEWAY.found("a gateway that clients depend on does not serve")
     elif cut_off and all(cut_off):
         yield kinds.NO_GATEWAY.found("no gateway reaches the leader")
+    elif status.leader and not seen.is_reconnecting and cut_off and not any(map(_works, status.gateways)):
+        yield kinds.NO_GATEWAY.found("no gateway answers and reaches the leader")
+
+
+def _works(gateway: GatewayReport) -> bool:
+    return not _why_down(gateway) and not gateway.is_cut_off
 
 
 def _of_gateway_jobs(gateways: Mapping[str, GatewayStatus]) -> Iterator[Condition]:

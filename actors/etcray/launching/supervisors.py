@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
 from etcray.launching.finding import find_supervisor
 from etcray.protocol.spec import supervisor_actor_name
 from etcray.runtime import ray_private, ray_runtime, raylets, succession
-from etcray.runtime.raylets import Contact
+from etcray.runtime.node_verdict import Contact, State, Verdict
 
 CONCURRENCY: Final = 16
 RESTART_SECONDS: Final = 15.0
@@ -41,6 +41,32 @@ def create(cluster: str, spec: bytes, factories: Factories) -> Any:
     return ray_runtime.create_actor(Supervisor, (spec, *factories), name=name, node=node, options=options)
 
 
+class Absence:
+    """The evidence that an absent node holds the supervisor, from one launcher's checks in a row."""
+
+    def __init__(self) -> None:
+        self._node = ""
+        self._verdict = Verdict()
+        self._unstarted_since: float | None = None
+
+    @property
+    def is_suspected(self) -> bool:
+        return self._verdict.state is not State.PRESENT or self._unstarted_since is not None
+
+    def observe(self, node: str, contacts: Mapping[str, Contact], replace_after: float, now: float) -> bool:
+        """Returns whether to replace the supervisor on `node`, which is empty if it has no process. The
+        launcher has just reached Ray's head, so a silent node is missed."""
+        if node != self._node:
+            self._node, self._verdict = node, Verdict()
+        if not node and set(contacts.values()) - {Contact.ANSWERS}:
+            self._unstarted_since = now if self._unstarted_since is None else self._unstarted_since
+            return now - self._unstarted_since >= RESTART_SECONDS
+        self._unstarted_since = None
+        self._verdict.probed(contacts.get(node, Contact.ANSWERS), now, now)
+        self._verdict.count(now, replace_after, is_missed=True)
+        return self._verdict.is_given_up
+
+
 class Watch:
     """A launcher's watch over a supervisor that does not answer."""
 
@@ -48,15 +74,15 @@ class Watch:
         self._cluster = cluster
         self._factories = factories
         self._report = report
-        self._absent_since: float | None = None
+        self._absence = Absence()
 
     def answered(self) -> None:
-        self._absent_since = None
+        self._absence = Absence()
 
     def settle(self) -> None:
         """Return once the supervisor, if there is one, is not held by an absent node."""
         self.check()
-        while self._absent_since is not None:
+        while self._absence.is_suspected:
             self._report("waiting for the supervisor: a Ray node that may hold it does not answer")
             time.sleep(POLL_SECONDS)
             self.check()
@@ -64,7 +90,7 @@ class Watch:
     def check(self) -> None:
         """Replace the supervisor if it is time. Does nothing without Ray's head."""
         now = time.monotonic()
-        since, self._absent_since = self._absent_since or now, None
+        absence, self._absence = self._absence, Absence()
         with ray_runtime.ignoring_ray_errors(), suppress(ray_private.MissingNameError):
             # This call is the first, because the others have no timeout.
             record = None if ray_runtime.is_client() else succession.read(self._cluster)
@@ -72,11 +98,11 @@ class Watch:
             if record is None or handle is None or ray_private.actor_id(handle) != record.actor:
                 return
             contacts = raylets.probe_all(ray_runtime.living_nodes(), ray_runtime.own_node())
-            seconds = patience(ray_private.node_of_actor(handle), contacts, record.replace_after_seconds)
-            if seconds is not None and now - since >= seconds:
+            node, _process_id = ray_private.process_of_actor(handle)
+            if absence.observe(node, contacts, record.replace_after_seconds, now):
                 self._replace(handle, record)
-            elif seconds is not None:
-                self._absent_since = since
+            else:
+                self._absence = absence
 
     def _replace(self, handle: Any, record: succession.Record) -> None:
         self._report("warning: the supervisor's Ray node is gone; starting a new supervisor on this node")
@@ -101,12 +127,3 @@ def successor_of(cluster: str, handle: Any) -> Any:
                     return found
                 time.sleep(NAME_PAUSE_SECONDS)
     return None
-
-
-def patience(node: str, contacts: dict[str, Contact], replace_after: float) -> float | None:
-    """After how many seconds to replace a supervisor on `node`, which is empty if it has no process. None if
-    it is left to Ray."""
-    if not node:
-        return None if set(contacts.values()) <= {Contact.ANSWERS} else RESTART_SECONDS
-    seconds = {Contact.ENDED: 0.0, Contact.SILENT: replace_after or raylets.LOST_SECONDS}
-    return seconds.get(contacts.get(node, Contact.ANSWERS))

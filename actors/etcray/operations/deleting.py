@@ -12,7 +12,7 @@ from etcray.launching.finding import find_supervisor, supported_status
 from etcray.protocol.spec import ClusterSpec, cluster_directory, decode_spec
 from etcray.runtime import identity, inventory, ray_connection, ray_runtime, run_file, state_file
 from etcray.runtime.identity import Entry, Found, Record
-from etcray.runtime.raylets import Contact
+from etcray.runtime.node_verdict import Contact
 from etcray_storage.errors import DataDirectoryError
 
 

@@ -336,11 +336,11 @@ def actor_id(handle: Any) -> str:
     return str(found.hex())
 
 
-def node_of_actor(handle: Any) -> str:
-    """The node on which the head believes the actor to run; empty if it has no process. Raises
-    MissingNameError."""
+def process_of_actor(handle: Any) -> tuple[str, int]:
+    """The node on which the head believes the actor to run, and its process ID. The node is empty if it has
+    no process. Raises MissingNameError."""
     actor = _need("ray._private.state:state.actor_table", _ABSENCES)(actor_id(handle))
-    return str(actor["Address"]["NodeID"]) if actor.get("State") == "ALIVE" else ""
+    return (str(actor["Address"]["NodeID"]), int(actor["Pid"])) if actor.get("State") == "ALIVE" else ("", 0)
 
 
 def node_start_times(seconds: float) -> dict[str, int]:

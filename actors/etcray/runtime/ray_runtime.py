@@ -21,6 +21,7 @@ from etcray.protocol.status import ClusterStatus, decode_status
 from etcray.runtime import actor_settings, ray_directory, ray_private, raylets
 from etcray.runtime.actor_classes import portable
 from etcray.runtime.client_handles import with_positional_arguments
+from etcray.runtime.node_verdict import Contact
 from etcray.support.processes import wait_until_gone
 from etcray_storage.support.hidden_packages import hidden, hide
 
@@ -113,7 +114,7 @@ def living_nodes() -> list[dict[str, Any]]:
     return [node for node in nodes if node["Alive"]]
 
 
-def probed_nodes(contact: raylets.Contact = raylets.Contact.ANSWERS) -> list[dict[str, Any]]:
+def probed_nodes(contact: Contact = Contact.ANSWERS) -> list[dict[str, Any]]:
     """The live nodes whose probe has this result. A task for a node that does not answer may never end."""
     nodes = living_nodes()
     found = raylets.probe_all(nodes, own_node())

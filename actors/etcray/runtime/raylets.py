@@ -3,6 +3,9 @@
 A Ray that survives long network cuts also keeps listing a machine that has lost power, and lists a rebooted
 one twice. The probe is a TCP connection to the node's raylet. The kernel accepts it, so an overloaded machine
 or a stopped process still answers. It runs no task, and so keeps no node from being idle.
+
+A node's address may be a name, which vanishes with its machine or pod. Such a node is silent. If only the
+resolver fails, the probe goes to the address that the name last had.
 """
 
 from __future__ import annotations
@@ -11,29 +14,25 @@ import errno
 import socket
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from enum import Enum
 from typing import Any, Final
 
 from etcray.runtime import ray_private
+from etcray.runtime.node_verdict import Contact
 
 CONNECT_SECONDS: Final = 2.0
 PROBES_MAX: Final = 32
 """The most probes that run at once."""
-LOST_SECONDS: Final = 60.0
-"""A silent node is given up after this long where `--replace-after` is unknown or off."""
+NAMES_MAX: Final = 4096
+"""The most names whose last address is kept."""
 
 _UNREACHABLE: Final = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN, errno.ENETDOWN})
+_NO_SUCH_NAME: Final = frozenset({socket.EAI_NONAME, socket.EAI_NODATA})
 
 Endpoint = tuple[str, int]
 Node = Mapping[str, Any]
 
-
-class Contact(Enum):
-    ANSWERS = 1
-    SILENT = 2
-    """The node may be cut off, and its actors may still run."""
-    ENDED = 3
-    """The node's machine is reachable, and no longer runs this raylet."""
+_last_addresses: dict[str, str] = {}
+"""By name. Single operations on a dict are atomic."""
 
 
 def endpoint_of(node: Node) -> Endpoint:
@@ -47,15 +46,32 @@ def answers(endpoint: Endpoint) -> bool:
 def _failure_to_connect(endpoint: Endpoint) -> OSError | None:
     """A problem of this process, such as too many open files, is no evidence against the node."""
     try:
-        socket.create_connection(endpoint, CONNECT_SECONDS).close()
+        _connect(*endpoint)
+    except socket.gaierror as error:
+        return error
     except OSError as error:
         if isinstance(error, TimeoutError | ConnectionRefusedError) or error.errno in _UNREACHABLE:
             return error
     return None
 
 
+def _connect(host: str, port: int) -> None:
+    try:
+        with socket.create_connection((host, port), CONNECT_SECONDS) as connection:
+            address = connection.getpeername()[0]
+    except socket.gaierror as error:
+        socket.socket().close()  # raises if the resolver may have failed for lack of a file descriptor
+        if error.errno in _NO_SUCH_NAME or (last := _last_addresses.get(host)) is None:
+            raise
+        socket.create_connection((last, port), CONNECT_SECONDS).close()
+    else:
+        if len(_last_addresses) >= NAMES_MAX:
+            _last_addresses.clear()
+        _last_addresses[host] = address
+
+
 def probe(node: Node, listed: Sequence[Node]) -> Contact:
-    """Blocks for a few times `CONNECT_SECONDS` at most. `listed` are all live nodes.
+    """Blocks for a few times `CONNECT_SECONDS` at most, and for the resolver. `listed` are all live nodes.
 
     A firewall can refuse connections too. So a refusal proves the node's end only if another raylet at its
     address answers between two refusals."""

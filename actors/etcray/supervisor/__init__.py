@@ -3,6 +3,7 @@
 Guarantees
 ----------
 - An actor that exits is restarted at once; after repeated failures, with backoff.
+- An actor that hangs is restarted. A gateway or a history copy that is only busy, slow or cut off is not.
 - A member is its data directory: it runs on whichever node has that, whatever its address and hostname. An
   outdated copy of the directory never votes, and a copy of its files never completes a quorum.
 - The actors follow the *replicated* member list: an added member gets an actor, also after a plain `etcdctl
@@ -28,6 +29,7 @@ Modules
     records        one record for each actor; `supervision` is its life-cycle state machine
     lifecycle      creates, opens, polls and restarts the actors, and keeps their records
     sickness       pure: decides when a member that runs, but does not work, is restarted
+    hanging        pure: the same for a gateway or a history copy that does not answer
     stranding      decides what becomes of the actors on a silent node; `placement.presence` finds those
     facts          pure: the observed state from which membership and placement are decided
     minimum_state  pure: what a member's directory must hold, so that a clone cannot vote twice

@@ -29,6 +29,7 @@ from etcray.protocol.tuning import Durability
 from etcray.runtime.ray_runtime import Failure, failure_of, problem_of, unavailable
 from etcray.supervisor import calls
 from etcray.supervisor.calls import CallError, Location, Method
+from etcray.supervisor.hanging import KILL_SECONDS
 from etcray.supervisor.links import SILENT_SECONDS
 from etcray.supervisor.minimum_state import is_heard, raised
 from etcray.supervisor.pacing import Pace
@@ -292,6 +293,7 @@ class Lifecycle:
         now, self._live_nodes = self.clock(), None
         self._follow_spec()
         self._restart_sick(now, has_head=head_silent_seconds < SILENT_SECONDS)
+        self._restart_hung(now, has_head=head_silent_seconds < SILENT_SECONDS)
         self.end_released(except_on=self.presence.silent)
         self._restart_outdated()
         self._create_due(now)
@@ -343,6 +345,33 @@ class Lifecycle:
             member.has_progressed = False
             if member.sickness.observe(now, bool(symptom and leaders and has_head), election_seconds):
                 self._on_death(member, f"it was restarted because {symptom}")
+
+    def _restart_hung(self, now: float, *, has_head: bool) -> None:
+        """See `hanging`. Each node has one look at a time."""
+        alive = [r for r in self.records.values() if r.state.is_alive and not isinstance(r, MemberRecord)]
+        occupied = {one.placed_on for one in alive if one.hanging.is_looking(now)}
+        for record in alive:
+            hanging, seconds = record.hanging, record.silent_seconds(now)
+            if record.is_stranded or not has_head:
+                hanging.forget()
+            is_due = hanging.is_due(now, seconds, has_opened=record.is_serving)
+            if hanging.hangs:
+                problem = f"it was restarted because it hung for {seconds:.0f} s"
+                hanging.restarted(now)
+                self._on_death(record, problem)
+                record.state.postponed(problem, now + KILL_SECONDS)
+            elif is_due and has_head and not record.is_stranded and record.placed_on not in occupied:
+                occupied.add(record.placed_on)
+                self._look_at(record, now)
+
+    def _look_at(self, record: ActorRecord, began_at: float) -> None:
+        def handle(future: Future[bool]) -> None:
+            is_idle = future.exception() is None and not future.result()
+            record.hanging.looked(began_at, self.clock(), is_idle=is_idle)
+
+        record.hanging.looks(began_at)
+        look = self._runtime.look_at(record)
+        look.add_done_callback(lambda future: self._results.put(partial(handle, future)))
 
     def _restart_outdated(self) -> None:
         """End the processes that began with other settings than the spec has now."""

@@ -17,6 +17,7 @@ from etcray.protocol.history import HistoryStatus
 from etcray.protocol.history import decode_status as decode_history_status
 from etcray.protocol.history_copies import copies_of
 from etcray.protocol.member import MemberStatus, decode_status
+from etcray.protocol.methods import Kind
 from etcray.protocol.spec import (
     HISTORY_NAME,
     ClusterSpec,
@@ -35,6 +36,7 @@ from etcray.protocol.spec import (
 )
 from etcray.protocol.status import ActorReport, GatewayReport, HistoryReport, MemberReport
 from etcray.runtime.raylets import Endpoint
+from etcray.supervisor.hanging import Hanging
 from etcray.supervisor.placement.disks import Copy, DiskSearch
 from etcray.supervisor.sickness import Sickness
 from etcray.supervisor.supervision import ActorState, Phase
@@ -67,6 +69,8 @@ class ActorRecord(ABC):
 
     reports_progress: ClassVar[bool] = False
     """Whether the actor's status is also polled while it opens."""
+    question: ClassVar[tuple[Any, ...]] = ("status",)
+    """The method, and its arguments, that a look calls; see `hanging`."""
     status: MemberStatus | GatewayStatus | HistoryStatus | None
 
     def __init__(self, name: str, ray_name: str, pin: NodePin | None, place: int) -> None:
@@ -106,6 +110,8 @@ class ActorRecord(ABC):
         """Status calls in flight."""
         self.unanswered_since: float | None = None
         """When the first status call after the last answer was made."""
+        self.hanging: Final = Hanging()
+        """Not used for members."""
         self.version = ""
         self.settings: Settings | None = None
         """The settings with which the process began, if they are known."""
@@ -142,6 +148,7 @@ class ActorRecord(ABC):
         """Clear what was known about a process that has ended."""
         self.process_id, self.status_calls, self.version = 0, 0, ""
         self.unanswered_since = self.settings = None
+        self.hanging.forget()
         self.is_stranded = False
         self.locate_again_at = self.open_again_at = inf
 
@@ -318,6 +325,9 @@ class GatewayRecord(ActorRecord):
 
 class HistoryRecord(ActorRecord):
     """One copy of the history, which runs on the node that has its directory."""
+
+    question: ClassVar[tuple[Any, ...]] = ("probe", bytes([Kind.STATUS]))
+    """After a call of `status`, the copy would believe that the supervisor reaches it."""
 
     def __init__(self, cluster: str, spec: HistorySpec, copy: HistoryCopy | None = None) -> None:
         copy = copy or HistoryCopy(name=HISTORY_NAME, pin=spec.pin)

@@ -10,12 +10,15 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent import futures
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 from etcray.protocol.spec import ClusterSpec, MemberSpec, Secrets
 from etcray.runtime import inventory, ray_private, ray_runtime, raylets, spec_secrets, state_file
+from etcray.runtime.looking import looker
+from etcray.runtime.node_verdict import Contact
 from etcray.supervisor.calls import Method
 from etcray.supervisor.placement.disks import inspector, remover
 from etcray.supervisor.placement.matching import check_directory
@@ -60,11 +63,14 @@ class Runtime(Protocol):
         """Return the nodes that are being drained. Raises MissingNameError if this Ray does not report
         them."""
 
-    def probe_node(self, node: dict[str, Any], listed: Sequence[dict[str, Any]]) -> Future[raylets.Contact]:
+    def probe_node(self, node: dict[str, Any], listed: Sequence[dict[str, Any]]) -> Future[Contact]:
         """See `raylets.probe`. The result never fails."""
 
     def node_of(self, handle: Any) -> str:
         """The node on which Ray believes the actor to run; empty if it has no known process."""
+
+    def look_at(self, record: ActorRecord) -> Future[bool]:
+        """Whether the actor works; see `looking`. The result fails if that cannot be found out."""
 
     def create_actor(self, record: ActorRecord, cluster: ClusterSpec, node: str) -> Any:
         """Return the new actor's handle. Raises ValueError if its name is still taken."""
@@ -146,14 +152,25 @@ class RayRuntime:
     def draining_nodes(self) -> frozenset[str]:
         return ray_private.draining_nodes()
 
-    def probe_node(self, node: dict[str, Any], listed: Sequence[dict[str, Any]]) -> Future[raylets.Contact]:
+    def probe_node(self, node: dict[str, Any], listed: Sequence[dict[str, Any]]) -> Future[Contact]:
         return self._probes.submit(raylets.probe, node, listed)
 
     def node_of(self, handle: Any) -> str:
         try:
-            return ray_private.node_of_actor(handle)
+            return ray_private.process_of_actor(handle)[0]
         except ray_private.MissingNameError:
             return ""
+
+    def look_at(self, record: ActorRecord) -> Future[bool]:
+        """A new worker looks, because the connections of an old one may still suffer from a network cut."""
+        future: Future[bool] = Future()
+        future.set_exception(LookupError("the actor has no known process"))
+        with ray_runtime.ignoring_ray_errors(), suppress(ray_private.MissingNameError):
+            node, process_id = ray_private.process_of_actor(record.handle)
+            if node:
+                arguments = record.handle, process_id, *record.question
+                future = ray_runtime.run_on(node, looker(), *arguments, is_last=True).future()
+        return future
 
     def create_actor(self, record: ActorRecord, cluster: ClusterSpec, node: str) -> Any:
         actor_class, arguments = self._classes[type(record)](), record.arguments(cluster)

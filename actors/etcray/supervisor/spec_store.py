@@ -25,7 +25,7 @@ from etcray.protocol.spec import (
     gateway_actor_name,
     member_actor_name,
 )
-from etcray.runtime.raylets import Contact
+from etcray.runtime.node_verdict import Contact
 from etcray.supervisor.calls import READ_SPEC
 from etcray.supervisor.placement.matching import nodes_at, pin_of, pins_of, suited
 from etcray.supervisor.records import MemberRecord

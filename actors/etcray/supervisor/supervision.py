@@ -10,8 +10,8 @@ An actor is restarted at once after its first death, and with exponential backof
 `stranding` has given it up and it can move to another node. A refusal (a damaged directory, a full disk) is
 reported and retried rarely, in case it was repaired.
 
-An ended process, or Ray's report that the actor is dead, counts as a death. An unresponsive actor is only
-reported, unless it is a member: see `sickness`.
+An ended process, or Ray's report that the actor is dead, counts as a death. For an unresponsive actor, see
+`sickness` (members) and `hanging` (the others).
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ import time
 from typing import Final
 
 from etcray.runtime import raylets
+from etcray.runtime.node_verdict import Contact, Verdict
 
 PAUSE_SECONDS: Final = 0.2
 UNUSED_SECONDS: Final = 30.0
@@ -23,15 +24,15 @@ class Reachability:
     def __init__(self, raylet: raylets.Endpoint) -> None:
         self._raylet = raylet
         self._probing = threading.Lock()
-        self._is_cut = False
-        self._has_answered = False
-        """A firewall may always block the raylet's port, and still let calls to actors pass."""
+        self._verdict = Verdict()
         self._asked_at = 0.0
 
     def is_cut(self) -> bool:
-        if self._is_cut:
+        """Only a probe can end a cut, so there is none while no probe runs."""
+        is_cut = self._verdict.is_cut and self._probing.locked()
+        if is_cut:
             self._asked_at = time.monotonic()
-        return self._is_cut
+        return is_cut
 
     def check(self) -> None:
         """Probe in the background until the raylet answers. Call it at first, and after each failed call."""
@@ -41,13 +42,13 @@ class Reachability:
 
     def _probe(self) -> None:
         try:
-            while not raylets.answers(self._raylet):
-                if time.monotonic() > self._asked_at + UNUSED_SECONDS:
+            while time.monotonic() <= self._asked_at + UNUSED_SECONDS:
+                began_at = time.monotonic()
+                contact = Contact.ANSWERS if raylets.answers(self._raylet) else Contact.SILENT
+                self._verdict.probed(contact, began_at, time.monotonic())
+                if contact is Contact.ANSWERS:
                     return
-                self._is_cut = self._has_answered
                 time.sleep(PAUSE_SECONDS)
-            self._has_answered = True
         finally:
-            self._is_cut = False
             time.sleep(PAUSE_SECONDS)  # limits the rate of probes while calls fail for another reason
             self._probing.release()

@@ -12,7 +12,7 @@ What is real
 What is simulated
     *Ray* (`world`) implements the supervisor's `Runtime`. Time advances in steps of one second. Calls are
     delayed, reordered and lost, and a dead node stays listed for a few seconds. With `--patient` it stays
-    listed for ever, and the network between hosts is cut too.
+    listed for ever, the network between hosts is cut too, and gateways and history copies fall silent.
     *Actors* (`actors`) are models. A member's log holds only committed entries, and a quorum is reached or
     missed within one step. Members reach each other only at the addresses that the supervisor has pushed.
     *Faults* (`scenario`): actors and the supervisor crash; hosts pause, reboot, are renamed, drained and
@@ -29,7 +29,7 @@ What is checked
     the membership is full and spread, the history has its copies, and every actor has the current state. No
     acknowledged setting, redaction or erasure is undone, in the log or in an actor (`promises`). No gateway
     loses its link to a serving leader, or its last link to a running history. No member is killed for being
-    cut off.
+    cut off. A gateway or history copy is restarted if it hangs, and never for being busy or out of reach.
 
 Out of scope
     Raft itself (`tests.simulation`), a supervisor without Ray's head, the autoscaler, and real files. A host

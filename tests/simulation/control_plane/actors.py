@@ -112,13 +112,15 @@ class Actor:
         self.process_id = next(world.numbers)
         self.cluster: Any = spec and decode_spec(spec)
         self.is_alive, self.is_open = True, False
+        self.trouble = ""
+        """Why the supervisor gets no answer: the actor is "hung", "busy" or "out of reach"."""
         self.directory: Any = None
         self.addresses: dict[int, int] = {}
         """Process IDs, by member."""
 
     @property
     def is_running(self) -> bool:
-        return self.is_open and self.is_alive and not self.host.is_paused
+        return self.is_open and self.is_alive and not self.host.is_paused and self.trouble != "hung"
 
     def locate(self) -> tuple[int, str, str, bytes]:
         return self.process_id, self.node, VERSION, api.encode(fixed_in(self.began_with))

@@ -19,7 +19,7 @@ from etcray.config.option_table import LaunchOptions, options_from
 from etcray.config.options import merged
 from etcray.config.settings import for_launch
 from etcray.errors import OptionsError
-from etcray.launching.supervisors import patience
+from etcray.launching.supervisors import Absence
 from etcray.protocol import logged_settings
 from etcray.protocol.goals import Goal, Lead, Resize
 from etcray.protocol.history_copies import copies_of
@@ -69,7 +69,7 @@ class Scenario:
         """Of the cluster that the operator wants."""
         self._was_resized = False
         self._is_restarted = False
-        self._supervised_at = 0.0
+        self._absence = Absence()
         self._requests: list[tuple[Request, float, Callable[[], None]]] = []
         self._launch: Callable[[], None] | None = None
         """Called when a start with options serves."""
@@ -174,7 +174,7 @@ class Scenario:
         world, node = self.world, self.world.own_node
         if node not in world.nodes or not world.is_patient:
             return node not in world.nodes
-        return world.time - self._supervised_at >= patience(node, {node: world.contact(node)}, REPLACE_AFTER)
+        return self._absence.observe(node, {node: world.contact(node)}, REPLACE_AFTER, world.time)
 
     def run(self, seconds: float) -> None:
         for _ in range(int(seconds)):
@@ -196,7 +196,7 @@ class Scenario:
         if self.loop is None:
             world.step()
             return
-        self._supervised_at = world.time
+        self._absence = Absence()
         self.loop.machines.poll()
         self.loop.turn()
         self.loop.answer()
@@ -265,6 +265,8 @@ class Scenario:
                 is_current &= actor.directory.spec is not None and actor.directory.spec.upkeep == spec.upkeep
             if not is_current or actor.addresses != addresses:
                 return f"{actor.name} has outdated state"
+        if hung := [one.name for one in world.actors.values() if one.is_alive and one.trouble]:
+            return f"{hung} do not answer"
         if not self.loop.settings.is_committed:
             return "the settings are not committed"
         for actor in (*members, *copies, *world.running(Gateway)):
@@ -304,6 +306,17 @@ class Scenario:
     def crash_actor(self, host: Host) -> None:
         if actors := [one for one in self.world.actors.values() if one.host is host]:
             self.random.choice(actors).is_alive = False
+
+    def silence_actor(self, host: Host) -> None:
+        """A gateway or a history copy stops answering: for good if it hangs, and otherwise for a while."""
+        actors = [
+            one for one in self.world.running(Gateway | History) if one.host is host and not one.trouble
+        ]
+        if actors:
+            actor = self.random.choice(actors)
+            actor.trouble = self.random.choice(("hung", "hung", "busy", "out of reach"))
+            if actor.trouble != "hung":
+                self.world.after(self.random.choice((8, 30, 70)), lambda: setattr(actor, "trouble", ""))
 
     def crash_supervisor(self, _host: Host) -> None:
         self.loop = None
@@ -598,7 +611,7 @@ class Scenario:
             *2 * [self.return_stale_disk],
         ]
         faults += [self.restore] * (self.random.random() < 0.4)
-        faults += 3 * [self.cut_network, self.reboot] * self.world.is_patient
+        faults += 3 * [self.cut_network, self.reboot, self.silence_actor] * self.world.is_patient
         at_risk = sum(member.host is host for member in self.world.running(Member))
         if not self.missing_members() and 2 * at_risk < self.voters and not self._was_resized:
             faults += 2 * [self.lose_host, self.wipe_disk, self.damage_log]

@@ -1,10 +1,12 @@
 """Ray lists nodes that are cut off or gone, and the supervisor goes by its own evidence."""
 
 import dataclasses
+import socket
 from unittest import mock
 
 import pytest
 
+from etcray.runtime import raylets
 from etcray.supervisor.stranding import LEADERLESS_SECONDS
 from tests.simulation.control_plane.actors import Disk, Gateway, History, Member
 from tests.simulation.control_plane.scenario import Scenario
@@ -157,6 +159,50 @@ def test_a_silent_node_is_lost_after_the_timeout_and_a_stop_frees_all_names():
     assert node not in {one.node for one in set(world.actors.values()) - before}
     scenario.loop.stop()
     assert not world.actors
+
+
+def use_names(world, monkeypatch, failure):
+    """Makes the real probes. `failure` gives the resolver's error for a host's name, if any."""
+
+    def connect(endpoint, _seconds):
+        name = endpoint[0].removeprefix("address of ")
+        host = next(one for one in world.hosts if one.name == name)
+        if name == endpoint[0] and (error := failure(host)):
+            raise socket.gaierror(error, "")
+        if not host.node:
+            raise TimeoutError
+        connection = mock.MagicMock()
+        connection.__enter__().getpeername.return_value = f"address of {name}", 1
+        return connection
+
+    monkeypatch.setattr(raylets, "_last_addresses", {})
+    monkeypatch.setattr(socket, "create_connection", connect)
+    monkeypatch.setattr(world, "contact", lambda node: raylets.probe(world.nodes[node], world.live_nodes()))
+
+
+@pytest.mark.parametrize("error", [socket.EAI_NONAME, socket.EAI_AGAIN])
+@pytest.mark.parametrize("lost", [0, 1], ids=["supervisor", "worker"])
+def test_a_lost_host_whose_name_vanishes_is_given_up(monkeypatch, lost, error):
+    scenario = started(hosts=4)
+    world, host = scenario.world, scenario.world.hosts[lost]
+    use_names(world, monkeypatch, lambda one: not one.node and error)
+    node = host.node
+    world.halt(host)
+    scenario.run(REPLACE_AFTER - 1)
+    assert (scenario.loop is None) == (lost == 0)
+    scenario.heal()
+    assert scenario.loop.lifecycle.presence.given_up == {node}
+
+
+def test_a_resolver_that_fails_silences_no_node(monkeypatch):
+    scenario = started(hosts=4)
+    world, errors = scenario.world, [0]
+    use_names(world, monkeypatch, lambda _host: errors[0])
+    for node in world.nodes:
+        world.contact(node)
+    errors[0], world.hosts[1].is_paused = socket.EAI_AGAIN, True
+    scenario.run(15)
+    assert not scenario.loop.lifecycle.presence.absent
 
 
 def test_a_stop_does_not_wait_for_the_actors_of_a_silent_node():

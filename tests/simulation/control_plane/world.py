@@ -15,7 +15,7 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 from etcray.history.links import NoAnswerError
 from etcray.protocol.spec import ClusterSpec, Intent, MemberSpec
-from etcray.runtime.raylets import Contact
+from etcray.runtime.node_verdict import Contact
 from etcray.supervisor.calls import Method
 from etcray.supervisor.records import ActorRecord, GatewayRecord, HistoryRecord, MemberRecord
 from etcray_storage.errors import DataDirectoryError, OperatingError, QuarantinedError
@@ -93,6 +93,7 @@ class World:
         """Those that the supervisor has now."""
         self._booted: dict[str, Host] = {}
         self._calls: list[_Call] = []
+        self._looks: list[_Call] = []
         self._timers: list[tuple[float, Callable[[], object]]] = []
         self._watched: dict[str, int] = {}
         self._ran_at: dict[int, float] = {}
@@ -103,6 +104,8 @@ class World:
         """The members that have run on a draining node."""
 
     def note(self, event: str, **fields: object) -> None:
+        if event == "died" and "it hung" in str(fields["reason"]):
+            self._check_hung(fields["who"])
         if event == "internal_error":
             raise ViolationError(fields["reason"])
         self.events.append(f"{self.time:4.0f} {event} {' '.join(str(one) for one in fields.values())}")
@@ -188,6 +191,7 @@ class World:
             self._timers.remove(timer)
             timer[1]()
         self._run_consensus()
+        self._looks = [look for look in self._looks if not self._deliver(look)]
         calls, self._calls = self._calls, []
         self.random.shuffle(calls)
         for call in calls:
@@ -230,6 +234,8 @@ class World:
         if host is None or (call.actor is not None and not call.actor.is_alive):
             call.future.set_exception(ActorDiedError())
             return True
+        if call.actor is not None and call.actor.trouble:
+            return False
         is_lost = call.actor is not None and self.random.random() < self.call_loss
         try:
             reply = None if is_lost and self.random.random() < 0.5 else call.run()
@@ -318,6 +324,10 @@ class World:
         if log and member.id not in log[-1].members.removed and not is_cloned and not is_outdated:
             raise ViolationError(f"{member.name} is killed, although it is only cut off")
 
+    def _check_hung(self, name: object) -> None:
+        if any(one.name == name and one.is_alive and one.trouble != "hung" for one in self.actors.values()):
+            raise ViolationError(f"{name} is restarted, although it does not hang")
+
     def data_lost(self, host: Host, member: str) -> QuarantinedError:
         """The error for a missing directory, which makes the supervisor replace the member at once."""
         if (hidden := host.volume.directories.get(member)) and self._is_awaited(hidden):
@@ -365,6 +375,14 @@ class World:
 
     def node_of(self, handle: Actor) -> str:
         return handle.node
+
+    def look_at(self, record: ActorRecord) -> Future[bool]:
+        handle = record.handle
+        self.calls["task", "look"] += 1
+        self._looks.append(
+            _Call(Future(), handle.node, None, lambda: handle.is_alive and handle.trouble != "hung")
+        )
+        return self._looks[-1].future
 
     def create_actor(self, record: ActorRecord, cluster: ClusterSpec, node: str) -> Actor:
         arguments = record.arguments(cluster)

@@ -24,6 +24,7 @@ from etcray.client.core import forks, lanes, sharing
 from etcray.client.core.http2 import Call, Http2, Metadata, no_listener
 from etcray.client.core.lanes import Lane
 from etcray.client.core.sockets import (
+    NO_GREETING,
     PENDING_READS_MAX,
     STREAM_CONNECT_SECONDS_MAX,
     Address,
@@ -329,23 +330,29 @@ async def _connect(endpoint: str, tls: Tls, opened: set[Connection]) -> Connecti
         except OSError as error:
             return CallError(Code.UNAVAILABLE, f"cannot resolve {host}: {error}", Reach.NOT_RECEIVED)
     for address in addresses:
+        accepted = asyncio.Event()
         try:
             async with asyncio.timeout(connect_seconds(endpoint)):
-                return await _open(endpoint, address, tls, opened)
+                return await _open(endpoint, address, tls, opened, accepted)
         except CallError as error:
             reason = error.message
+        except TimeoutError:
+            reason = NO_GREETING if accepted.is_set() else "timed out"
         except OSError as error:
-            reason = explain(error) or "it is not a gRPC server"
+            reason = explain(error)
     return CallError(Code.UNAVAILABLE, f"cannot connect to {endpoint}: {reason}", reach_after(reason))
 
 
-async def _open(endpoint: str, address: Address, tls: Tls, opened: set[Connection]) -> Connection:
+async def _open(
+    endpoint: str, address: Address, tls: Tls, opened: set[Connection], accepted: asyncio.Event
+) -> Connection:
     """Connect, and wait for the server's preface. Raises OSError, `CallError`."""
     context = tls.context(endpoint)
     with ExitStack() as undo:
         connected = undo.enter_context(open_socket(address))
         connected.setblocking(False)
         await asyncio.get_running_loop().sock_connect(connected, address[-1])
+        accepted.set()
         if context is not None:
             name = server_name(endpoint)
             secure = context.wrap_socket(connected, server_hostname=name, do_handshake_on_connect=False)

@@ -128,6 +128,8 @@ class Attempts:
         self._deadline = deadline
         self._jitter = jitter
         self._failures = 0
+        self._unreached = ""
+        """Why the last attempt reached no server, which one that the deadline cuts short cannot tell."""
 
     def seconds_left(self, now: float) -> float:
         return max(0.0, self._deadline - now)
@@ -135,6 +137,9 @@ class Attempts:
     def after_failure(self, failure: CallError, now: float) -> float | EtcrayError:
         """Seconds to wait before the next attempt, or the error that ends the call."""
         self._failures += 1
+        before, self._unreached = self._unreached, failure.message * (failure.reach is Reach.NOT_RECEIVED)
+        if before and self._unreached and failure.code is Code.DEADLINE_EXCEEDED:
+            failure = CallError(failure.code, f"{failure.message}; before that: {before}", failure.reach)
         pause = pause_seconds(self._failures, self._endpoints, self._jitter)
         was_seen = failure.reach in (Reach.ANSWERED, Reach.UNKNOWN)
         repeatable = failure.code is Code.UNAVAILABLE and not (self._writes and was_seen)

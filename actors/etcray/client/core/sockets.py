@@ -27,6 +27,10 @@ STREAM_CONNECT_SECONDS_MAX: Final = 5.0
 """The connect timeout, including name resolution, for calls without a deadline."""
 UNACKNOWLEDGED_MILLISECONDS_MAX: Final = 5_000
 """The value of TCP_USER_TIMEOUT. After this time the connection is dropped, and the next call reconnects."""
+NO_GREETING: Final = (
+    "it accepts connections, but does not answer: the gateway hangs or is overloaded, "
+    "or another program has the port"
+)
 _UNIX: Final = "unix:"
 SECURE: Final = "https://"
 

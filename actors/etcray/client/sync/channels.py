@@ -17,6 +17,7 @@ from etcray.client.core import forks, lanes, sharing
 from etcray.client.core.http2 import Call, Metadata
 from etcray.client.core.lanes import Lane
 from etcray.client.core.sockets import (
+    NO_GREETING,
     STREAM_CONNECT_SECONDS_MAX,
     Address,
     connect_seconds,
@@ -131,10 +132,11 @@ def _connect(endpoint: str, tls: Tls, until: float) -> Connection:
     reason = "timed out"
     for address in known_addresses(endpoint) or _look_up(endpoint, until):
         end = min(until, time.monotonic() + connect_seconds(endpoint))
-        connected = open_socket(address)
+        connected, is_accepted = open_socket(address), False
         try:
             connected.settimeout(max(end - time.monotonic(), 0.001))
             connected.connect(address[-1])
+            is_accepted = True
             context = tls.context(endpoint)
             if context is not None:
                 connected = context.wrap_socket(connected, server_hostname=server_name(endpoint))
@@ -145,7 +147,7 @@ def _connect(endpoint: str, tls: Tls, until: float) -> Connection:
             reason = error.message
         except OSError as error:
             connected.close()
-            reason = explain(error)
+            reason = NO_GREETING if is_accepted and isinstance(error, TimeoutError) else explain(error)
         else:
             return connection
     raise CallError(Code.UNAVAILABLE, f"cannot connect to {endpoint}: {reason}", reach_after(reason))

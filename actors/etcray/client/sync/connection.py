@@ -24,6 +24,7 @@ from typing import Final, TypeVar
 from etcray.client.core import lanes
 from etcray.client.core.http2 import Call, Http2, no_listener
 from etcray.client.core.sockets import (
+    NO_GREETING,
     PENDING_READS_MAX,
     authority,
     close_with,
@@ -86,7 +87,7 @@ class Connection:
         """Wait for the server's preface. Raises `CallError`."""
         self._wait(Call(""), until, lambda: self._http2.has_preface)
         if not self._http2.has_preface:
-            self._locked(partial(self._lose, "it is not a gRPC server"))
+            self._locked(partial(self._lose, NO_GREETING))
         if self._loss:
             raise CallError(Code.UNAVAILABLE, self._loss, Reach.NOT_RECEIVED)
 

@@ -12,7 +12,7 @@ from math import inf
 from typing import Final
 
 from etcray.errors import NotReadyError
-from etcray.runtime import autoscaler, ray_runtime, raylets
+from etcray.runtime import autoscaler, node_verdict, ray_runtime
 from etcray.runtime.ray_private import MissingNameError
 from etcray.supervisor.placement.matching import suited
 
@@ -71,8 +71,8 @@ def awaited_nodes(
 
 def await_silent(report: Callable[[str], None]) -> None:
     """Give the nodes that Ray lists, but that do not answer, time to return with their data."""
-    deadline = time.monotonic() + raylets.LOST_SECONDS
-    while silent := ray_runtime.probed_nodes(raylets.Contact.SILENT):
+    deadline = time.monotonic() + node_verdict.LOST_SECONDS
+    while silent := ray_runtime.probed_nodes(node_verdict.Contact.SILENT):
         names = ", ".join(sorted({node["NodeManagerAddress"] for node in silent}))
         if time.monotonic() >= deadline:
             report(f"warning: the disks of Ray nodes that do not answer are not searched: {names}")

@@ -1,24 +1,20 @@
-"""The supervisor's own evidence of which nodes are there, whatever Ray lists.
+"""The supervisor's own evidence of which nodes are there, whatever Ray lists. It decides when each node is
+probed, and keeps a `node_verdict` for each.
 
-present  an actor on the node answers, or its raylet accepts a connection (`runtime.raylets`)
-silent   neither has for `SILENT_SECONDS`. It gets no new actor. Its actors may only be cut off, so they
-         are not killed: Ray would deliver the kill just when the network is back
-missed   silent, while there is a leader that hears no member on it. Without that, the supervisor may be
-         the one that is cut off. Only this time counts towards `--replace-after`
-lost     missed for `--replace-after`, or one of its disks has appeared elsewhere. It may still return
-ended    its machine has started Ray again, so its actors are dead
+A silent node is missed only while there is a leader that hears no member on it. Without that, the supervisor
+may be the one that is cut off.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Final
 
 from etcray.runtime import raylets
-from etcray.runtime.raylets import Contact
+from etcray.runtime.node_verdict import Contact, State, Verdict
 from etcray.supervisor.runtime import Runtime
 
 SILENT_SECONDS: Final = 4.0
@@ -35,20 +31,7 @@ class _Node:
     listed_at: float
     probe: Future[Contact] | None = None
     probed_at: float = -inf
-    answered_at: float = -inf
-    was_reached: bool = False
-    failing_since: float | None = None
-    missed_since: float | None = None
-    returned_at: float = -inf
-    is_silent: bool = False
-    is_lost: bool = False
-    has_ended: bool = False
-
-    def answered(self, at: float) -> None:
-        self.answered_at = max(self.answered_at, at)
-        if self.failing_since is not None and at >= self.failing_since:
-            self.returned_at = at if self.is_silent else self.returned_at
-            self.failing_since, self.is_silent, self.is_lost = None, False, False
+    verdict: Verdict = field(default_factory=lambda: Verdict(SILENT_SECONDS))
 
 
 class Presence:
@@ -68,7 +51,7 @@ class Presence:
     @property
     def given_up(self) -> frozenset[str]:
         """The nodes that are lost or have ended."""
-        return self.ended | {node for node in self.silent if self._nodes[node].is_lost}
+        return frozenset(node for node in self.absent if self._nodes[node].verdict.is_given_up)
 
     def turn(
         self, listed: Sequence[dict[str, Any]], answers: Mapping[str, float], suspects: Collection[str]
@@ -82,65 +65,51 @@ class Presence:
         }
         due = []
         for described, (node_id, node) in zip(listed, nodes.items(), strict=True):
-            _collect(node, now)
-            node.answered(answers.get(node_id, -inf))
-            is_suspect = node_id in suspects or node.failing_since is not None
+            verdict = node.verdict
+            if node.probe is not None and node.probe.done():
+                verdict.probed(node.probe.result(), node.probed_at, now)
+                node.probe = None
+            verdict.answered(answers.get(node_id, -inf))
+            is_suspect = node_id in suspects or verdict.state is not State.PRESENT
             pause = SUSPECT_PAUSE_SECONDS if is_suspect else ROUTINE_PAUSE_SECONDS
-            is_due = now >= max(node.probed_at, node.answered_at) + pause or node.probed_at == -inf
-            if is_due and node.probe is None and not node.has_ended and node_id != self._runtime.own_node:
+            is_due = now >= max(node.probed_at, verdict.answered_at) + pause or node.probed_at == -inf
+            is_known = verdict.state is State.ENDED or node_id == self._runtime.own_node
+            if is_due and node.probe is None and not is_known:
                 due.append((node, described))
         free = raylets.PROBES_MAX - sum(node.probe is not None for node in nodes.values())
         for node, described in sorted(due, key=lambda pair: pair[0].probed_at)[:free]:
             node.probe, node.probed_at = self._runtime.probe_node(described, listed), now
-        self.ended = frozenset(node_id for node_id, node in nodes.items() if node.has_ended)
-        self.silent = frozenset(node_id for node_id, node in nodes.items() if node.is_silent) - self.ended
+        self.ended = frozenset(
+            node_id for node_id, node in nodes.items() if node.verdict.state is State.ENDED
+        )
+        self.silent = frozenset(node_id for node_id, node in nodes.items() if node.verdict.is_silent)
 
     def note_missed(self, missed: Collection[str], replace_after: float) -> None:
         now = self._runtime.now()
         for node_id, node in self._nodes.items():
-            if node_id not in missed:
-                node.missed_since = None
-            elif node.missed_since is None:
-                node.missed_since = now
-            elif now - node.missed_since >= (replace_after or raylets.LOST_SECONDS):
-                node.is_lost = True
+            node.verdict.count(now, replace_after, is_missed=node_id in missed)
 
     def give_up(self, node: str) -> None:
-        self._nodes[node].is_lost = True
+        self._nodes[node].verdict.give_up()
 
     def missed_since(self, node: str) -> float | None:
-        return self._nodes[node].missed_since
+        return self._nodes[node].verdict.missed_since
 
     def silent_seconds(self, node: str) -> float:
-        since = self._nodes[node].failing_since
-        return 0.0 if since is None else self._runtime.now() - since
+        return self._nodes[node].verdict.silent_seconds(self._runtime.now())
 
     def is_cut(self, node: str) -> bool:
         """Whether calls to the node are held back, for the reason that `transport.reachability` gives."""
-        return node in self.silent and self._nodes[node].was_reached
+        return node in self.silent and self._nodes[node].verdict.is_cut
 
     def has_just_returned(self, node: str) -> bool:
-        return node in self._nodes and self._runtime.now() < self._nodes[node].returned_at + RETURN_SECONDS
+        returned_at = self._nodes[node].verdict.returned_at if node in self._nodes else -inf
+        return self._runtime.now() < returned_at + RETURN_SECONDS
 
     def raylet_of(self, node: str) -> raylets.Endpoint | None:
         return self._nodes[node].raylet if node in self._nodes else None
 
     def contemporaries(self, node: str) -> set[str]:
         """The nodes that are known to have run at the same time as this one."""
-        answered_at = self._nodes[node].answered_at
+        answered_at = self._nodes[node].verdict.answered_at
         return {other for other, one in self._nodes.items() if one.listed_at < answered_at}
-
-
-def _collect(node: _Node, now: float) -> None:
-    if node.probe is None or not node.probe.done():
-        return
-    contact, node.probe = node.probe.result(), None
-    if contact is Contact.ANSWERS:
-        node.was_reached = True
-        node.answered(now)
-    elif contact is Contact.ENDED:
-        node.has_ended = True
-    elif node.failing_since is None:
-        node.failing_since = node.probed_at
-    else:
-        node.is_silent = now - node.failing_since >= SILENT_SECONDS
