@@ -396,11 +396,12 @@ RUN, FOLDER = f"run {uuid.uuid4()}", tempfile.TemporaryDirectory()
 atexit.register(FOLDER.cleanup)
 STOP = {f"word{n}" for n in range(20)}
 PATTERN, LISTED = re.compile("|".join(STOP)), list(STOP)
+MOMENT = __import__("pandas").Timestamp.now() if os.environ.get("SETTING_PANDAS") else 0
 RANDOM, GENERATOR = random.Random(), numpy.random.default_rng()
 MODEL, SEEDED = os.environ.get("SETTING_MODEL", "small"), random.Random(os.environ.get("SETTING_SEED", "a"))
 def work(item):
     [START, SECOND, TIMER, NOW, STAMP, PROCESS, RUN, FOLDER, PATTERN, LISTED, RANDOM, GENERATOR, SEEDED]
-    return [MODEL, os.urandom(8).hex()]
+    return [MODEL, MOMENT and 0, os.urandom(8).hex()]
 """
 
 
@@ -408,7 +409,7 @@ def work(item):
     ("edit", "setting", "outcome"),
     [
         ("", "", "resumes"),
-        ("# a comment", "", "resumes"),
+        ("# a comment", "PANDAS", "resumes"),
         ("", "MODEL", "restarts"),
         ("import sys\nif 'pytest' in sys.modules: MODEL = 'assigned'", "", "restarts"),
         ("", "SEED", "users_module.SEEDED"),
@@ -423,6 +424,7 @@ def test_globals_that_differ_with_each_import_hide_no_setting(
         return jobs.map(load(text).work, [1], name="j", on_change="restart", progress=False)
 
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    monkeypatch.setenv("SETTING_PANDAS", "large" if setting == "PANDAS" else "")
     first = run(VARYING)
     monkeypatch.setenv(f"SETTING_{setting}", "large")
     if outcome in ("resumes", "restarts"):
@@ -462,6 +464,7 @@ def test_a_worker_that_is_a_process_of_its_own_stops_only_for_a_setting(load, mo
         ("1 / 3", "0.5", True),
         ("numpy.ones(2)", "None", True),
         ("[*range(5_000), 'a']", "[*range(5_000), 'b']", True),
+        ("['a', 'b']", "['b', 'a']", True),
         ("{('a', 1), ('b', 2)}", "{('a', 2), ('b', 1)}", True),
     ],
 )
@@ -470,6 +473,36 @@ def test_arrays_and_computed_floats_are_no_settings(load, drivers, workers, is_s
     values = imported.values_of([of_code(load(text.format(drivers)).work)])
     load(text.format(workers), folder="worker")
     assert bool(values.differing()) == is_setting
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "X = list({SETTING, *map(str, range(20))})",
+        "X = re.compile('|'.join({SETTING, *map(str, range(20))}))",
+        "X = f'Now is {datetime.datetime.now()}. Answer in {SETTING}'",
+        "X = datetime.datetime.now() - datetime.timedelta(days=len(SETTING))",
+    ],
+)
+def test_a_setting_counts_within_a_value_that_differs_with_each_import(jobs, load, monkeypatch, text):
+    def run(setting):
+        monkeypatch.setenv("SETTING", setting)
+        work = load(
+            f"{ORDINARY}import re\nSETTING = os.environ['SETTING']\n{text}\ndef job(_): return str(X)"
+        ).job
+        return jobs.map(work, [1], name="j", on_change="restart", progress=False)
+
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    run("English")
+    with pytest.raises(MapChangedError, match=r"another state of users_module\.X"):
+        run("German")
+
+
+def test_an_edit_of_how_a_connection_is_made_counts_as_state(load):
+    text = "import atexit, sqlite3\nDB = sqlite3.connect('file:{}?mode=memory', uri=True)\n"
+    text += "atexit.register(DB.close)\ndef work(): return DB"
+    first, again, other = (both_hashes(load(text.format(name)).work) for name in "aab")
+    assert (first == again, first[0] == other[0], first[1] == other[1]) == (True, True, False)
 
 
 ORDINARY = """
@@ -484,6 +517,7 @@ def work(): return X
         "FOLDER = tempfile.mktemp()\nX = os.path.join(FOLDER, 'a')",
         "def stamp(): return datetime.datetime.now().isoformat()\nX = stamp()",
         "X = {'request': str(uuid.uuid4())}",
+        "X = time.strftime('%H%M', time.localtime(time.time() + 60 * len(__file__.split('driver'))))",
         "@dataclasses.dataclass\nclass A:\n t: float = dataclasses.field(default_factory=time.time)\nX = A()",
         "X = {}\ndef work():\n known = X\n known[1] = 2",
         "X = {}\ndef remember(known): known[1] = 2\ndef work(): remember(X)",

@@ -78,6 +78,8 @@ class Single(msgspec.Struct, frozen=True, array_like=True):
     value: str
     unordered: str
     """That of its sorted items or characters."""
+    fixed: str
+    """That of what is left without times and random IDs."""
     module: str
     """That of its module's source."""
 

@@ -34,6 +34,7 @@ ARROW_ROWS_MAX: Final = 16_384
 _WITHOUT_EFFECT: Final = frozenset(
     {"logging", "threading", "_thread", "queue", "_queue", "asyncio", "concurrent", "multiprocessing"}
     | {"weakref", "_weakrefset", "_contextvars", "loguru", "structlog", "filelock", "tqdm"}
+    | {"prometheus_client"}
 )
 """Packages whose objects count in neither hash."""
 _OF_ONE_PROCESS: Final = frozenset({"random", "_random", "tempfile", "socket", "subprocess"})
@@ -83,6 +84,8 @@ class CodeHasher(fingerprints.Hasher):
         self._globals: dict[tuple[str, str], tuple[Any, bytes]] = {}
         self._modules: dict[str, list[bytes]] = {}
         self._name, self._depth = "the function", 0
+        self._home_name = ""
+        """The module of the global that was met last."""
         self._is_imported = False
         """Whether a worker gets the current object by an import."""
 
@@ -266,6 +269,7 @@ class CodeHasher(fingerprints.Hasher):
             names, at = vars(value), at + 1
         place, is_module = (names.get("__name__", ""), chain[at]), issubclass(type(value), ModuleType)
         self._is_imported = (was_imported or at > 0) and sources.is_sent_by_name(place[0])
+        self._home_name = place[0]
         if self._is_imported and not is_module and not self._packages(type(value)) & _WITHOUT_EFFECT:
             self._imported.add(place)
         known, digest = self._globals.get(place, (None, b""))
@@ -284,6 +288,7 @@ class CodeHasher(fingerprints.Hasher):
         self._singles[full_name] = value
         if full_name in self._assumed and not varying.is_generator(value):
             self._named_parts.setdefault(name, self._assumed[full_name])
+            self._named(name, value)  # it may be a library's object
             return self._assumed[full_name]
         return self._named(name, value)
 

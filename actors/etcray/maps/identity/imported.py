@@ -35,6 +35,9 @@ Place: TypeAlias = tuple[str, str]
 SETTINGS_MAX: Final = 1_000
 """The settings of one global that are compared one by one. Further ones are a part of its shape."""
 TYPED_DIGITS_MAX: Final = 7
+IMPORTS_MAX: Final = 10
+"""A value that may have the order of a small set is often the same in two imports, so it gets this many."""
+_ORDERED_BYTES: Final = 16
 _NO_SETTINGS: Final = (bytes, datetime, time.struct_time)
 _CHANGING_METHODS: Final = ("append", "appendleft", "extend", "insert", "add", "update", "setdefault", "pop")
 _DEFAULTS: Final = (int, float, str, list, set, dict)
@@ -57,25 +60,38 @@ class Values:
 
     def verify(self) -> None:
         """Compare each global once, as soon as this worker has loaded its module. Raises MapError."""
-        if differing := self.differing():
-            modules = sorted({module for module, _ in self.digests if module in sys.modules})
-            again = varying.after_new_import(modules, partial(_settings_in, list(differing), self.state))
-            for place, own in differing.items():
-                if again is None or not _only_varies(self.digests[place], own, again[place]):
-                    raise MapError(
-                        f"workers import {varying.name_of(place)}, and it has another value there than in "
-                        "the driver. Pass the value to the function, for example by functools.partial, or "
-                        "set environment variables in the runtime_env of ray_options. If the difference "
-                        'does not matter, pass version= and on_change="keep"'
-                    )
+        differing = self.differing()
+        modules = sorted({module for module, _ in self.digests if module in sys.modules})
+        unexplained = {place: _positions(self.digests[place], own) for place, own in differing.items()}
+        for attempt in range(IMPORTS_MAX):
+            if not unexplained or (attempt and not self._only_order_differs(differing, unexplained)):
+                break
+            # In another time zone, a time differs even if it has only minutes or hours.
+            read = partial(_settings_in, list(unexplained), self.state)
+            for place, again in (varying.after_new_import(modules, read, TZ="ELSEWHERE+13:37") or {}).items():
+                unexplained[place] -= _positions(differing[place], again)
+            unexplained = {place: positions for place, positions in unexplained.items() if positions}
+        if unexplained:
+            raise MapError(
+                f"workers import {varying.name_of(min(unexplained))}, and it has another value there than in "
+                "the driver. Pass the value to the function, for example by functools.partial, or set "
+                "environment variables in the runtime_env of ray_options. If the difference does not matter, "
+                'pass version= and on_change="keep"'
+            )
         self.digests = {place: one for place, one in self.digests.items() if place[0] not in sys.modules}
 
+    def _only_order_differs(self, own: dict[Place, list[bytes]], positions: dict[Place, set[int]]) -> bool:
+        return all(
+            self.digests[place][at][_ORDERED_BYTES:] == own[place][at][_ORDERED_BYTES:] != b""
+            for place, some in positions.items()
+            for at in some
+            if at < min(len(own[place]), len(self.digests[place]))
+        )
 
-def _only_varies(drivers: list[bytes], own: list[bytes], again: list[bytes]) -> bool:
-    """Whether all that differs from the driver's also differs between two imports in the worker."""
-    return all(
-        first == second or second != third for first, second, third in zip_longest(drivers, own, again)
-    )
+
+def _positions(first: list[bytes], second: list[bytes]) -> set[int]:
+    """Where two lists of hashes differ."""
+    return {at for at, (one, other) in enumerate(zip_longest(first, second)) if one != other}
 
 
 def _settings_in(places: list[Place], state: set[str]) -> dict[Place, list[bytes]]:
@@ -204,9 +220,17 @@ class _SettingsHasher(CodeHasher):
     def digest(self, thing: Any) -> bytes:
         if type(thing) is float:  # a product may be a round number, but for its last bits
             thing = round(thing, 12) + 0.0
-        digest = b"computed" if _is_computed(thing) else super().digest(thing)
-        is_leaf = type(thing) in SCALARS or issubclass(type(thing), PurePath)
-        if not is_leaf or self._is_in_set or len(self._settings) >= SETTINGS_MAX:
+        thing = thing.pattern if type(thing) is re.Pattern else thing
+        is_words = type(thing) in (list, tuple) and set(map(type, thing)) == {str}
+        if not (is_words or type(thing) in SCALARS or issubclass(type(thing), PurePath)):
+            return super().digest(thing)
+        if is_words or type(thing) is str:  # the second half is the same in any order
+            texts = thing if is_words else [thing]
+            plain = [self._text(one) for one in texts]
+            digest = hash_of(plain) + hash_of(sorted(plain) if is_words else [bytes(sorted(plain[0]))])
+        else:
+            digest = b"computed" if _is_computed(thing) else super().digest(thing)
+        if self._is_in_set or len(self._settings) >= SETTINGS_MAX:
             return digest
         self._settings.append(digest)
         return b"setting"
@@ -225,7 +249,7 @@ class _SettingsHasher(CodeHasher):
 
     def _parts_by_type(self, thing: Any) -> list[Any]:
         kind = type(thing)
-        if kind is str or issubclass(kind, PurePath):
+        if issubclass(kind, PurePath):
             return [self._text(str(thing))]
         if (
             issubclass(kind, _NO_SETTINGS)
@@ -233,10 +257,6 @@ class _SettingsHasher(CodeHasher):
             or hasattr(kind, "__arrow_c_stream__")
         ):
             return [b"no setting"]
-        if kind is re.Pattern:  # these two are often made from a set, whose order differs between processes
-            return self._all(thing.flags, "".join(sorted(str(thing.pattern))))
-        if kind in (list, tuple) and set(map(type, thing)) == {str}:
-            thing = sorted(thing)
         if kind in (list, tuple):
             if len(thing) <= SETTINGS_MAX:
                 return self._all(*thing)
@@ -245,6 +265,8 @@ class _SettingsHasher(CodeHasher):
             thing = {key: one for key, one in thing.items() if type(one) not in _DEFAULTS or one}
         if type(thing) is dict and set(map(type, thing)) == {str}:  # a registry has the order of the imports
             thing = {} if _is_environment(thing) else {key: thing[key] for key in sorted(thing)}
+            if len(thing) <= SETTINGS_MAX:
+                return self._all(*thing, *thing.values())
         return super()._parts_by_type(thing)
 
     def _variables(self, function: FunctionType) -> dict[str, Any]:

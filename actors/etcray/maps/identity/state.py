@@ -15,10 +15,11 @@ from typing import Any, Final
 
 import cloudpickle  # type: ignore[import-untyped]
 
-from etcray.maps.identity import fingerprints, owners
+from etcray.maps.identity import fingerprints, owners, varying
 from etcray.maps.identity.code import Code, CodeHasher
 from etcray.maps.identity.fingerprints import hash_of
 
+_ADDED: Final = "what a library has added to "
 _DERIVED_BY_PYDANTIC: Final = ("core_schema", "validator", "serializer")
 """What a `TypeAdapter` builds from its type. It has the addresses of classes."""
 
@@ -33,7 +34,7 @@ def of_state(thing: Any, code: Code) -> tuple[str, dict[str, str]]:
 
 def of_value(value: Any) -> bytes:
     """The hash of one of `Code.singles`. Except for a generator, it equals that in the hash of the code."""
-    return _StateHasher().digest(value)
+    return (_StateHasher() if varying.is_generator(value) else CodeHasher()).digest(value)
 
 
 def of_globals(names: Iterable[str]) -> dict[str, bytes]:
@@ -67,7 +68,7 @@ class _StateHasher(CodeHasher):
         }
 
     def _added_by_library(self, values: dict[str, Any]) -> list[bytes]:
-        return [self._named(f"what a library has added to {self._name}", values)]
+        return [self._named(_ADDED + self._name.removeprefix(_ADDED), values)]
 
     def _unordered(self, things: Iterable[Any]) -> list[bytes]:
         """A cycle through a set counts in the order in which it is met, which may differ between runs."""
@@ -82,5 +83,11 @@ class _StateHasher(CodeHasher):
         return [b"left out"]
 
     def _unpicklable(self, thing: Any, error: Exception) -> list[bytes]:
+        """Of an object that shows nothing, such as a connection, the module that makes it counts."""
         attributes = self._attributes(type(thing), owners.attributes(thing))
-        return [*self._leave_out(thing), *self._all(type(thing), attributes)]
+        made_by = (
+            self._module(self._home_name)
+            if self._is_imported and not getattr(thing, "__dict__", None)
+            else []
+        )
+        return [*self._leave_out(thing), *self._all(type(thing), attributes), *made_by]

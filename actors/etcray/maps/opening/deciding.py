@@ -185,6 +185,8 @@ def _has_older_hash(before: Definition | None, facts: Facts) -> bool:
         return False
     if _is_same_code(before, facts.wanted):
         return facts.is_partial
+    if facts.classes_have_singles and changed_names(before.item_classes, facts.wanted.item_classes):
+        return True  # their parts are not stored
     had_statements = any(name.startswith("the definition of ") for name in before.parts)
     return facts.is_partial or had_statements or len(before.parts) >= PARTS_MAX
 

@@ -21,6 +21,8 @@ class Facts:
     wanted: Definition
     is_partial: bool = False
     """Whether the hash of its code alone would miss another model."""
+    classes_have_singles: bool = False
+    """Whether the items' classes use an imported global that may differ with each import."""
     unclear: tuple[str, ...] = ()
     """Imported globals that differ from the earlier run's, perhaps only because they always do."""
     on_change: OnChange = "error"

@@ -87,7 +87,13 @@ def _with_hashes(call: Call, facts: Facts) -> Facts:
     hashed = call.hashed
     if facts.earlier is not None and facts.on_change != "keep":
         hashed = hashing.beside(facts.earlier, hashed, call.function, call.inputs.classes)
-    return replace(facts, wanted=hashed.definition, is_partial=hashed.is_partial, unclear=hashed.unclear)
+    return replace(
+        facts,
+        wanted=hashed.definition,
+        is_partial=hashed.is_partial,
+        classes_have_singles=hashed.classes_have_singles,
+        unclear=hashed.unclear,
+    )
 
 
 def _in_store(client: Client, call: Call) -> Found:

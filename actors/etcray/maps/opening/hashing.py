@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
@@ -23,6 +21,7 @@ class Hashed:
     definition: Definition
     is_partial: bool = False
     """Whether the hash of the code alone would miss another model."""
+    classes_have_singles: bool = False
     values: imported.Values | None = None
     singles: Mapping[str, Any] = field(default_factory=dict)
     unclear: tuple[str, ...] = ()
@@ -55,26 +54,28 @@ def hashed(
         singles={
             name: Single(
                 (assumed.get(name) or state.of_value(value)).hex(),
-                state.of_value(_sorted(value))[:4].hex(),
+                state.of_value(varying.unordered(value))[:4].hex(),
+                state.of_value(varying.fixed_part(value))[:4].hex(),
                 source_of(name.rpartition(".")[0]),
             )
             for name, value in islice(singles.items(), PARTS_MAX)
         },
     )
-    return Hashed(definition, any(one.is_partial for one in codes), imported.values_of(codes), singles)
+    is_partial, in_classes = any(one.is_partial for one in codes), any(one.singles for one in codes[1:])
+    return Hashed(definition, is_partial, in_classes, imported.values_of(codes), singles)
 
 
 def beside(earlier: Definition, now: Hashed, function: Any, classes: Iterable[type]) -> Hashed:
     """Let a global that differs with each import count with the value that the earlier run had.
 
-    It stays unclear after an edit of its module, which may now make it in another way. So does a value that
-    only has another order: a small set often has the same order in two imports."""
+    It stays unclear if more than its order, time or ID differs, or after an edit of its module. So does a
+    value that only has another order: a small set often has the same order in two imports."""
     before, wanted = earlier.singles, now.definition.singles
     changed = [name for name, one in wanted.items() if before.get(name, one).value != one.value]
     if not changed:
         return now
     found = _varying({name: now.singles[name] for name in changed})
-    clear = [name for name in found or () if before[name].module == wanted[name].module]
+    clear = [name for name in found or () if _is_made_alike(before[name], wanted[name])]
     unclear = tuple(
         name
         for name in changed
@@ -85,15 +86,12 @@ def beside(earlier: Definition, now: Hashed, function: Any, classes: Iterable[ty
     return replace(hashed(now.definition, function, classes, assumed), unclear=unclear) if assumed else now
 
 
+def _is_made_alike(before: Single, now: Single) -> bool:
+    return (before.fixed, before.module) == (now.fixed, now.module)
+
+
 def _has_only_another_order(before: Single, now: Single) -> bool:
     return (before.unordered, before.module) == (now.unordered, now.module)
-
-
-def _sorted(value: Any) -> Any:
-    content = value.pattern if type(value) is re.Pattern else value
-    if type(content) is str:
-        return sorted(Counter(content).items())
-    return sorted(content) if type(content) in (list, tuple) else content
 
 
 def _varying(values: Mapping[str, Any]) -> list[str] | None:
