@@ -99,7 +99,7 @@ def test_other_methods_and_paths_are_refused(shared_gateway: ServingGateway) -> 
     assert request(address, "POST", "/v3/kv/put/", "{}") == (404, "Not Found\n")
 
 
-def test_any_origin_may_ask(shared_gateway: ServingGateway) -> None:
+def test_a_page_of_the_same_machine_may_ask(shared_gateway: ServingGateway) -> None:
     for method, path in (
         ("OPTIONS", "/v3/kv/range"),
         ("OPTIONS", "/"),
@@ -107,7 +107,7 @@ def test_any_origin_may_ask(shared_gateway: ServingGateway) -> None:
         ("GET", "/health"),
     ):
         connection = http.client.HTTPConnection(shared_gateway.address, timeout=10)
-        connection.request(method, path, headers={"origin": "http://elsewhere"})
+        connection.request(method, path, headers={"origin": "http://localhost:3000"})
         response = connection.getresponse()
         assert response.getheader("access-control-allow-origin") == "*"
         assert "POST" in (response.getheader("access-control-allow-methods") or "")

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from etcray.member.maintenance.purge import Progress
 from etcray_storage import errors
 from etcray_storage.errors import DataDirectoryInUseError, QuarantinedError, StorageCorruptError
 from etcray_storage.log import CompactedError, Record
@@ -113,6 +114,10 @@ class DataDirectory:
         if not self._disk.is_complete:
             self._disk.write(lambda: setattr(self._disk, "is_complete", True))
 
+    def mark_original(self) -> None: ...
+
+    def mark_stopped(self) -> None: ...
+
     def check_owned(self) -> None:
         self._disk.check_holder()
 
@@ -123,6 +128,19 @@ class DataDirectory:
     def close(self) -> None:
         if self._disk.holder is the.process:
             self._disk.holder = None
+
+
+class Purge:
+    """No simulated client erases anything."""
+
+    progress: Final = Progress()
+
+    def __init__(self, _directory: Path) -> None: ...
+
+    def due(self, _erasures: object, _compact_revision: int) -> int:
+        return 1
+
+    def record(self, **_revisions: int) -> None: ...
 
 
 class Log:
@@ -390,13 +408,16 @@ class Tables:
 
     def count_space(self) -> None: ...
 
+    @property
+    def complete_from(self) -> int:
+        return max(self.compact_revision, 1)
+
     def maintain(
         self,
         force: bool = False,
         read_through: int = 0,
         quota_bytes: int = 0,
         pinned: int = 1 << 62,
-        erasures: tuple = (),
     ) -> None:
         """Rewrite without what the compaction left no need for; there is no history here that reads."""
         with self._write_lock:

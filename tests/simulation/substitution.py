@@ -21,9 +21,11 @@ import etcray.member.member  # so that every module of a member is loaded
 import etcray_storage.log.writer
 from etcray.member.consensus.leader_log import LeaderLog
 from etcray.member.maintenance import disk_use
+from etcray.member.maintenance.purge import Purge
 from etcray.raft.config import RaftConfig
 from etcray.raft.raft import Raft
 from etcray.support.event_log import EventLog
+from etcray.support.memory import free_memory
 from etcray.support.process_usage import this_thread
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.files.data_directory import DataDirectory
@@ -122,6 +124,8 @@ def substituted(
             (parts_of, snapshot_files.parts_of),
             (read_ahead, snapshot_files.read_ahead),
             (Ballast, files.Ballast),
+            (Purge, files.Purge),
+            (free_memory, lambda: None),
             (disk_use.measure, lambda *_: {}),
             (LeaderLog, leader_log.LeaderLog),
             (EventLog, leader_log.EventLog),
