@@ -248,6 +248,8 @@ with Cluster.connect(sys.argv[1]) as cluster:
     run(lambda _: settings.model)
     for _ in range(3):  # a worker that is used again has changed its list
         run(tagging.noting)
+    cluster.map(str, [1], name="tagging")
+    run(tagging.by_environment, on_change="restart")
 """
 
 
@@ -259,7 +261,8 @@ def test_workers_have_the_values_that_the_driver_has_hashed_or_the_job_stops(clu
     ).splitlines()
     assert re.fullmatch(r"workers import tagging.MODEL, .* \[\]", lines[0])
     assert re.fullmatch(r"workers import tagging.settings, .* \[\]", lines[1])
-    assert lines[2:] == ["['large']", "[1]", "[1]", "[1]"]
+    assert lines[2:6] == ["['large']", "[1]", "[1]", "[1]"]
+    assert re.fullmatch(r"workers import tagging.MODEL, .* \[\(0, '1'\)\]", lines[6])
 
 
 def test_map_equals_plain_ray_tasks_also_after_a_resume_in_a_new_process(cluster, tmp_path):

@@ -75,8 +75,8 @@ class Values:
             raise MapError(
                 f"workers import {varying.name_of(min(unexplained))}, and it has another value there than in "
                 "the driver. Pass the value to the function, for example by functools.partial, or set "
-                "environment variables in the runtime_env of ray_options. If the difference does not matter, "
-                'pass version= and on_change="keep"'
+                "environment variables in the runtime_env of ray_options. Only if you want the workers' "
+                'value, pass version= and on_change="keep"'
             )
         self.digests = {place: one for place, one in self.digests.items() if place[0] not in sys.modules}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -22,8 +23,8 @@ from etcray.maps.records import FILES_FORMAT, FOLDER_FORMAT, OLDER_FILES_FORMAT,
 from etcray_storage.files import urls
 
 
-def open_job(client: Client, call: Call) -> OpenJob:
-    """Raises MapError. A run that the decision refuses has changed nothing."""
+def open_job(client: Client, call: Call, before_discarding: Callable[[], None]) -> OpenJob:
+    """Raises MapError. A run that the decision or `before_discarding` refuses has changed nothing."""
     found = gathering.gather(client, call)
     match deciding.decide(found.facts):
         case Refuse(reason):
@@ -31,6 +32,7 @@ def open_job(client: Client, call: Call) -> OpenJob:
         case Begin():
             return _begin(client, call, found)
         case Restart(change):
+            before_discarding()
             results = len(found.catalog) if found.catalog else found.facts.reported_results
             tell(call.name, wording.discarding(call.name, results, change))
             return _begin(client, call, found)

@@ -34,7 +34,7 @@ from etcray.maps.opening.opened import OpenJob
 from etcray.maps.options import Options
 from etcray.maps.records import Failure, RunStats
 from etcray.maps.running.outputs import FileOutput, Finished, StoreOutput
-from etcray.maps.workers import causes, task
+from etcray.maps.workers import causes, task, trial
 from etcray.maps.workers.arguments import Packer
 from etcray.maps.workers.pacer import Pacer
 from etcray.maps.workers.pool import WAIT_SECONDS, Lost, Pool, RayAccess, shared_actor
@@ -59,7 +59,7 @@ def run_map(
     call = gathering.call_of(name, function, inputs, options)
     try:
         with as_only_driver(client, name), ExitStack() as stack:
-            opened = jobs.open_job(client, call)
+            opened = jobs.open_job(client, call, partial(_try_a_worker, access, call))
             pacer = None
             if options.rate is not None:
                 pacer = stack.enter_context(shared_actor(access, Pacer, client, opened.job, options.rate))
@@ -78,6 +78,11 @@ def run_map(
                 _mention_other_items(client, name)
     except ExhaustedError as error:
         raise task.store_is_full(name, error, has_storage=options.storage is not None) from error
+
+
+def _try_a_worker(access: RayAccess, call: gathering.Call) -> None:
+    if call.values is not None and call.values.digests:
+        trial.load_once(partial(Pool, access, f"map:{call.name}", most=1, values=call.values), call.function)
 
 
 def _mention_other_items(client: Client, name: str) -> None:

@@ -8,6 +8,7 @@ pacing     the rule that spaces the calls of a job with a rate (pure)
 pacer      the actor that applies it, and the workers' side of it
 arguments  serializes each item by itself
 batches    divides the return value for a batch into results
+trial      loads the function once, before results are discarded
 causes     sends exceptions to the driver
 printing   sends printed output to the driver
 """
