@@ -149,14 +149,17 @@ def test_writes_reads_renewals_and_watches_go_through_relays_while_the_leader_is
 
 
 def test_a_gateway_and_a_history_that_hang_are_restarted(cluster: Cluster) -> None:
+    wait_for(lambda: (history := cluster.status().history).is_usable and history.process_id, "the history")
     before = wait_until_healed(cluster, cluster.status())
     for record in records_of(decode_spec(ray.get(find_supervisor(cluster.name).spec.remote()))):
         if not isinstance(record, MemberRecord):
             record.handle = find_actor(record.ray_name)
             assert RayRuntime({}).look_at(record).result(60), f"{record.name} is idle, but it answers"
     hung = {before.gateways[0].process_id, before.history.process_id}
+    assert all(hung), "a signal to process 0 would stop this test"
     try:
         for process in hung:
+            failures.expect("died", matching="because it hung", process=process)
             send(process, signal.SIGSTOP)
         wait_for(lambda: all(map(is_gone, hung)), "the end of the hung processes", 120)
     finally:
