@@ -37,7 +37,11 @@ class Load:
     def work(self, number):
         with self.kv.queue("jobs", ttl=60) as jobs:
             while self.done[number] < ITEMS // WORKERS and not self.ended.is_set():
-                jobs.put_many({"image": f"{self.done[number] + one:040}.png"} for one in range(BATCH))
+                values = [{"image": f"{self.done[number] + one:040}.png"} for one in range(BATCH)]
+                if self.done[number] % (20 * BATCH):
+                    jobs.put_many(values)
+                else:  # each with a key of its own, as `put` gives it
+                    self.kv.txn().then(*map(jobs.prepare_put, values)).commit()
                 left = BATCH
                 while left and not self.ended.is_set():
                     if messages := jobs.get_many(left, timeout=5):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import time
 
 import pytest
 from msgspec.structs import replace
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 from etcray.member.maintenance import pressure
 from etcray.member.maintenance.pressure import MEMORY_BYTES_MAX, Use, relief_for
 from etcray.protocol.spec import Upkeep
+from etcray.testing import LocalServer
 from etcray_storage.errors import NO_SPACE
 from etcray_storage.protocol.limits import MIB
 from tests.member.local_cluster import STEADY, LocalCluster
@@ -71,6 +73,34 @@ def test_a_store_that_old_revisions_have_stopped_recovers_after_a_restart(tmp_pa
         wait_for(lambda: puts.put() == 0 or None, "puts to be taken again")
         status = cluster.leader().status()
         assert 0 < status.compact_revision < status.revision - 3
+
+
+@pytest.mark.slow
+def test_a_revision_is_spared_for_as_long_as_a_scan_reads_it(monkeypatch):
+    for name, value in {
+        "SETTLING_SECONDS": 0.1,
+        "NEW_LEADER_SECONDS": 0,
+        "MEMORY_BYTES_MAX": 100_000,
+    }.items():
+        monkeypatch.setattr(pressure, name, value)
+    with LocalServer() as server, server.client() as kv:
+        kv.dict("/todo/").set_many(dict.fromkeys(map(str, range(1_000)), 0))
+        revision = kv.get_prefix("/todo/", count_only=True).revision
+        assert kv.get("/todo/1", revision=revision)
+        kv.delete("/todo/", prefix=True)
+        time.sleep(1)
+        assert kv.get("/todo/1", revision=revision)
+        monkeypatch.setattr(server._member._require_open().duties, "_reads", pressure.Reads())
+        monkeypatch.setattr(pressure, "READ_SECONDS", 0)
+        wait_for(lambda: server._member.status().compact_revision > revision or None, "a compaction")
+
+
+def test_a_read_spares_its_revision_for_a_while():
+    reads, none = pressure.Reads(), 10**18
+    found = [
+        reads.note(now, oldest) for now, oldest in [(0, 5), (60, 9), (119, none), (121, none), (181, none)]
+    ]
+    assert found == [5, 5, 5, 9, none]
 
 
 @pytest.mark.slow

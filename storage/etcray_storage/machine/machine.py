@@ -138,6 +138,10 @@ class StateMachine:
         """About what the keys that exist now count towards the quota."""
         return self._store.current_bytes
 
+    def take_oldest_read(self) -> int:
+        """The oldest revision that a read has asked for since the last call; beyond all if none has."""
+        return self._store.take_oldest_read()
+
     def trim(self) -> bool:
         """Free some of the memory of compacted revisions. Returns whether more is left."""
         return self._store.trim()

@@ -50,6 +50,8 @@ class LeaderDuties:
         self._used_bytes = used_bytes
         self._history_position = history_position
         self._settling = pressure.Settling(clock())
+        self._reads = pressure.Reads()
+        self._followed_at = clock()
         self._upkeep = cluster.upkeep
         self._cached = cluster
         """Its settings stand in for the log's while that has none, or older ones."""
@@ -70,14 +72,16 @@ class LeaderDuties:
         now = self._clock()
         self._settling.note(now, machine.revision)
         at = self.compactor.due(now, machine.revision, machine.compact_revision)
-        if self._upkeep.compacts_when_needed and self._commands.leads:
-            at = self._needed_compaction(machine)
+        if not self._commands.leads:
+            self._followed_at = now
+        elif self._upkeep.compacts_when_needed:
+            at = self._needed_compaction(machine, now)
         if at is not None and self._commands.leads and not self._lacks_settings:
             request = CompactionRequest(revision=at).SerializeToString()
             self._commands.propose("compaction", CommandKind.COMPACT, request)
 
-    def _needed_compaction(self, machine: StateMachine) -> int | None:
-        freeable = machine.freeable
+    def _needed_compaction(self, machine: StateMachine, now: float) -> int | None:
+        freeable, read = machine.freeable, self._reads.note(now, machine.take_oldest_read())
         use = pressure.Use(
             quota=self._upkeep.quota_bytes,
             used=self._used_bytes(),
@@ -91,7 +95,8 @@ class LeaderDuties:
         with self.applier.state:
             at = min(freeable.revision_leaving(relief.stored, relief.memory), self._settling.revision)
         if not relief.is_urgent:
-            at = min(at, self._history_position())
+            knows_reads = now >= self._followed_at + pressure.NEW_LEADER_SECONDS
+            at = min(at, self._history_position(), read if knows_reads else 0)
         return at if at > max(machine.compact_revision, 0) else None
 
     def set_overrides(self, overrides: Overrides) -> None:

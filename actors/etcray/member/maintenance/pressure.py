@@ -5,12 +5,14 @@ Old revisions may fill half of the quota, together with the current keys, or a q
 They may also take `MEMORY_BYTES_MAX`. Beyond that, the oldest third of them is compacted. So a small or quiet
 store keeps them all, and a busy one keeps most of them, for its watchers and paged reads.
 
-Revisions that the history has not read are spared until the store would otherwise stop. Even then the members
-keep their rows for it, up to `HISTORY_UNREAD_BYTES_MAX`.
+Two kinds of revisions are spared until the store would otherwise stop: those at which clients still read, as
+a scan does, and those that the history has not read. Even then the members keep their rows for the history,
+up to `HISTORY_UNREAD_BYTES_MAX`.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
@@ -25,6 +27,10 @@ URGENT_QUOTA_SHARE: Final = 0.8
 URGENT_MEMORY_FACTOR: Final = 4
 SETTLING_SECONDS: Final = 2.0
 """A younger revision is never compacted: watchers that keep up may still be reading it."""
+READ_SECONDS: Final = 120.0
+"""A revision is spared for so long after a read has asked for it."""
+NEW_LEADER_SECONDS: Final = 10.0
+"""A new leader waits so long for such reads, because it does not know the earlier ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,10 +70,11 @@ def relief_for(use: Use) -> Relief | None:
     memory_allowed = min(MEMORY_BYTES_MAX, quota or MEMORY_BYTES_MAX)
     if use.old <= allowed and use.old_memory <= memory_allowed:
         return None
+    is_nearly_full = 0 < quota / 2 < use.used and use.current + use.old > quota * URGENT_QUOTA_SHARE
     return Relief(
         int(allowed * KEPT_SHARE) if use.old > allowed else use.old,
         int(memory_allowed * KEPT_SHARE) if use.old_memory > memory_allowed else use.old_memory,
-        0 < quota * URGENT_QUOTA_SHARE < use.used or use.old_memory > URGENT_MEMORY_FACTOR * memory_allowed,
+        is_nearly_full or use.old_memory > URGENT_MEMORY_FACTOR * memory_allowed,
     )
 
 
@@ -82,3 +89,21 @@ class Settling:
         """Call often, with the newest revision."""
         if now >= self._next_since + SETTLING_SECONDS:
             self.revision, self._next, self._next_since = self._next, revision, now
+
+
+class Reads:
+    """Tells the oldest revision that a read has asked for within READ_SECONDS."""
+
+    def __init__(self) -> None:
+        self._noted: deque[tuple[float, int]] = deque()
+        """(end of the sparing, revision), both ascending: one at most for each call in READ_SECONDS."""
+
+    def note(self, now: float, oldest: int) -> int:
+        """`oldest` is the oldest revision that was read since the last call. Returns the one to spare."""
+        noted = self._noted
+        while noted and noted[-1][1] >= oldest:
+            noted.pop()
+        noted.append((now + READ_SECONDS, oldest))
+        while noted[0][0] < now:
+            noted.popleft()
+        return noted[0][1]

@@ -2,7 +2,7 @@
 """Counts what a compaction would free, so that the leader can choose one that frees just enough.
 
 A change that replaces or deletes a pair makes that pair freeable, by a compaction at the change's revision or
-later. The running totals are noted at intervals. The sizes are estimates, and no part of the replicated state.
+later. The running totals are noted at intervals. The sizes are estimates, and are not replicated.
 """
 
 from __future__ import annotations

@@ -40,6 +40,8 @@ RECENT_BYTES: Final = 16 * MIB
 """The size of the recent changes kept in memory. A paginated list at one revision needs the values replaced
 meanwhile, which would cost milliseconds a page from the tables. The event ring shares these objects."""
 
+_NO_READ: Final = 1 << 61
+
 WHOLE: Final = -1
 """With this value of `Store.inline_bytes`, responses hold no references."""
 FEW_ROWS: Final = 16
@@ -69,6 +71,7 @@ class Store:
         """The user who makes the next changes; empty for the cluster itself and for anonymous clients."""
         self.is_expiring = False
         """The deletions that follow are those of an expired lease."""
+        self._oldest_read: int = _NO_READ
         self._sub: i64 = 0
         """How many changes were made since `begin`."""
         self._time_ms: i64 = 0
@@ -102,7 +105,13 @@ class Store:
             raise error_by_number(errors.FUTURE_REV.number)
         if revision < self.compact_revision:
             raise error_by_number(errors.COMPACTED.number)
+        self._oldest_read = min(self._oldest_read, revision)
         return revision
+
+    def take_oldest_read(self) -> int:
+        """The oldest revision that a read has asked for since the last call; beyond all if none has."""
+        oldest, self._oldest_read = self._oldest_read, _NO_READ
+        return oldest
 
     def pairs_at(self, found: Sequence[tuple[KeyRecord, int]], with_values: bool) -> list[bytes]:
         """The pairs that `KeyIndex.mains_at` found, whole or as references. Current pairs come from the
