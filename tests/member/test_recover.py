@@ -10,15 +10,18 @@ import msgspec
 import pytest
 
 from etcray.errors import ClusterRunningError, OptionsError
+from etcray.member.recovery import founders_of
 from etcray.operations.recovery import Recovery
 from etcray.protocol.spec import ClusterSpec
 from etcray.runtime import state_file
 from etcray.supervisor.placement.disks import Copy, inspector
 from etcray_storage.errors import DataDirectoryError, DataDirectoryInUseError
 from etcray_storage.files import data_directory
+from etcray_storage.files.data_directory import read_identity
 from etcray_storage.mvcc.tables.tables import Tables
 from etcray_storage.protocol.types import MemberId
 from etcray_storage.recovery import lost_quorum
+from etcray_storage.recovery.lost_quorum import survey
 from tests.member.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.slow
@@ -114,6 +117,13 @@ def test_a_survivor_that_was_copied_here_is_the_original_afterwards(tmp_path: Pa
     assert Copy(*inspector()(str(path))).is_copied
     carry_out(tmp_path)
     assert not Copy(*inspector()(str(path))).is_copied
+
+
+def test_a_survey_keeps_that_the_member_has_stopped_in_order(tmp_path: Path) -> None:
+    spec = stopped_cluster(tmp_path)
+    path = Path(spec.members[0].data_directory)
+    assert survey(path, [spec.cluster_id], founders_of(spec)).member_id == spec.members[0].id
+    assert read_identity(path).is_stopped
 
 
 def test_members_that_were_left_out_are_set_aside_and_not_heard(tmp_path: Path) -> None:

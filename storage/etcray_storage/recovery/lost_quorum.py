@@ -143,6 +143,8 @@ def survey(path: Path, cluster_ids: list[ClusterId], founders: list[ListedMember
             with _keeping_times(path / "log"):
                 return _inspect(directory, founders)._replace(epoch=cluster_ids.index(cluster_id))
         finally:
+            if identity.is_stopped:
+                directory.mark_stopped()
             directory.close()
     except DataDirectoryInUseError:
         raise
