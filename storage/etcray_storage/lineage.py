@@ -59,6 +59,14 @@ class Ancestor(msgspec.Struct, frozen=True, omit_defaults=True):
     bump: int = 0
     """The restore added this much to `revision`, so the revisions in between were only the ancestor's."""
 
+    @property
+    def why_skipped(self) -> str:
+        """Why the revisions that the bump passed have no state."""
+        return (
+            f"a restore or recovery skipped from revision {self.revision} to {self.revision + self.bump}, "
+            "and what was written in between is not in this history"
+        )
+
 
 class UnknownTime(NamedTuple):
     """The state after `after_ms` and before `before_ms` is unknown."""

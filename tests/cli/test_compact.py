@@ -41,6 +41,6 @@ def test_an_erasure_prints_a_command_for_its_own_cluster(monkeypatch, variable):
     status = SimpleNamespace(endpoints=("a:1", "b:2"), client_tls=None)
     monkeypatch.delenv("ETCRAY_ENDPOINTS", raising=False)
     monkeypatch.setenv(variable, "b:2")
-    assert compact_command(status) == "etcray compact"
+    assert compact_command(status) == "etcray compact --endpoints=a:1,b:2"
     monkeypatch.setenv(variable, "c:3")
     assert compact_command(status) == "etcray compact --endpoints=a:1,b:2"

@@ -23,7 +23,7 @@ def test_redaction_erasure_and_following(machine):
 
     told = machine.run(example("secrets.md", "history erase /app/token"))
     assert "erased 1 past value of /app/token, written before revision 5" in told
-    assert "until you run: etcray compact 4\n" in told
+    assert "until you run: etcray compact --endpoints=127.0.0.1:2379 4\n" in told
     record = machine.run(f"etcray sql --format csv {shlex.quote(example('secrets.md', 'FROM erasures'))}")
     assert ",redact,/secrets/,,0\n" in record
     assert ",erase,/app/token,5,1\n" in record

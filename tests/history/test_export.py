@@ -25,6 +25,7 @@ from etcray.sql.export_files import DATABASE, STATE, TEMPORARY, opened
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.history import erasing
 from etcray_storage.history.retention import Retention
+from etcray_storage.lineage import Lineage
 from etcray_storage.query.views import schema
 from etcray_storage.query.workers.pool import QueryPool
 from tests.addons.postgres.serving import serving
@@ -375,3 +376,19 @@ def test_a_revision_that_exceeds_a_result_is_read_in_pieces(history, monkeypatch
     assert max(sizes) < 20
     exported = history.rows("SELECT mod_revision, key FROM history ORDER BY mod_revision, sub_revision")
     assert exported == [(row.main, row.key) for row in history.model.rows]
+
+
+def test_neither_an_export_nor_a_command_has_a_state_at_a_skipped_revision(history):
+    history.write({b"/a": b"1"})
+    history.store.ancestors = Lineage("a").restored(2, 0, 0, 100)
+    history.model.revision = 102
+    history.write({b"/a": b"2"})
+    history.export()
+    with duckdb.connect(history.directory / DATABASE, read_only=True) as database:
+        values = [database.sql(f"SELECT value FROM kv_at({at})").fetchall()[0][0] for at in (2, 102, 103)]
+        assert values == [b"1", b"1", b"2"]
+        with pytest.raises(duckdb.Error, match="skipped from revision 2 to 102"):
+            database.sql("FROM kv_at(3)").fetchall()
+    for words in ("history restore /a@3 --dry-run", "history restore --prefix /@3 --dry-run", "diff 3"):
+        result = CliRunner().invoke(app, [*words.split(), f"--endpoints={history.address}"])
+        assert "skipped from revision 2 to 102" in str(result.exception), words

@@ -10,6 +10,7 @@ import pytest
 from etcray.client import HistoryChangedError
 from etcray.client.changes import ChangeCursor
 from etcray_storage.history.retention import Retention
+from etcray_storage.history.rows import ROWS_SCHEMA, HistoryBatch
 from etcray_storage.lineage import ALL_REVISIONS, EPOCH_MS, IMPORT_MARKER, NO_TIME_MS, Lineage, first_revision
 from tests.history.model import Model, ask, open_store, pairs_of, rows_of
 from tests.history.test_changes import drain
@@ -170,3 +171,30 @@ def test_a_time_before_the_restore_of_a_snapshot_warns(with_gap, monkeypatch):
     for sql in ("FROM kv_as_of(?)", "FROM history WHERE committed_at = ?"):
         assert "come from a snapshot" in warning_of(ask(with_gap, sql, before))
         assert warning_of(ask(with_gap, sql, after)) == ""
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_skipped_revision_has_no_state_but_an_unused_one_has(tmp_path, seed):
+    choose, model, store = random.Random(seed), Model(), open_store(tmp_path)
+    model.grow(choose, 5)
+    last, bump = model.revision, choose.randint(10, 10**12)
+    first, inside = last + bump, last + choose.randint(2, bump - 1)
+    model.change({model.rows[-1].key: None, b"lost": b""})  # a restore may write rows after `last`
+    store.append(model.batch(1, model.revision))
+    store.append(HistoryBatch(store.position, first + 9, ROWS_SCHEMA.empty_table(), []))
+    assert pairs_of(store, f"kv_at({inside})") == model.pairs(model.revision)
+    store.ancestors = Lineage("a").restored(last, 0, 0, bump)
+    for at in (last + 1, inside, first - 1):
+        for table in (f"kv_at({at})", f"changes({at}, {first})", f"changes(2, {at})"):
+            answer = ask(store, f"FROM {table} WHERE key_text = 'none'")
+            assert answer.error_code == "retention"
+            assert f"{at} is not known: a restore or recovery skipped from revision {last}" in (
+                answer.error_message
+            )
+    for at in (last, first, first + 5):
+        assert pairs_of(store, f"kv_at({at})") == model.pairs(at)
+    assert pairs_of(store, "kv_at(revision_at(now()))") == model.pairs(first)
+    assert (b"lost",) in rows_of(ask(store, f"SELECT key FROM changes({last}, {first})"))
+    assert rows_of(ask(store, f"FROM history WHERE mod_revision BETWEEN 2 AND {inside}"))
+    assert rows_of(ask(store, "FROM gaps")) == []
+    store.close()

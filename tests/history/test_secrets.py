@@ -27,6 +27,7 @@ from etcray_storage.history import erasing
 from etcray_storage.history.erasing import request_erasure
 from tests.cluster.test_launch_checks import make_spec
 from tests.history.local_history import LocalLink, ask_sql, rows_from, serving_history
+from tests.history.model import Model, open_store
 from tests.history.searching import files_with, secret
 from tests.history.served import serving
 from tests.history.test_erasing import rotated
@@ -353,3 +354,26 @@ def test_redacted_prefixes_add_to_the_stored_ones(tmp_path):
     for given, has_history in (([""], True), (["\udcff"], True), (["/a/"], False)):
         with pytest.raises(OptionsError, match="--history-redact"):
             history_options.check(LaunchOptions(history_redact=given), has_history=has_history)
+
+
+@pytest.mark.parametrize("is_sealed", [False, True])
+@pytest.mark.parametrize("has_gap", [False, True])
+def test_a_name_that_only_begins_keys_is_not_erased_without_prefix(tmp_path, is_sealed, has_gap):
+    model = Model()
+    for change in ({b"/d": b""}, {b"/d": b"", b"/d/a": b"", b"/cfg/rate": b"1"}, {b"/cfg/rate": b"2"}):
+        model.change(change)
+    with closing(open_store(tmp_path)) as store:
+        if has_gap:
+            base = store.begin_base(3)
+            base.add(model.compacted(3))
+            base.finish()
+        store.append(model.batch(store.position, model.revision))
+        if is_sealed:
+            store.seal()
+    refused = [b"/cfg/", b"/cfg", *([] if has_gap else [b"/cfg/r"])]
+    for name in (b"/cfg/", b"/cfg", b"/cfg/r", b"/d", b"/none"):
+        problem = erase_directory(EraseRequest(key=name), tmp_path, "cafe").problem
+        assert "--prefix" in problem if name in refused else not problem
+    with closing(open_store(tmp_path)) as store:
+        assert not {one.key for one in store.manifest.erasures} & set(refused)
+    assert erase_directory(EraseRequest(key=b"/cfg/", is_prefix=True), tmp_path, "cafe").erased_values == 1

@@ -17,6 +17,7 @@ from etcray.cli.history import restore, restore_prefix
 from etcray.cli.main import app
 from etcray.support.shell import shell_word
 from etcray.support.terminal import harmless
+from tests.cli.parsing import parse
 
 SHELLS = [shell for shell in ("sh", "bash", "zsh") if shutil.which(shell)]
 PIECES = [bytes([byte]) for byte in b"'\"\\`$!%@-~*?#;&|<>(){}[]= \t\r\n\x1b\x7f\xffa1/"]
@@ -60,6 +61,20 @@ def test_an_undo_command_names_the_same_prefix_cluster_and_user(shell, tmp_path)
         assert restore.parse(given["key_at_revision"], may_be_empty=given["prefix"]) == (prefix, 12)
         assert (given["endpoints"], given["tls_cacert"]) == (at.endpoints, at.tls_cacert)
         assert given["login_user"] == "ann b"
+
+
+@pytest.mark.parametrize("family", ["ETCRAY", "ETCDCTL"])
+@pytest.mark.parametrize("option", ["endpoints", "cacert", "cert", "key", "user"])
+def test_an_option_is_repeated_although_a_variable_has_its_value(monkeypatch, family, option):
+    value = "127.0.0.1:2379" if option == "endpoints" else "ann"
+    monkeypatch.setenv(f"{family}_{option.upper()}", value)
+    at = ClientOptions.out_of(parse("get", f"--{option}={value}", "k"))
+    assert f" --{option}={value} " in restore_prefix.command(b"/a/", 2, at)
+
+
+def test_a_printed_command_does_not_hide_the_password_in_a_variable(monkeypatch):
+    monkeypatch.setenv("ETCRAY_USER", "ann:sesame")
+    assert "ann" not in ClientOptions.out_of(parse("get", "k")).repeated
 
 
 def test_nothing_else_quotes_for_a_shell():

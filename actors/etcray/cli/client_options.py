@@ -131,25 +131,17 @@ class ClientOptions(OutputOptions, Login):
 
     @property
     def repeated(self) -> str:
-        """The options with which a printed command reaches the same cluster as the same user, from the same
-        shell. Passwords and tokens are left out."""
+        """The options with which a printed command reaches the same cluster as the same user, also from a
+        shell with other variables. Passwords and tokens are left out."""
         user = self.login_user
         if user and self.login_password is None:
-            user = passwords.parted(user)[0]
+            name, password = passwords.parted(user)
+            is_in_variable = user in map(os.environ.get, _variables("--user"))
+            user = None if password is not None and is_in_variable else name  # it would hide that password
         given = {"--endpoints": self.endpoints, "--cacert": self.tls_cacert, "--cert": self.tls_cert}
-        given |= {"--key": self.tls_key, "--user": self.login_user}
-        words = [
-            f" {option}={shell_word((user or '') if option == '--user' else value)}"
-            for option, value in given.items()
-            if value and value != value_without(option)
-        ]
+        given |= {"--key": self.tls_key, "--user": user}
+        words = [f" {option}={shell_word(value)}" for option, value in given.items() if value]
         return "".join(words) + (" --insecure-skip-tls-verify" if self.insecure_skip_tls_verify else "")
-
-
-def value_without(option: str) -> str:
-    """The value that an option has if the command line omits it."""
-    default = DEFAULT_ENDPOINTS if option == "--endpoints" else ""
-    return next(filter(None, map(os.environ.get, _variables(option))), default)
 
 
 @dataclass(frozen=True)

@@ -294,6 +294,15 @@ class BackupsMayFail(Struct, frozen=True):
     backups: Overview
 
 
+class NothingRestored(Struct, frozen=True):
+    """`--auto-restore` found data, but the backups are of another cluster of this name."""
+
+    name: str
+    directory: Path
+    address: str | None
+    backups: Overview
+
+
 class BackupsWillFail(Struct, frozen=True):
     name: str
     backups: Overview
@@ -315,6 +324,7 @@ BackupNote = (
     | SettingsNotRecorded
     | InheritsTls
     | BackupsMayFail
+    | NothingRestored
     | BackupsWillFail
     | SucceedsOwner
     | OverridesOwner

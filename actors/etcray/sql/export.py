@@ -161,6 +161,7 @@ class Export:
             sides,
             [*timeline.unknown_times, self._end(position, timeline)],
             suspects=timeline.suspects,
+            ancestors=self._source.lineage.ancestors,
         )
 
     def _rows(self, sql: str, *parameters: Any) -> list[tuple[Any, ...]]:

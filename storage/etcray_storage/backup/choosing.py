@@ -277,6 +277,8 @@ def _find_point(
     having = [one for one in backups if revision is not None and one.revision >= revision]
     for backup in intact(sorted(having, key=lambda one: one.time_ms < (point.time_ms or 0))):
         assert revision is not None, "no backup has it"
+        if point.time_ms is None and (ancestor := backup.lineage.skipping(revision)):
+            raise DataDirectoryError(f"the state at revision {revision} is not known: {ancestor.why_skipped}")
         gap = _gap_at(backup, revision, by_time=False)
         if gap is None:
             notes[:] = [*damage, *warnings]

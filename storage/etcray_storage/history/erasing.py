@@ -96,6 +96,21 @@ def revision_at(snapshot: Snapshot, time_ms: int, now_ms: int) -> int:
     return int(min((compute.min(main).as_py() for main in mains if len(main)), default=snapshot.position + 1))
 
 
+def is_only_prefix(snapshot: Snapshot, name: bytes) -> bool:
+    """Whether the history has keys that begin with this name, but none that equals it.
+
+    A gap may hide a key of this name, which exports and backups still have. It must stay erasable beside a
+    key with a longer name, so then only the keys below a slash count. Raises StorageCorruptError."""
+    below = name + b"/" if snapshot.gaps and not name.endswith(b"/") else name
+    return not _has_rows(snapshot, name, is_prefix=False) and _has_rows(snapshot, below, is_prefix=True)
+
+
+def _has_rows(snapshot: Snapshot, key: bytes, *, is_prefix: bool) -> bool:
+    keys = Erasure(id=0, kind="erase", key=key, is_prefix=is_prefix, before=0, revision=0)
+    sources = [snapshot.tail, *(row_groups(Path(path), ["key"], keys) for path in snapshot.parts)]
+    return any(compute.any(keys.has_keys(table)).as_py() for tables in sources for table in tables)
+
+
 def due(store: HistoryStore) -> list[Erasure]:
     """The pending erasures that can run now. An erasure needs the rows that show which values were
     current."""

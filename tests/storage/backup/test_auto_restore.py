@@ -129,3 +129,16 @@ def test_a_restore_says_whether_scheduled_backups_will_work(store, tmp_path: Pat
         told += notes_of(after_silence(gathering.of_options(options, tmp_path)))[-1:]
     assert told[0].startswith("warning: scheduled backups will fail")
     assert told[1].startswith("this cluster takes over the backups")
+
+
+@pytest.mark.parametrize("is_automatic", [False, True])
+def test_data_of_another_cluster_is_named_as_the_reason_for_no_restore(store, tmp_path, is_automatic) -> None:
+    back_up(store, tmp_path / "b", 5_000)
+    spec = new_spec(tmp_path)
+    facts = gathering.of_options(options_in(tmp_path, auto_restore=is_automatic), tmp_path / "data" / "jobs")
+    facts = facts._replace(disks=facts.disks._replace(stored=spec))
+    told = "\n".join(notes_of(after_silence(facts)))
+    assert "scheduled backups will fail" in told
+    delete = f"`etcray delete --name jobs --data-dir {tmp_path / 'data'}`"
+    for words in ("nothing was restored, because", "another --data-dir", delete):
+        assert (words in told) == is_automatic

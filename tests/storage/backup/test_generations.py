@@ -238,3 +238,11 @@ def test_format_4_as_first_written(model: Model, tmp_path: Path) -> None:
     assert restored(directory, Point(), tmp_path / "tables").pairs[57] == pairs_at(model, 57)
     assert restored(directory, Point(revision=56), tmp_path / "earlier").revision == 56
     assert set((tmp_path / "b").rglob("*")) == before
+
+
+def test_a_revision_that_a_restore_skipped_cannot_be_restored(place: Opener, content) -> None:
+    write_backup(place(), content("cafe", 1_000, Ancestor("a", 20, 0, 0, 10)))
+    assert [find(place(), Point(revision=at), str).revision for at in (20, 30)] == [20, 30]
+    for at in (21, 29):
+        with pytest.raises(DataDirectoryError, match="skipped from revision 20 to 30"):
+            find(place(), Point(revision=at), str)

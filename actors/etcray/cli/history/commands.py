@@ -284,7 +284,10 @@ def erase(
     """
     from etcray.cli.history import erase as history_erase
 
-    history_erase.erase(key, prefix, before, str(to_read(data_dir)), at.or_stored_in(data_dir))
+    is_named = at.given_name is not None
+    history_erase.erase(
+        key, prefix, before, str(to_read(data_dir)), at.or_stored_in(data_dir), is_named=is_named
+    )
 
 
 @history_app.command()

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import msgspec
 
-from etcray.cli.client_options import value_without
 from etcray.cli.cluster.screen import files_to_show
 from etcray.cli.history.prune import ask_history, stopped_history, sync_copies
 from etcray.cli.options import Running
@@ -28,7 +27,7 @@ from etcray.support.times import parse_time
 from etcray_storage.files import urls
 
 
-def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running) -> None:
+def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running, *, is_named: bool) -> None:
     """Raises OptionsError, CommandFailedError or DataDirectoryError."""
     request = make_request(key, prefix, before)
     by_actor, compact = None, ""
@@ -38,7 +37,8 @@ def erase(key: str, prefix: bool, before: str | None, data_dir: str, at: Running
     reply = by_actor or _in_directory(request, data_dir, at.name)
     if reply.problem:
         raise CommandFailedError(reply.problem)
-    told = lines(request, reply, at.name, is_running=by_actor is not None, compact=compact, ray=at.address)
+    name = at.name if is_named or at.name != "default" else ""
+    told = lines(request, reply, name, is_running=by_actor is not None, compact=compact, ray=at.address)
     at.answer(msgspec.to_builtins(reply), told)
 
 
@@ -47,8 +47,6 @@ def compact_command(status: ClusterStatus) -> str:
     if not status.endpoints:
         return ""
     command = f"etcray compact{files_to_show(status.client_tls)[0]}"
-    if value_without("--endpoints") in status.endpoints:
-        return command
     return f"{command} --endpoints={shell_word(','.join(status.endpoints))}"
 
 
@@ -140,7 +138,7 @@ def lines(
             f"the history is not running, and has only revisions up to {reply.revision}: if the key changed "
             "later, erase it again when the history runs"
         )
-    named = "" if name == "default" else f" --name {shell_word(name)}"
+    named = f" --name {shell_word(name)}" if name else ""
     named += f" --address {shell_word(ray)}" if ray else ""
     directory = shell_word(reply.backup_directory or "DIR")
     compaction = f"run: {compact}" if compact else "start the cluster, and run on it: etcray compact"

@@ -20,12 +20,14 @@ from etcray.protocol.erasing import EraseReply, EraseRequest
 from etcray.protocol.history import SyncReply
 from etcray.protocol.spec import HISTORY_NAME
 from etcray.runtime.state_file import ASIDE
+from etcray.support.quantities import show_key
 from etcray.support.tick_clock import wall_ms
 from etcray_storage.errors import StorageCorruptError, StorageFullError
 from etcray_storage.history.erasing import (
     UnknownTimeError,
     current_rows,
     erase_due,
+    is_only_prefix,
     request_erasure,
     revision_at,
 )
@@ -124,6 +126,11 @@ def _erase(request: EraseRequest, store: HistoryStore, work: Callable[[], str]) 
     if (before := request.before_revision or 0) > store.position + 1:
         return EraseReply(problem=f"nothing was erased: {no_revision(before, store.position)}")
     try:
+        if _lacks_prefix_option(request, store):
+            return EraseReply(
+                problem=f"nothing was erased: the history has no key {show_key(request.key)}, but has keys "
+                "that begin with it. --prefix erases their past values"
+            )
         erasure = request_erasure(
             store,
             request.key,
@@ -140,6 +147,14 @@ def _erase(request: EraseRequest, store: HistoryStore, work: Callable[[], str]) 
         return _reply(store, erasure)
     except (StorageFullError, StorageCorruptError) as error:
         return EraseReply(problem=f"{error}. {_UNFINISHED}")
+
+
+def _lacks_prefix_option(request: EraseRequest, store: HistoryStore) -> bool:
+    snapshot = store.snapshot()
+    try:
+        return not request.is_prefix and is_only_prefix(snapshot, request.key)
+    finally:
+        snapshot.release()
 
 
 def _before(request: EraseRequest, store: HistoryStore) -> int:

@@ -313,7 +313,11 @@ def _beside_owner(facts: Facts, start: Start) -> Decision:
         return _unless_copied(facts, start, backups)
     if _succeeds(facts, start, backups.newest):
         return _unless_owner_runs(facts, start.noting(reasons.SucceedsOwner(backups)), backups)
-    return start.noting(reasons.BackupsWillFail(start.spec.name, backups))
+    name, options = start.spec.name, facts.options
+    keeps_data = start.action is not Action.RESTORE and not facts.is_reconfiguration
+    if options.auto_restore and keeps_data and backups.newest.cluster == name:
+        start = start.noting(reasons.NothingRestored(name, facts.directory, options.address, backups))
+    return start.noting(reasons.BackupsWillFail(name, backups))
 
 
 def _succeeds(facts: Facts, start: Start, newest: Backup) -> bool:

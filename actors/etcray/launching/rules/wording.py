@@ -296,6 +296,14 @@ def _backup_note(note: reasons.BackupNote) -> str:
             return "clients connect with TLS, as in the original cluster"
         case reasons.BackupsMayFail(backups):
             return f"warning: scheduled backups may fail: {backups.problem}"
+        case reasons.NothingRestored(name, directory, address, backups):
+            in_ray = f" --address {shell_word(address)}" if address else ""
+            return (
+                f"warning: nothing was restored, because {directory} has data, although of another cluster "
+                f"than the backups in {backups.name}. To restore them, stop this cluster, and start again "
+                "with another --data-dir, or first delete its data with "
+                f"`etcray delete {_selecting(name, directory)}{in_ray}`"
+            )
         case reasons.BackupsWillFail(name, backups):
             return (
                 f"warning: scheduled backups will fail: {backups.name} has those of {backups.owner}. Use "

@@ -116,6 +116,7 @@ class Instances:
             timeline=run.timeline,
             with_values=value_lookup.looked_up if lookups else value_lookup.joined,
             deletions=deletions,
+            ancestors=run.lineage.ancestors,
         )
         if run.query.readable is None:
             made = define(run.parts, request_files=run.request_files)

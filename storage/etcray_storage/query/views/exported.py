@@ -12,7 +12,7 @@ import duckdb
 import pyarrow as pa
 
 from etcray_storage.history.rows import Gap
-from etcray_storage.lineage import UnknownTime
+from etcray_storage.lineage import Ancestor, UnknownTime
 from etcray_storage.query.syntax.sql_tokens import literal
 from etcray_storage.query.views import schema
 from etcray_storage.revisions.timeline import Suspect, Timeline
@@ -56,6 +56,7 @@ class Contents(NamedTuple):
     url: str = ""
     """Where readers of the database find the files, if `directory` is only a temporary copy."""
     suspects: Sequence[Suspect] = ()
+    ancestors: Sequence[Ancestor] = ()
 
 
 def connect(contents: Contents, database: str = ":memory:", *, copies_rows: bool = False) -> Connection:
@@ -99,6 +100,7 @@ def _statements(contents: Contents, copies_rows: bool) -> Iterator[str]:
         exported="store.exported",
         unknown_times=contents.unknown_times,
         timeline=Timeline(tuple(contents.suspects)),
+        ancestors=contents.ancestors,
     )
     if contents.left_out:
         first, last = contents.left_out[0]

@@ -32,7 +32,7 @@ from typing import Final, NamedTuple
 from etcray_storage.history.parts import KEY_TEXT, quoted_list
 from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, Gap
 from etcray_storage.kubernetes import MAGIC, identity_json, object_json
-from etcray_storage.lineage import DROPPED_VALUE, UnknownTime
+from etcray_storage.lineage import DROPPED_VALUE, Ancestor, UnknownTime
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
 from etcray_storage.query.syntax.sql_tokens import literal
 from etcray_storage.query.views import change_log, json_paths
@@ -224,6 +224,7 @@ def statements(
     timeline: Timeline = _NO_TIMELINE,
     with_values: WithValues = joined,
     deletions: Deletions | None = None,
+    ancestors: Sequence[Ancestor] = (),
 ) -> list[str]:
     """The statements that create the tables with these names, in order, over these part files and the
     relations `store.tail`, `store.lease_rows`, `store.member_rows`, `store.compaction_rows` and
@@ -234,7 +235,8 @@ def statements(
     A state in one of the `unknown_times` raises an error with its text. With `has_pairs`,
     `history_with_previous` and `kubernetes_history` have only the changes that the relation `store.pairs`
     lists. With `deletions`, `history_with_previous` and `lifetimes` may lack the rows that are not about such
-    a deletion. See `narrowing` for both."""
+    a deletion. See `narrowing` for both. The revisions that the restores of `ancestors` skipped have no
+    state."""
     identity = "decoded" if exported else "identify_kubernetes(value)"
     pairs = _LISTED_PAIRS if has_pairs else _pairs(deletions=deletions)
     with_both = partial(with_values, value="main", before_value="before_main")
@@ -275,7 +277,8 @@ def statements(
     rows = _exported_rows(exported) if exported else _rows(parts) if gap_times is None else _READABLE_ROWS
     if withheld:  # the optimizer drops the column, and so the error, if the query does not need it
         rows = rows.replace(_SHOWN["value"], f"error({literal(WITHHELD_MARK + withheld)})::BLOB AS value")
-    checks = [_FAIL_IN_EXPORT if exported else _FAIL, *_revisions(position, gaps, gap_times, unknown_times)]
+    known = _revisions(position, gaps, gap_times, unknown_times, ancestors)
+    checks = [_FAIL_IN_EXPORT if exported else _FAIL, *known]
     needs_checks = any("store.known_" in statement for statement in chosen)
     return [rows, _dated(timeline.suspects), *(checks if needs_checks else ()), *chosen]
 
@@ -342,6 +345,7 @@ def _revisions(
     gaps: Sequence[Gap],
     gap_times: Sequence[GapTime] | None,
     unknown_times: Sequence[UnknownTime],
+    ancestors: Sequence[Ancestor],
 ) -> list[str]:
     """Macros that return a revision whose state is known, or raise."""
     lost = "".join(
@@ -364,15 +368,22 @@ def _revisions(
     if unknown_times:
         following = "(SELECT arg_min(author, main) FROM store.rows WHERE store.dated(main, time_ms) > ms)"
         unknown += f"WHEN {following} = {_LATE_AUTHOR} THEN store.fail({literal(LATE_TIME.text)})"
+    skipped = resumed = ""
+    for one in (one for one in ancestors if one.bump > 1):
+        within = f"WHEN r > {one.revision} AND r < {one.revision + one.bump}"
+        refusal = f"'{RETENTION_MARK}the state at revision ' || r || ' is not known: {one.why_skipped}'"
+        skipped += f"{within} THEN store.fail({refusal})\n"
+        # A restore records the deletion of keys without a value there, and a time can lead to that row.
+        resumed += f"{within} THEN {one.revision + one.bump}\n"
     future = f"'{RETENTION_MARK}revision ' || r || ' is in the future: the newest is {position}'"
     below = f"'{RETENTION_MARK}there is no revision ' || r || ': the first one is 1'"
     return [
         f"""CREATE MACRO store.known_revision(r) AS CASE
             WHEN r > {position} THEN store.fail({future})
             WHEN r < 1 THEN store.fail({below})
-            {lost} ELSE r END""",
+            {lost} {skipped} ELSE r END""",
         f"""CREATE MACRO store.known_time_revision(r, ms) AS CASE WHEN ms IS NULL THEN NULL
-            {lost_times} {unknown} ELSE r END""",
+            {lost_times} {unknown} {resumed} ELSE r END""",
     ]
 
 
