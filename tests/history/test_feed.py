@@ -126,9 +126,7 @@ def test_a_member_keeps_what_the_copy_has_not_read_for_a_while_and_if_there_is_r
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("prefix", "complete_from"), [(None, 50), (b"", 80)])
-def test_a_member_repeats_a_defragmentation_only_if_values_were_erased(
-    tmp_path, prefix, complete_from
-):
+def test_a_member_repeats_a_defragmentation_only_if_values_were_erased(tmp_path, prefix, complete_from):
     spec = make_spec(tmp_path, 1, Timing(heartbeat_ms=30, election_ms=200))
     spec = msgspec.structs.replace(spec, history=HistorySpec(directory=str(tmp_path / "history")))
     with LocalCluster(tmp_path, spec=spec) as cluster:

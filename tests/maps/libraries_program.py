@@ -31,7 +31,9 @@ def main(size, packages):
         patterns = [name for name, one in code.of_code(some).singles.items() if type(one) is re.Pattern]
         codes.append(code.of_code(some, dict.fromkeys(patterns, b"same")))
         hashes |= {**codes[-1].parts, f"all from {things[at][0]}": codes[-1].digest}
-    hashes |= {f"value {place}": b"".join(one).hex() for place, one in imported.values_of(codes).digests.items()}
+    hashes |= {
+        f"value {place}": b"".join(one).hex() for place, one in imported.values_of(codes).digests.items()
+    }
     print(json.dumps(hashes))
 
 

@@ -18,8 +18,6 @@ from etcray_storage.mvcc.tables.tables import Tables
 from tests.storage.tables_model import delete, flush, names, put, puts, read_history
 
 
-
-
 @pytest.mark.slow
 def test_tombstone_at_the_compact_revision_stays_and_older_ones_go(tmp_path: Path) -> None:
     tables = Tables.open(tmp_path)
