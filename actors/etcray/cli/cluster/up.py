@@ -233,8 +233,9 @@ def _serve(options: LaunchOptions, around: _Surroundings, *, resumes: bool) -> R
         if not resumes:
             status = _wait_until_started(cluster, around, spread, tell)
             has_served = True
-            systemd.ready(headline(status))
-            around.parent.finish(Serving(status.endpoints))
+            if not signals.came:
+                systemd.ready(headline(status))
+                around.parent.finish(Serving(status.endpoints))
         _show_until_signal(cluster, around, spread)
     except _UpgradeDue:
         is_upgrade_due = True
@@ -294,9 +295,11 @@ def _wait_until_started(
         if time.monotonic() > deadline:
             tell(f"warning: the cluster serves, but is still starting: {'; '.join(pending)}")
             break
-        around.signals.wait(PENDING_POLL_SECONDS)
-        watch(newer := cluster.look())
-        status = newer or status
+        if around.signals.wait(PENDING_POLL_SECONDS):  # the cluster has been shown as ready
+            break
+        status = cluster.look() or status
+        spread.look_at(status)
+        around.screen.show(status)
     return status
 
 
