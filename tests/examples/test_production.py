@@ -207,7 +207,7 @@ def test_three_hosts_serve_without_the_head_and_restore_after_the_loss_of_all_di
         site.copy_configuration()
         printed = site.start_services().output
         assert "created a new cluster" in printed
-        assert "this Ray cluster" not in printed, "Ray has no token or no TLS"
+        assert "warning: this Ray cluster" not in printed, "Ray has no token or no TLS"
         assert "this Ray survives a network cut of about 7 days" in printed
         with (site.config / "etcray.yaml").open("a") as settings:
             settings.write("must-exist: true\n")

@@ -65,7 +65,7 @@ def run_map(
                 pacer = stack.enter_context(shared_actor(access, Pacer, client, opened.job, options.rate))
             # Only the driver needs `key`, which may not be picklable, and `storage`.
             sent = replace(options, key=None, storage=None)
-            handler = partial(task.Handler, client, opened.job, sent, pacer)
+            handler = partial(task.Handler, client, opened.job, sent, pacer=pacer)
             output = FileOutput(opened, opened.writer) if opened.writer else StoreOutput(opened)
             pool = Pool(
                 access, f"map:{name}", function, handler, options.max_tasks, call.values, options.concurrency

@@ -91,7 +91,8 @@ class StoreOutput:
         return self.look_up([])
 
     def accept(self, batch: Sequence[Entry], outcome: Outcome) -> None:
-        self._committed.update(outcome.committed)
+        if isinstance(outcome.rows, list):
+            self._committed.update(outcome.rows)
 
     def discard_from(self, start: int) -> None:
         pass
@@ -166,7 +167,7 @@ class FileOutput:
         return missing + ((yield from self._read()) if self._found.is_full else [])
 
     def accept(self, batch: Sequence[Entry], outcome: Outcome) -> None:
-        if (rows := outcome.rows) is None:
+        if not isinstance(rows := outcome.rows, columns.Rows):
             return
         self.schema = schemas.widened(self.schema, rows.schema)
         entries, held = {entry.id: entry for entry in batch}, self._computed

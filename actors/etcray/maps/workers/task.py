@@ -60,10 +60,9 @@ class Outcome:
     timing: Timing = field(default_factory=Timing)
     """The timing of the items that were computed."""
     result_bytes: int = 0
-    rows: columns.Rows | None = None
-    """The results for the driver to write to files, with their table serialized."""
-    committed: list[records.Result] = field(default_factory=list)
-    """Results that the task is known to have put into the store, so that the driver need not read them."""
+    rows: columns.Rows | list[records.Result] | None = None
+    """The results for the driver to write to files, with their table serialized. Or those that the task is
+    known to have put into the store, so that the driver need not read them."""
     failures: dict[bytes, Failed] = field(default_factory=dict)
     suspects: set[bytes] = field(default_factory=set)
     """The ids of batches that raised. The driver sends each item again alone."""
@@ -86,9 +85,9 @@ class Handler:
         client: Client,
         job: Job,
         options: Options,
-        pacer: Any,
         function: Any,
         verify: Callable[[], None],
+        pacer: Any = None,
     ) -> None:
         self._client = client
         self._job = job
@@ -103,8 +102,8 @@ class Handler:
         self._classes: dict[str, bytes] = {}
         self._stored_classes: set[str] = set()
         self._pending: list[tuple[bytes, bytes]] = []
-        self._owners: dict[bytes, Outcome] = {}
-        """For each pending result, the outcome of its task."""
+        self._owners: dict[bytes, list[records.Result]] = {}
+        """For each pending result, the rows of its task's outcome."""
         self._pending_bytes = 0
         self._timing = Timing()
         self._keeping = threading.Lock()
@@ -122,6 +121,7 @@ class Handler:
         outcome, step, codec = Outcome(), self._options.batch_size or 1, self._options.codec
         started = committed_at = time.monotonic()
         builder = None if work.schema is None else columns.Builder(codec, self._classes, work.schema)
+        outcome.rows = [] if builder is None else None
         try:
             for at in range(0, len(work.items), step):
                 goes_on = self._compute(work.items[at : at + step], builder, outcome)
@@ -218,7 +218,8 @@ class Handler:
                 f"{steps.VALUE_BYTES_MAX:,}: pass storage=, a directory or URL for the results",
             )
         self._pending.append((item_id, data))
-        self._owners[item_id] = outcome
+        assert isinstance(outcome.rows, list), "results for files have a builder"
+        self._owners[item_id] = outcome.rows
         self._pending_bytes += len(data)
         return len(self._job.name) + len(item_id) + len(data) + RESULT_OVERHEAD_BYTES
 
@@ -246,5 +247,5 @@ class Handler:
             new = {name: data for name, data in self._classes.items() if name not in self._stored_classes}
         committing = records.commit_results(self._client._objects, self._job, pending, timing, new)
         for result in run(self._client, committing):
-            owners[result[0]].committed.append(result)
+            owners[result[0]].append(result)
         self._stored_classes.update(new)
