@@ -16,7 +16,7 @@ from etcray_storage.protocol.limits import MIB
 from tests.cluster.leaders import kill_leader
 from tests.waiting import wait_for
 
-ITEMS, WORKERS, BATCH = 10_000_000, 4, 100
+ITEMS, WORKERS, BATCH = 10_000_000, 8, 100
 SAMPLES, KILLS = 50, (15, 30, 42)
 SECONDS_MAX = 1_700
 
@@ -35,7 +35,7 @@ class Load:
         self.kv, self.done, self.ended = kv, [0] * WORKERS, threading.Event()
 
     def work(self, number):
-        with self.kv.queue("jobs", ttl=60) as jobs:
+        with self.kv.queue(f"jobs{number}", ttl=60) as jobs:
             while self.done[number] < ITEMS // WORKERS and not self.ended.is_set():
                 values = [{"image": f"{self.done[number] + one:040}.png"} for one in range(BATCH)]
                 if self.done[number] % (20 * BATCH):
@@ -102,7 +102,7 @@ def test_memory_and_quota_level_off_and_the_history_is_whole(tmp_path):
             for one in running:
                 one.result()
         assert watcher.result() > 100
-        assert kv.queue("jobs").join(timeout=0)
+        assert all(kv.queue(f"jobs{number}").join(timeout=0) for number in range(WORKERS))
         half = SAMPLES // 2
         for earlier, later in zip(
             zip(*samples[:half], strict=True), zip(*samples[half:], strict=True), strict=True

@@ -14,8 +14,9 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-PAUSE_SECONDS: Final = 10.0
-"""The silence before the first look, and the pause before the second."""
+PAUSE_SECONDS: Final = 5.0
+"""The silence before the first look, and the pause before the second. A gateway must be back within the 30 s
+for which the client's queues and counters retry."""
 OPENING_SECONDS: Final = 60.0
 """The further silence before the first look at an actor that has not opened."""
 WORKING_PAUSE_SECONDS: Final = 30.0

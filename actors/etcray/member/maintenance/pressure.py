@@ -23,7 +23,8 @@ MEMORY_BYTES_MAX: Final = 128 * MIB
 QUOTA_SHARE_MIN: Final = 0.02
 """Old revisions may always take this share of the quota, unless writes are refused."""
 KEPT_SHARE: Final = 2 / 3
-URGENT_QUOTA_SHARE: Final = 0.8
+URGENT_QUOTA_SHARE: Final = 0.75
+"""This is below the share at which `status` warns."""
 URGENT_MEMORY_FACTOR: Final = 4
 SETTLING_SECONDS: Final = 2.0
 """A younger revision is never compacted: watchers that keep up may still be reading it."""
