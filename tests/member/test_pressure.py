@@ -85,14 +85,24 @@ def test_a_revision_is_spared_for_as_long_as_a_scan_reads_it(monkeypatch):
         monkeypatch.setattr(pressure, name, value)
     with LocalServer() as server, server.client() as kv:
         kv.dict("/todo/").set_many(dict.fromkeys(map(str, range(1_000)), 0))
-        revision = kv.get_prefix("/todo/", count_only=True).revision
-        assert kv.get("/todo/1", revision=revision)
+        revision = kv.get_prefix("/todo/", limit=500).revision
         kv.delete("/todo/", prefix=True)
         time.sleep(1)
         assert kv.get("/todo/1", revision=revision)
         monkeypatch.setattr(server._member._require_open().duties, "_reads", pressure.Reads())
         monkeypatch.setattr(pressure, "READ_SECONDS", 0)
         wait_for(lambda: server._member.status().compact_revision > revision or None, "a compaction")
+
+
+def test_a_watcher_that_catches_up_spares_the_previous_values():
+    with LocalServer() as server, server.client() as kv:
+        kv.put("key", "1")
+        revision, duties = kv.put("key", "2").revision, server._member._require_open().duties
+        with kv.watch("key", start_revision=revision, prev_kv=True) as watch:
+            assert next(watch).prev_kv.value == b"1"
+        wait_for(
+            lambda: any(one[1] == revision - 1 for one in list(duties._reads._noted)) or None, "the read"
+        )
 
 
 def test_a_read_spares_its_revision_for_a_while():

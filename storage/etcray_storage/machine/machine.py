@@ -138,6 +138,10 @@ class StateMachine:
         """About what the keys that exist now count towards the quota."""
         return self._store.current_bytes
 
+    def note_read(self, revision: int) -> None:
+        """A client may go on reading at this revision."""
+        self._store.note_read(revision)
+
     def take_oldest_read(self) -> int:
         """The oldest revision that a read has asked for since the last call; beyond all if none has."""
         return self._store.take_oldest_read()

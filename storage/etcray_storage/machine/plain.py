@@ -18,7 +18,6 @@ from typing import Final, final
 from google.protobuf.message import DecodeError
 from mypy_extensions import i64
 
-from etcray_storage.machine.key_set import KeySet
 from etcray_storage.proto.rpc_pb2 import TxnRequest
 
 RANGE: Final = 1
@@ -50,8 +49,8 @@ NESTING_MAX: Final = 49
 """The levels of transactions below the outermost one. Protobuf decodes 100 levels of messages, and each
 transaction or operation takes two."""
 
-OVERLAPS_MAX: Final = 8
-"""A transaction's ranges are gone through one by one only if that visits no key more often again."""
+OVERLAPS_MAX: Final = 16
+"""A transaction's ranges are gone through one by one only if that visits no key more often."""
 
 _NUMBER: Final = 0
 _BYTES: Final = 2
@@ -162,8 +161,21 @@ def read_txn(data: bytes) -> PlainTxn | None:
 
 
 def overlap_much(ranges: list[tuple[bytes, bytes]]) -> bool:
-    """False only if no key is in more than `OVERLAPS_MAX` + 1 of these ranges."""
-    return len(ranges) > OVERLAPS_MAX and len(ranges) - len(KeySet(ranges).intervals()) > OVERLAPS_MAX
+    """Whether a key can be in more than `OVERLAPS_MAX` of these ranges. An empty end means the single key."""
+    if len(ranges) <= OVERLAPS_MAX:
+        return False
+    edges: list[tuple[bytes, int]] = []
+    for key, range_end in ranges:
+        if range_end == b"\0":
+            edges.append((key, 1))
+        elif not range_end or key < range_end:
+            edges += ((key, 1), (range_end or key + b"\0", -1))
+    depth = 0
+    for _, step in sorted(edges):
+        depth += step
+        if depth > OVERLAPS_MAX:
+            return True
+    return False
 
 
 def _list_costly_compares(txn: PlainTxn, found: list[tuple[bytes, bytes]]) -> None:

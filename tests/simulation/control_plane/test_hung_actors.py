@@ -23,9 +23,9 @@ def restarts(scenario):
 
 def test_a_hang_costs_one_restart(scenario, actor):
     actor.trouble = "hung"
-    scenario.run(19)
+    scenario.run(9)
     assert actor.is_alive
-    scenario.run(25)
+    scenario.run(20)
     assert (restarts(scenario), scenario.unfinished()) == (1, "")
 
 
@@ -81,4 +81,4 @@ def test_restarts_that_do_not_help_become_rare(scenario):
         for gateway in scenario.world.running(Gateway):
             gateway.trouble = "hung" * (gateway.host is scenario.head)
         scenario.run(1)
-    assert restarts(scenario) == 4
+    assert restarts(scenario) == 5

@@ -88,6 +88,8 @@ def read_past_events(
                 return None
             if request.from_revision < machine.compact_revision:
                 return History(machine.compact_revision, request.from_revision - 1, NO_EVENTS)
+            machine.note_read(request.from_revision - 1)
+            compacted_before = machine.compact_revision
             flush = machine.take_flush()
             if flush is not None:
                 tables.stage(flush)
@@ -111,6 +113,8 @@ def read_past_events(
             compact_revision = machine.compact_revision
         if request.from_revision < compact_revision:
             return History(compact_revision, request.from_revision - 1, NO_EVENTS)
+        if previous and compacted_before < request.from_revision == compact_revision:
+            continue  # only some events would have their previous pair
         return History(compact_revision, found.through, _columns_of(found.rows, previous))
     return None
 

@@ -21,6 +21,9 @@ from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.rpc_pb2 import RangeRequest
 from etcray_storage.protocol import wire
 
+PAGE_KEYS_MIN: Final = 500
+"""A read with such a limit is a page of a list, whose further pages will ask for the same revision."""
+
 _INT64_MAX: Final = (1 << 63) - 1
 
 _SORT_KEYS: Final[dict[int, Callable[[bytes], Any]]] = {
@@ -60,6 +63,8 @@ def select(store: Store, request: RangeRequest, with_count: bool = True) -> Sele
     them or if it needs a few old rows anyway. Without `with_count`, keys beyond the limit are not counted."""
     revision = store.resolve_revision(request.revision)
     found, count = _fetch(store, request, revision, fetch_limit(request), with_count)
+    if PAGE_KEYS_MIN <= request.limit < len(found):
+        store.note_read(revision)
     if request.count_only:
         found = []
     elif request.sort_target == RangeRequest.VALUE:

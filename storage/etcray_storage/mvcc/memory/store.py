@@ -105,8 +105,12 @@ class Store:
             raise error_by_number(errors.FUTURE_REV.number)
         if revision < self.compact_revision:
             raise error_by_number(errors.COMPACTED.number)
-        self._oldest_read = min(self._oldest_read, revision)
+        self.note_read(revision)
         return revision
+
+    def note_read(self, revision: int) -> None:
+        """A client may go on reading at this revision."""
+        self._oldest_read = min(self._oldest_read, revision)
 
     def take_oldest_read(self) -> int:
         """The oldest revision that a read has asked for since the last call; beyond all if none has."""
