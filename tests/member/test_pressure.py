@@ -46,6 +46,10 @@ def test_a_full_store_gets_below_the_use_at_which_the_alarm_ends():
         assert (relief.is_urgent, current + relief.stored < QUOTA * 0.9) == (True, True)
 
 
+def test_old_revisions_never_take_more_memory_than_a_small_quota():
+    assert relief_for(Use(128 * MIB, MIB, 0, MIB, 129 * MIB, is_refusing=False)).is_urgent
+
+
 def test_without_a_quota_only_memory_counts():
     assert relief_for(Use(0, 100 * QUOTA, 0, 100 * QUOTA, MEMORY_BYTES_MAX, is_refusing=False)) is None
     assert relief_for(Use(0, QUOTA, 0, QUOTA, MEMORY_BYTES_MAX + 1, is_refusing=False)).stored == QUOTA

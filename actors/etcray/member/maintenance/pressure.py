@@ -2,8 +2,9 @@
 """Decides on a compaction when old revisions press on the quota or on memory. This is the default.
 
 Old revisions may fill half of the quota, together with the current keys, or a quarter of what those leave.
-They may also take `MEMORY_BYTES_MAX`. Beyond that, the oldest third of them is compacted. So a small or quiet
-store keeps them all, and a busy one keeps most of them, for its watchers and paged reads.
+In memory they may take `MEMORY_BYTES_MAX`, or a quarter of the quota if that is less. Beyond these limits,
+the oldest third of them is compacted. So a small or quiet store keeps them all, and a busy one keeps most
+of them, for its watchers and paged reads.
 
 Two kinds of revisions are spared until the store would otherwise stop: those at which clients still read, as
 a scan does, and those that the history has not read. Even then the members keep their rows for the history,
@@ -68,7 +69,7 @@ def relief_for(use: Use) -> Relief | None:
     enough = quota * QUOTA_ENOUGH_PERCENT / 100
     if quota and use.is_refusing and use.used > enough:  # the alarm lasts until the use is below that
         allowed = min(allowed, max(enough - use.current, 0))
-    memory_allowed = min(MEMORY_BYTES_MAX, quota or MEMORY_BYTES_MAX)
+    memory_allowed = min(MEMORY_BYTES_MAX, quota // URGENT_MEMORY_FACTOR or MEMORY_BYTES_MAX)
     if use.old <= allowed and use.old_memory <= memory_allowed:
         return None
     is_nearly_full = 0 < quota / 2 < use.used and use.current + use.old > quota * URGENT_QUOTA_SHARE
