@@ -60,7 +60,8 @@ def module(tmp_path_factory):
     return folder
 
 
-@pytest.mark.parametrize(("package", "compacts"), [("etcd3", False), ("cacher", False), ("etcd3", True)])
+@pytest.mark.parametrize("compacts", [False, True])
+@pytest.mark.parametrize("package", ["etcd3", "cacher"])
 def test_all_tests_of_a_package_pass(module, package, compacts, monkeypatch):
     if compacts:  # as often as the leader ever does
         monkeypatch.setattr("etcray.member.maintenance.pressure.MEMORY_BYTES_MAX", 0)
