@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from typing import Any, Generic, Self, TypeVar
 
 from etcray.client.aio.caller import AsyncCaller
@@ -14,6 +14,7 @@ from etcray.client.core.leases import logger
 from etcray.client.core.requests import Operation, Put
 from etcray.client.core.steps import BATCH_ITEMS_MAX
 from etcray.client.errors import EtcrayError
+from etcray.client.many import listed
 from etcray.client.objects import codecs, queue_calls, queue_items
 from etcray.client.objects.codecs import Codec
 from etcray.client.objects.queue_consumer import Consumer, Holder
@@ -55,7 +56,8 @@ class AsyncQueue(AsyncHandle, Generic[V]):
 
     def _new_items(self, values: Iterable[V], delay: float) -> tuple[list[tuple[bytes, Item]], int | None]:
         """Ids and items, and when they are due. The ids of one handle grow even if its clock is set back."""
-        wait_ns, items = delay_ns(delay), [queue_items.new_item(value, self._codec) for value in values]
+        wait_ns = delay_ns(delay)
+        items = [queue_items.new_item(value, self._codec) for value in listed(values, "items")]
         first = max(self._context.wall_ns(), self._newest_ns + 1)
         self._newest_ns = first + len(items)
         suffix = b"-%012x" % self._context.random.getrandbits(48)
@@ -85,11 +87,9 @@ class AsyncQueue(AsyncHandle, Generic[V]):
     def _puts_if_new(
         self, values: Iterable[V], delay: float, key: Callable[[V], object] | None
     ) -> list[steps.IfAbsent]:
-        if isinstance(values, str | bytes | Mapping):
-            raise TypeError(f"values is a list of items, not a {type(values).__name__}: pass [value]")
-        listed = list(values)
-        identities = listed if key is None else map(key, listed)
-        return queue_calls.puts_if_new(self._layout, identities, *self._new_items(listed, delay))
+        items = listed(values, "items")
+        identities = items if key is None else map(key, items)
+        return queue_calls.puts_if_new(self._layout, identities, *self._new_items(items, delay))
 
     async def put_new(
         self, values: Iterable[V], delay: float = 0, *, key: Callable[[V], object] | None = None
@@ -138,6 +138,7 @@ class AsyncQueue(AsyncHandle, Generic[V]):
         self, messages: Sequence[AsyncMessage[V]], *operations: Operation, compare: Sequence[Condition] = ()
     ) -> bool:
         """As `Message.ack`, for up to 100 messages in one transaction: all of them, or none."""
+        messages = listed(messages, "messages")
         for message in messages:
             message._was_tried = True
         if len(messages) > BATCH_ITEMS_MAX:

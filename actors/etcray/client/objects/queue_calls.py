@@ -23,6 +23,7 @@ from etcray.client.core.steps import (
     as_txn,
     when,
 )
+from etcray.client.many import listed
 from etcray.client.objects import codecs
 from etcray.client.objects.errors import FencedError
 from etcray.client.objects.queue_items import (
@@ -233,9 +234,7 @@ def sign_off(context: Context, layout: Layout, name: bytes) -> Steps[None]:
 
 
 def _id_batches(ids: Sequence[str]) -> Iterable[list[str]]:
-    if isinstance(ids, str):
-        raise TypeError(f"ids is a list of ids: pass [{ids!r}]")
-    return steps.batches(dict.fromkeys(ids), len)
+    return steps.batches(dict.fromkeys(listed(ids, "ids")), len)
 
 
 def retry_dead(context: Context, layout: Layout, ids: Sequence[str] | None) -> Steps[int]:
@@ -255,7 +254,8 @@ def retry_dead(context: Context, layout: Layout, ids: Sequence[str] | None) -> S
 def delete_dead(context: Context, layout: Layout, ids: Sequence[str] | None) -> Steps[None]:
     if ids is None:
         yield from steps.commit(context, TxnParts().then(Delete(layout.dead, prefix=True)))
-    for batch in _id_batches(ids or ()):
+        return
+    for batch in _id_batches(ids):
         yield from steps.commit(context, TxnParts().then(*(Delete(layout.dead + i.encode()) for i in batch)))
 
 
