@@ -26,7 +26,7 @@ COLUMNS = {
     "sub_revision": "Position within the transaction; NULL for users who may not read all keys.",
     "create_revision": "Revision at which the key was created.",
     "version": "Number of writes since the key was created.",
-    "lease": "ID of the attached lease; 0 for none.",
+    "lease": "ID of the attached lease, or a deadline (see `expires_at`); 0 for none.",
     "op": "`put` or `delete`.",
     "committed_at": "Time of the change, by the leader's clock; see `time_source`.",
     "time_source": (

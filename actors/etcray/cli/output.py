@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import sys
 from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -18,6 +19,7 @@ from etcray.client.results import (
     TxnResult,
 )
 from etcray.support.terminal import harmless, harmless_json
+from etcray_storage.protocol import deadlines
 
 
 def print_json(content: Any) -> None:
@@ -55,7 +57,21 @@ def pair_json(pair: KeyValue) -> dict[str, Any]:
         "mod_revision": pair.mod_revision,
         "version": pair.version,
         "lease": f"{pair.lease:x}",
+        **expiry_json(pair.lease),
     }
+
+
+def expiry_json(lease: int) -> dict[str, str]:
+    """The field `expires_at`, if a key's lease field holds a deadline."""
+    return {"expires_at": _expiry(lease).isoformat()} if deadlines.is_deadline(lease) else {}
+
+
+def expiry_text(deadline: int) -> str:
+    return _expiry(deadline).astimezone().isoformat(sep=" ", timespec="seconds")
+
+
+def _expiry(deadline: int) -> datetime:
+    return datetime.fromtimestamp(deadlines.time_ms_of(deadline) / 1000, UTC)
 
 
 def bytes_json(name: str, data: bytes) -> dict[str, str | None]:

@@ -8,6 +8,7 @@ import pytest
 
 from etcray import Client
 from etcray.client import Put
+from etcray_storage.protocol import deadlines
 from tests.addons.console.browser import Page
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.waiting import wait_for
@@ -129,6 +130,21 @@ def test_a_key_is_made_with_a_lease_and_deleted(page: Page, client: Client) -> N
     page.click("button", "Delete")
     page.click("dialog button", "Delete")
     page.wait_for_text("There is no such key now")
+
+
+def test_an_entry_shows_its_deadline_and_keeps_it_when_it_is_edited(page: Page, client: Client) -> None:
+    client.put("/cache/entry", "old", lease=deadlines.of_ttl(600_000))
+    deadline = client.get("/cache/entry").lease
+    page.go(f"{page.address}#/keys?key=/cache/entry")
+    page.wait_for_text(" left", ".facts")
+    assert "Expires" in page.text(".facts")
+    assert "left of" not in page.text(".facts")
+    page.click("button", "Edit")
+    page.type("new", "dialog textarea")
+    page.click("dialog button", "Compare")
+    page.click("dialog button", "Save")
+    page.wait_for_text("2 versions")
+    assert client.get("/cache/entry").lease == deadline
 
 
 def test_search_finds_names_and_values(page: Page, client: Client) -> None:

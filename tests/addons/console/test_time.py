@@ -11,6 +11,7 @@ import pytest
 from etcray import Client
 from etcray.protocol.erasing import EraseRequest
 from etcray_storage.lineage import NO_TIME_MS, Lineage
+from etcray_storage.protocol import deadlines
 from tests.addons.console.browser import Page
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.history.test_log_arguments import reveals, secret
@@ -164,6 +165,23 @@ def test_a_secret_is_masked_until_it_is_asked_for(page: Page, cluster: ServedClu
         assert not reveals(page.text("body")), view
     page.click("input[name=secrets]")
     page.wait_for_text("aHVudGVyMg==", ".difference")
+
+
+@pytest.mark.parametrize("had_ttl", [False, True])
+def test_a_version_is_restored_with_its_own_deadline(
+    page: Page, cluster: ServedCluster, had_ttl: bool
+) -> None:
+    key = f"/deadline/{had_ttl}"
+    with Client(cluster.address) as client:
+        client.put(key, "good", lease=deadlines.of_ttl(900_000) if had_ttl else 0)
+        past = client.get(key)
+        client.put(key, "bad", lease=deadlines.of_ttl(600_000))
+        page.go(f"{page.address}#/time?key={key}")
+        page.wait_for_text("bad", ".difference .new")
+        page.run("[...document.querySelectorAll('.versions button')].at(-1).click()")
+        page.click("dialog button", "Save")
+        page.wait_for_text("version 3", ".versions")
+        assert (client.get(key).value, client.get(key).lease) == (b"good", past.lease)
 
 
 def test_an_erased_value_is_neither_compared_nor_restored(page: Page, cluster: ServedCluster) -> None:

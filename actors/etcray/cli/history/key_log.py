@@ -17,11 +17,12 @@ from etcray.cli.history.moments import Moment
 from etcray.cli.history.pages import Queries, Row
 from etcray.cli.history.sql import ask
 from etcray.cli.history.subjects import Subject, key_condition
-from etcray.cli.output import print_json
+from etcray.cli.output import expiry_text, print_json
 from etcray.errors import OptionsError
 from etcray.sql.values import json_value, text_of
 from etcray.support.terminal import say
 from etcray_storage.kubernetes import MAGIC, object_json
+from etcray_storage.protocol import deadlines
 from etcray_storage.query.changes.field_changes import Field, compare
 from etcray_storage.query.views.change_log import no_revision
 
@@ -222,7 +223,9 @@ def log_line(row: dict[str, Any], *, with_key: bool, full: bool) -> str:
     if row["op"] == "delete":
         return "  ".join([*parts, "deleted (lease expired)" if row.get("lease_expired") else "deleted"])
     parts.append(f"v{row['version']}")
-    if row["lease"]:
+    if deadlines.is_deadline(row["lease"]):
+        parts.append(f"expires {expiry_text(row['lease'])}")
+    elif row["lease"]:
         parts.append(f"lease {row['lease']:x}")
     return "  ".join([*parts, shown_value(row["value"], row["mod_revision"], full=full)])
 

@@ -11,6 +11,7 @@ from etcray.cli.client_options import ClientOptions
 from etcray.cli.interrupts import interruptible
 from etcray.cli.option_classes import Commands
 from etcray.errors import OptionsError
+from etcray_storage.protocol import deadlines
 
 RENEWALS_PER_TTL: Final = 3
 LEASE_MAX: Final = 2**63 - 1
@@ -28,7 +29,7 @@ def lease_id_from(text: str) -> int:
         lease = int(text, 16)
     except ValueError as error:
         raise OptionsError(f"a lease ID must be a hexadecimal number, not {text!r}") from error
-    if not 0 <= lease <= LEASE_MAX:
+    if not (0 <= lease <= LEASE_MAX or deadlines.is_deadline(lease)):
         raise OptionsError(f"a lease ID must be from 0 to {LEASE_MAX:x}, not {text}")
     return lease
 

@@ -34,6 +34,7 @@ from etcray_storage.history.rows import HIDDEN, LOST_DELETION_SUB, ROWS_SCHEMA, 
 from etcray_storage.kubernetes import MAGIC, identity_json, object_json
 from etcray_storage.lineage import DROPPED_VALUE, Ancestor, UnknownTime
 from etcray_storage.mvcc.rows import EXPIRY_AUTHOR, LATE_AUTHOR, OBSERVED_AUTHOR
+from etcray_storage.protocol import deadlines
 from etcray_storage.query.syntax.sql_tokens import literal
 from etcray_storage.query.views import change_log, json_paths
 from etcray_storage.query.views.kubernetes_view import kubernetes_history, objects
@@ -81,6 +82,7 @@ SCALAR_FUNCTIONS: Final = {
     "changed_paths(old_json, new_json)": (
         "the list of paths at which two JSON documents differ; NULL if either is NULL"
     ),
+    "expires_at(lease)": "when an entry with a TTL expires, from its column `lease`; NULL for other keys",
     "revision_at(timestamp)": "the revision whose state `kv_as_of` shows for a time",
 }
 
@@ -249,6 +251,7 @@ def statements(
             AS {_revision_at('"timestamp"::TIMESTAMPTZ')}""",
         "changes": _changes(with_values, CORRELATED_CHANGES in names),
         "change_log": change_log.MACRO,
+        "expires_at": _EXPIRES_AT,
         "history_of": _history_of(with_values),
         "prefixes": _PREFIXES,
         "lifetimes": _LIFETIMES.format(rows=_rows_of_keys_with(deletions)),
@@ -551,6 +554,10 @@ def _history_of(with_values: WithValues) -> str:
     return f"""CREATE MACRO history_of(name) AS TABLE SELECT {_HISTORY_COLUMNS}
         FROM {with_values(rows, value="main")}"""
 
+
+_EXPIRES_AT: Final = f"""CREATE MACRO expires_at(lease) AS
+    CASE WHEN lease BETWEEN {deadlines.at(0)} AND {deadlines.at(deadlines.TIME_MS_MAX)}
+        THEN make_timestamptz((lease - ({deadlines.at(0)}))::BIGINT * 1000) END"""
 
 _PREFIXES: Final = """CREATE MACRO prefixes(depth) AS TABLE
     WITH named AS (

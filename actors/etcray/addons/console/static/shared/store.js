@@ -84,6 +84,24 @@ async function guarded(key, mod_revision, operation) {
   }
 }
 
+const FIRST_DEADLINE = -0x6e7c_3000_0000_0000n;
+const DEADLINES = 1n << 44n;
+
+/**
+ * When an entry with a TTL expires, in milliseconds; null for an ordinary lease or none. Its `lease` field holds that
+ * time: see `etcray_storage.protocol.deadlines`.
+ * @param {string} lease
+ */
+export function deadlineOf(lease) {
+  const ms = BigInt(lease) - FIRST_DEADLINE;
+  return ms >= 0n && ms < DEADLINES ? Number(ms) : null;
+}
+
+/** Whether a deadline has passed, by the cluster's clock. @param {string} lease @param {AbortSignal} signal */
+export async function hasPassed(lease, signal) {
+  return Number((await call("lease/timetolive", { ID: lease }, signal)).TTL ?? 0) < 0;
+}
+
 /** A new lease. @param {number} seconds @returns {Promise<string>} */
 export async function grantLease(seconds) {
   return (await call("lease/grant", { TTL: seconds })).ID;

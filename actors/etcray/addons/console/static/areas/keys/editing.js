@@ -94,8 +94,9 @@ export async function editValue(pair) {
  * @param {Pair} pair The pair as it was read.
  * @param {Base64} value
  * @param {string} [title]
+ * @param {string} [lease] If omitted, the key keeps its lease or deadline.
  */
-export async function saveValue(pair, value, title = `Save ${nameOf(pair.key)}`) {
+export async function saveValue(pair, value, title = `Save ${nameOf(pair.key)}`, lease = undefined) {
   let known = pair;
   const comparison = element("div", { class: "comparison" });
   const compare = async () =>
@@ -103,7 +104,7 @@ export async function saveValue(pair, value, title = `Save ${nameOf(pair.key)}`)
   await compare();
   const run = async () => {
     try {
-      await write(known.key, value, known.mod_revision);
+      await write(known.key, value, known.mod_revision, lease);
     } catch (error) {
       if (error instanceof ChangedError) {
         known = error.pair ?? { ...known, value: "", mod_revision: 0 };

@@ -40,7 +40,8 @@ export function remainingOf(id, signal) {
       return;
     }
     const left = Math.max(0, Math.round((ends - Date.now()) / 1000));
-    place.textContent = left ? `${duration(left)} left of ${duration(granted)}` : "ended";
+    const whole = granted ? ` of ${duration(granted)}` : ""; // a deadline has none
+    place.textContent = left ? `${duration(left)} left${whole}` : "ended";
   };
   const quietly = () => ask().catch(() => {});
   quietly();

@@ -7,7 +7,7 @@ import { backLink, breakable, button, copy, showError } from "../../shared/compo
 import { addressOf, element, fill } from "../../shared/dom.js";
 import { bytes, count, several, time } from "../../shared/format.js";
 import { mayWrite } from "../../shared/permissions.js";
-import { readPair } from "../../shared/store.js";
+import { deadlineOf, readPair } from "../../shared/store.js";
 import { viewsOf } from "../../shared/views.js";
 import { follow } from "../../shared/watches.js";
 import { showLate } from "../time/changes.js";
@@ -58,10 +58,9 @@ function showNothing(key) {
 /** @param {Pair} pair @param {View[]} views @param {boolean} isWritable @param {AbortSignal} signal */
 function showPair(pair, views, isWritable, signal) {
   const when = element("span");
-  const lease =
-    pair.lease === "0"
-      ? "none: it stays until it is deleted"
-      : [`${BigInt(pair.lease).toString(16)}, `, remainingOf(pair.lease, signal)];
+  const deadline = deadlineOf(pair.lease);
+  const name = deadline === null ? BigInt(pair.lease).toString(16) : time(new Date(deadline));
+  const lease = pair.lease === "0" ? "none: it stays until it is deleted" : [name, ", ", remainingOf(pair.lease, signal)];
   tellTime(pair, when, signal);
   const versions = element(
     "a",
@@ -75,7 +74,7 @@ function showPair(pair, views, isWritable, signal) {
       fact("Value", bytes(toBytes(pair.value).length)),
       fact("Changed", "in revision ", count(pair.mod_revision), when),
       fact("History", versions, ` since revision ${count(pair.create_revision)}`),
-      fact("Lease", lease),
+      fact(deadline === null ? "Lease" : "Expires", lease),
     ),
     ...showValue(views),
     element(

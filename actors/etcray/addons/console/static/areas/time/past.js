@@ -122,16 +122,16 @@ export function levelsAt(revision, signal) {
  * @param {Base64} key
  * @param {number} revision
  * @param {AbortSignal} signal
- * @returns {Promise<{ value: Base64 | null, revision: number } | null>}
+ * @returns {Promise<{ value: Base64 | null, revision: number, lease: string } | null>}
  */
 export async function valueAt(key, revision, signal) {
   // A change in a gap may have been kept. Without one, kv_at() refuses a revision whose state is unknown.
   const parameters = [{ base64: key }, revision];
-  const change = "SELECT op, value, mod_revision FROM history_of(?) WHERE mod_revision = ?";
-  const state = "SELECT 'put', value, mod_revision FROM kv_at($2) WHERE key = $1";
+  const change = "SELECT op, value, mod_revision, lease::VARCHAR FROM history_of(?) WHERE mod_revision = ?";
+  const state = "SELECT 'put', value, mod_revision, lease::VARCHAR FROM kv_at($2) WHERE key = $1";
   const row = (await sql(change, parameters, { signal })).rows[0] ?? (await sql(state, parameters, { signal })).rows[0];
-  const [op, value, written] = row ?? ["delete"];
-  return op === "delete" ? null : { value, revision: written };
+  const [op, value, written, lease] = row ?? ["delete"];
+  return op === "delete" ? null : { value, revision: written, lease };
 }
 
 /** @typedef {{ path: string, change: string, old: string | null, new: string | null, lines: string[] | null }} Field */

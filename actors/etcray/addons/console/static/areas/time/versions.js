@@ -7,7 +7,7 @@ import { showDifference } from "../../shared/comparison.js";
 import { addressOf, element, fill, go } from "../../shared/dom.js";
 import { count, several, time } from "../../shared/format.js";
 import { mayWrite } from "../../shared/permissions.js";
-import { readPair } from "../../shared/store.js";
+import { deadlineOf, hasPassed, readPair } from "../../shared/store.js";
 import { textsOf, viewsOf } from "../../shared/views.js";
 import { saveValue } from "../keys/editing.js";
 import { listOf } from "./addresses.js";
@@ -171,11 +171,18 @@ async function compare(place, key, { earlier, later, showsSecrets }, signal) {
 
 /** @param {Base64} key @param {number} revision @param {AbortSignal} signal */
 async function restoreVersion(key, revision, signal) {
-  const value = (await valueAt(key, revision, signal))?.value ?? null;
-  if (value === null) {
+  const past = await valueAt(key, revision, signal);
+  if (!past || past.value === null) {
     throw new Error(`The value at revision ${count(revision)} is no longer in the history.`);
+  }
+  const hadDeadline = deadlineOf(past.lease) !== null;
+  if (hadDeadline && (await hasPassed(past.lease, signal))) {
+    throw new Error(`The entry of revision ${count(revision)} had a TTL, which has ended.`);
   }
   const { pair } = await readPair(key, signal);
   const known = pair ?? { key, value: "", mod_revision: 0, create_revision: 0, version: 0, lease: "0" };
-  await saveValue(known, value, `Write ${nameOf(key)} again as it was in revision ${count(revision)}`);
+  // A deadline belongs to its version. An ordinary lease belongs to a running program, so the key keeps it.
+  const hasLease = known.lease !== "0" && deadlineOf(known.lease) === null;
+  const lease = hasLease ? undefined : hadDeadline ? past.lease : "0";
+  await saveValue(known, past.value, `Write ${nameOf(key)} again as it was in revision ${count(revision)}`, lease);
 }
