@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
+import zlib
 from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from random import Random
@@ -24,11 +26,15 @@ from etcray.client import (
     RestoreConflictError,
     restoring,
 )
+from etcray.client.core.steps import is_receipt
 from etcray.client.generated.restore import known_revision
+from etcray.client.restoring import RestoreIncompleteError
+from etcray_storage.protocol import deadlines
 from tests.addons.postgres.serving import serving as serving_store
 from tests.history.model import Model, open_store
 from tests.history.served import serving
 from tests.suites import seeds
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
@@ -123,13 +129,109 @@ def test_leases_and_own_objects_are_left_alone(served):
     good = kv.put("/e/then", "1", lease=lease).revision
     kv.txn().then(Delete("/e/then"), Put("/e/now", "1", lease=lease), Put("/e/plain", "1")).commit()
     kv.counter("visits").add(1)
-    done = json.loads(
-        command(served, "history", "restore", f"/e@{good}", "--prefix", "--yes", "--json").stdout
-    )
+    result = command(served, "history", "restore", f"/e@{good}", "--prefix", "--yes", "--json")
+    assert "add --partial" in str(result.exception)
+    done = json.loads(result.stdout)
     assert (done["put"], done["delete"]) == ([], [{"key": "/e/plain"}])
     assert done["leased"] == [{"key": "/e/now"}, {"key": "/e/then"}]
-    assert [one["key"].encode() for one in done["own"]] == list(state(kv, "/etcray/")) != []
+    own = [key for key in state(kv, "/etcray/") if not is_receipt(key)]
+    assert [one["key"].encode() for one in done["own"]] == own != []
     assert list(state(kv, "/e/")) == [b"/e/now"]
+
+
+def in_seconds(seconds):
+    return deadlines.at(int((time.time() + seconds) * 1000))
+
+
+def entries(kv, prefix):
+    return {pair.key.removeprefix(prefix): (pair.value, pair.lease) for pair in kv.get_prefix(prefix)}
+
+
+def test_a_difference_that_is_left_must_be_accepted(served, monkeypatch):
+    kv = served.kv
+    good = kv.put("/left/a", "1").revision
+    kv.put("/left/held", "1", lease=kv.lease(600))
+    restore = ("history", "restore", f"/left/@{good}")
+    codes = [command(served, *restore, one).exit_code for one in ("--yes", "--partial", "--dry-run")]
+    assert codes == [1, 0, 0]
+    kv.put("/left/a", "2")
+    plan = kv.plan_restore("/left/", good)
+    with pytest.raises(RestoreIncompleteError) as raised:
+        plan.apply()
+    assert (raised.value.keys, kv.get("/left/a").value) == ((b"/left/held",), b"1")
+    assert plan.apply(partial=True) == kv.get("/left/a").mod_revision
+    kv.put("/left/a", "3")
+    terminal = SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True), stderr=None)
+    monkeypatch.setattr(restore_prefix, "sys", terminal)
+    asked = command(served, *restore, input="y\n")
+    assert (asked.exit_code, "leave 1 key different?" in asked.stderr) == (0, True)
+
+
+def test_a_dictionary_is_restored_despite_a_ttl_and_receipts(served):
+    config = served.kv.dict("/config/")
+    config.set_many({"model": "small", "replicas": 3})
+    good = served.kv.range("/config/").revision
+    config.modify("model", str.upper)
+    config.set("replicas", 0, ttl=3600)
+    assert command(served, "history", "restore", f"/config/@{good}", "--yes").exit_code == 0
+    assert config.snapshot() == {"model": "small", "replicas": 3}
+    assert served.kv.get("/config/replicas").lease == 0
+
+
+def test_entries_get_their_past_deadlines_unless_those_have_passed(served):
+    kv, ahead, passed = served.kv, in_seconds(3600), in_seconds(1)
+    past = {"ahead": ahead, "deleted": ahead, "expired": passed, "replaced": passed, "plain": 0}
+    good = kv.txn().then(*(Put(f"/ttl/{key}", "1", lease=one) for key, one in past.items())).commit().revision
+    later = {"ahead": 0, "replaced": 0, "plain": ahead, "new": ahead}
+    puts = [Put(f"/ttl/{key}", "2", lease=one) for key, one in later.items()]
+    kv.txn().then(Delete("/ttl/deleted"), *puts).commit()
+    wait_for(lambda: kv.get("/ttl/expired") is None)
+    done = command(served, "history", "restore", f"/ttl/@{good}", "--yes")
+    assert done.exit_code == 0
+    assert "TTL has ended since:\n    /ttl/expired\n    /ttl/replaced\n" in done.stderr
+    assert entries(kv, b"/ttl/") == {b"ahead": (b"1", ahead), b"deleted": (b"1", ahead), b"plain": (b"1", 0)}
+    assert kv.plan_restore("/ttl/", good).writes == ()
+
+    kv.txn().then(*puts).commit()
+    assert "It expires at" in command(served, "history", "restore", f"/ttl/ahead@{good}").stdout
+    assert command(served, "history", "restore", f"/ttl/plain@{good}").exit_code == 0
+    replaced = ("history", "restore", f"/ttl/replaced@{good}")
+    assert "expired at" in str(command(served, *replaced).exception)
+    assert command(served, *replaced, "--delete").exit_code == 0
+    assert [one.key for one in kv.plan_restore("/ttl/", good).writes] == [b"/ttl/new"]
+
+
+def test_a_ttl_is_undone_although_the_value_is_the_same(served):
+    good = served.kv.put("/same/a", "1").revision
+    served.kv.put("/same/a", "1", lease=in_seconds(600))
+    served.kv.plan_restore("/same/", good).apply()
+    assert entries(served.kv, b"/same/") == {b"a": (b"1", 0)}
+
+
+def test_the_timer_lease_of_an_older_client_is_overwritten_but_not_restored(served):
+    kv = served.kv
+    good = kv.put("/timer/a", "1").revision
+    timed = kv.put(
+        "/timer/a", "2", lease=kv.lease(600, (zlib.crc32(b"/timer/a") >> 1 | 1) << 32 | 7)
+    ).revision
+    kv.plan_restore("/timer/", good).apply()
+    assert entries(kv, b"/timer/") == {b"a": (b"1", 0)}
+    assert kv.plan_restore("/timer/", timed).leased_keys == (b"/timer/a",)
+
+
+def test_a_deadline_is_shown_as_a_time(served):
+    kv, ends = served.kv, datetime(2100, 1, 2, 12, tzinfo=UTC)
+    deadline = deadlines.at(int(ends.timestamp()) * 1000)
+    kv.txn().then(Put("/shown/a", "1", lease=deadline), Put("/shown/b", "1", lease=kv.lease(60))).commit()
+    query = "SELECT expires_at(lease) FROM kv WHERE key_text LIKE '/shown/%' ORDER BY key"
+    assert kv.sql(query).fetchall() == [(ends,), (None,)]
+    assert "expires 2100-01-0" in command(served, "log", "/shown/a").stdout
+    (pair,) = json.loads(command(served, "get", "/shown/a", "--json").stdout)["kvs"]
+    assert pair["expires_at"] == ends.isoformat()
+    assert command(served, "put", "/shown/c", "1", f"--lease={pair['lease']}").exit_code == 0
+    assert command(served, "put", "/shown/c", "2", "--ignore-lease").exit_code == 0
+    assert kv.get("/shown/c").lease == deadline
+    assert abs(kv.find_lease(deadline).time_to_live().ttl - (ends.timestamp() - time.time())) < 60
 
 
 def test_the_command_shows_and_asks_and_leaves_no_difference(served, monkeypatch):

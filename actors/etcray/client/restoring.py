@@ -6,6 +6,7 @@ of the present state, so it cannot overwrite a change that the plan has not seen
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeVar
@@ -15,6 +16,7 @@ from etcray.client.errors import EtcrayError, PreconditionError
 from etcray.client.values import FROM_KEY_END, prefix_end
 from etcray_storage.errors import Code
 from etcray_storage.lineage import IMPORT_MARKER
+from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.limits import MIB
 
 _T = TypeVar("_T")
@@ -27,15 +29,20 @@ PAGE_BYTES_MAX: Final = 32 * MIB
 
 OWN_PREFIX: Final = b"/etcray/"
 
+NOW_MS: Final = "epoch_ms(now())"
+"""The server's clock decides which past entries have expired, so a client's wrong clock deletes none."""
+
 GAP: Final = "SELECT first_revision, last_revision FROM gaps WHERE ? BETWEEN first_revision AND last_revision"
 VALUES: Final = """SELECT key, old_value FROM changes({past}, {present})
-    WHERE key BETWEEN ? AND ? AND old_value IS DISTINCT FROM new_value"""
+    WHERE key BETWEEN $1 AND $2 AND (old_value IS DISTINCT FROM new_value OR key IN (
+        SELECT key FROM kv_at({past}) past JOIN kv_at({present}) present USING (key)
+        WHERE key BETWEEN $1 AND $2 AND past.lease <> present.lease))"""
 
 _STATE: Final = """(SELECT key, mod_revision, lease, octet_length(value) AS size, sha256(value) AS digest
     FROM {table} WHERE {keys})"""
-_DIFFERENCES: Final = """SELECT key, coalesce(past.mod_revision, 0), coalesce(present.mod_revision, 0),
-        past.size, present.size, coalesce(past.lease <> 0 OR present.lease <> 0, false)
-    FROM {past} past FULL JOIN {present} present USING (key)
+_DIFFERENCES: Final = f"""SELECT key, coalesce(past.mod_revision, 0), coalesce(present.mod_revision, 0),
+        past.size, present.size, coalesce(past.lease, 0), coalesce(present.lease, 0), {NOW_MS}
+    FROM {{past}} past FULL JOIN {{present}} present USING (key)
     WHERE past.mod_revision IS DISTINCT FROM present.mod_revision
         AND NOT coalesce(past.digest = present.digest AND past.lease = present.lease, false)
     ORDER BY key"""
@@ -50,6 +57,16 @@ class RestoreConflictError(EtcrayError):
         """The keys that have changed."""
 
 
+class RestoreIncompleteError(EtcrayError):
+    """A restore has made all its writes, but keys that it leaves alone still differ from the past state.
+    `apply(partial=True)` accepts that."""
+
+    def __init__(self, code: Code, message: str, keys: tuple[bytes, ...] = ()) -> None:
+        super().__init__(code, message)
+        self.keys = keys
+        """The keys that still differ."""
+
+
 @dataclass(frozen=True, slots=True)
 class RestoreWrite:
     """A put or a delete that a restore makes."""
@@ -59,6 +76,8 @@ class RestoreWrite:
     """The past value; None if the key is deleted."""
     mod_revision: int
     """The revision that the key must still have; 0 if it must not exist."""
+    lease: int = 0
+    """The deadline of an entry with a TTL, as in `KeyValue.lease`; 0 for none."""
 
 
 class Difference(NamedTuple):
@@ -70,7 +89,31 @@ class Difference(NamedTuple):
     present_revision: int
     past_size: int | None
     present_size: int | None
-    has_lease: bool
+    past_lease: int
+    present_lease: int
+    now_ms: int
+
+    @property
+    def has_expired(self) -> bool:
+        """Whether the past entry's deadline has passed, so that the restored state lacks it."""
+        return deadlines.has_passed(self.past_lease, self.now_ms)
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the restored state has the key."""
+        return bool(self.past_revision) and not self.has_expired
+
+    @property
+    def matters(self) -> bool:
+        return (self.is_wanted or bool(self.present_revision)) and not is_receipt(self.key)
+
+    @property
+    def has_lease(self) -> bool:
+        """Whether a lease prevents the write. A past timer does, because its end is unknown."""
+        past, present = (
+            lease != 0 and not deadlines.is_deadline(lease) for lease in (self.past_lease, self.present_lease)
+        )
+        return past or (present and not _is_timer(self.key, self.present_lease))
 
     @property
     def is_own(self) -> bool:
@@ -78,7 +121,12 @@ class Difference(NamedTuple):
 
     @property
     def is_written(self) -> bool:
-        return not (self.has_lease or self.is_own)
+        return self.matters and not (self.has_lease or self.is_own)
+
+
+def _is_timer(key: bytes, lease: int) -> bool:
+    """Whether this is a lease that a client without deadlines granted for the TTL of this one entry."""
+    return lease >> 32 == zlib.crc32(key) >> 1 | 1
 
 
 def differences_query(prefix: bytes, revision: int) -> tuple[str, dict[str, bytes]]:
@@ -99,18 +147,23 @@ def value_ranges(differences: Sequence[Difference]) -> list[tuple[bytes, bytes]]
     if sum(one.past_size or 0 for one in differences) > PLAN_BYTES_MAX:
         raise refusal(f"the past values exceed {PLAN_BYTES_MAX // MIB} MiB: restore narrower prefixes")
     pages = _divided(differences, lambda one: len(one.key) + (one.past_size or 0), PAGE_BYTES_MAX)
-    wanted = ([one.key for one in page if one.is_written and one.past_revision] for page in pages)
+    wanted = ([one.key for one in page if one.is_written and one.is_wanted] for page in pages)
     return [(keys[0], keys[-1]) for keys in wanted if keys]
 
 
 def writes_for(differences: Sequence[Difference], values: dict[bytes, bytes | None]) -> list[RestoreWrite]:
     """Raises PreconditionError if the history lacks a value."""
     written = [one for one in differences if one.is_written]
-    if lost := [one.key for one in written if one.past_revision and values.get(one.key) is None]:
+    if lost := [one.key for one in written if one.is_wanted and values.get(one.key) is None]:
         raise refusal(f"the past value of {_named(lost)} was erased or redacted")
     if lost := [one.key for one in written if one.present_revision and one.present_size is None]:
         raise refusal(f"the current value of {_named(lost)} is redacted, so the restore could not be undone")
-    return [RestoreWrite(one.key, values.get(one.key), one.present_revision) for one in written]
+    return [
+        RestoreWrite(one.key, values[one.key], one.present_revision, one.past_lease)
+        if one.is_wanted
+        else RestoreWrite(one.key, None, one.present_revision)
+        for one in written
+    ]
 
 
 def transactions_of(writes: Iterable[RestoreWrite], batch_keys: int) -> list[list[RestoreWrite]]:
@@ -125,6 +178,14 @@ def conflict(keys: Sequence[bytes], *, is_atomic: bool) -> RestoreConflictError:
     return RestoreConflictError(
         Code.ABORTED, f"{_named(keys)} changed after the restore was planned: {outcome}", tuple(keys)
     )
+
+
+def incomplete(keys: Sequence[bytes]) -> RestoreIncompleteError:
+    message = (
+        f"the restore is incomplete: it left {_named(keys)} different, because it never writes keys with a "
+        "lease or etcray's own objects"
+    )
+    return RestoreIncompleteError(Code.FAILED_PRECONDITION, message, tuple(keys))
 
 
 def _named(keys: Sequence[bytes]) -> str:

@@ -336,6 +336,10 @@ def restore(
     ] = False,
     prefix: Prefix = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask before restoring a prefix.")] = False,
+    partial: Annotated[
+        bool,
+        typer.Option("--partial", help="Succeed although keys with leases or etcray's own objects differ."),
+    ] = False,
     batch_keys: Annotated[
         int, typer.Option("--batch-keys", min=1, help="The most keys in one transaction.")
     ] = 128,
@@ -345,7 +349,8 @@ def restore(
     """Return a key or a prefix to a past state. A key that is modified concurrently is not overwritten.
 
     For a prefix, it shows the keys that it would put and delete, and asks. It leaves keys with leases and
-    etcray's own objects alone. A name that ends in / and was never a key needs no --prefix.
+    etcray's own objects alone, and fails if they differ, unless you accept that. An entry with a TTL gets
+    its past deadline back. A name that ends in / and was never a key needs no --prefix.
     """
     from etcray.cli.history import restore as history_restore
     from etcray.cli.history import restore_prefix, subjects
@@ -354,6 +359,6 @@ def restore(
     with at.client() as client:
         if prefix or (key.endswith(b"/") and not subjects.was_key(client, key)):
             plan = client.plan_restore(key, moment, batch_keys=batch_keys, timeout=client.timeout)
-            restore_prefix.restore(plan, key, at, dry_run=dry_run, yes=yes)
+            restore_prefix.restore(plan, key, at, dry_run=dry_run, yes=yes, partial=partial)
         else:
             history_restore.restore(client, key, moment, at, dry_run=dry_run, delete=delete)

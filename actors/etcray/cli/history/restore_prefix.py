@@ -11,6 +11,7 @@ import typer
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.history.key_log import texts_json
 from etcray.client import EtcrayError, RestoreConflictError, RestorePlan
+from etcray.client.restoring import incomplete
 from etcray.errors import CommandFailedError
 from etcray.sql.values import json_value, text_of
 from etcray.support.shell import shell_word
@@ -23,37 +24,57 @@ KEYS_SHOWN_MAX: Final = 10
 _HEADINGS: Final = {
     "put": "to put",
     "delete": "to delete",
+    "expired": "not brought back, because the TTL has ended since",
     "leased": "left alone, because of a lease then or now",
     "own": "of etcray's own objects left alone",
 }
 
 
-def restore(plan: RestorePlan, prefix: bytes, at: ClientOptions, *, dry_run: bool, yes: bool) -> None:
-    """Raises CommandFailedError or EtcrayError."""
+def restore(
+    plan: RestorePlan, prefix: bytes, at: ClientOptions, *, dry_run: bool, yes: bool, partial: bool
+) -> None:
+    """Raises CommandFailedError or EtcrayError. Keys that are left different are a failure, unless `partial`
+    or the answer on a terminal accepts them."""
     keys: dict[str, Sequence[bytes]] = {
         "put": [one.key for one in plan.writes if one.value is not None],
         "delete": [one.key for one in plan.writes if one.value is None],
+        "expired": plan.expired_keys,
         "leased": plan.leased_keys,
         "own": plan.own_keys,
     }
     preview = list(_preview(plan, prefix, keys, None if dry_run else KEYS_SHOWN_MAX, at))
     done = {**_as_json(plan, prefix, keys), "dry_run": dry_run} if at.json else {}
+    left = plan.leased_keys + plan.own_keys
+    is_accepted = partial or dry_run
     if dry_run or not plan.writes:
         at.answer({**done, "revision": plan.undo_revision}, preview)
-        return
-    for line in preview:
-        say(line, sys.stderr)
-    if not (yes or (sys.stdin.isatty() and typer.confirm("Restore these keys?", err=True))):
+    else:
+        for line in preview:
+            say(line, sys.stderr)
+        if not yes:
+            _confirm(len(left))
+            is_accepted = True
+        revision = _apply(plan, prefix, at)
+        undo = command(prefix, plan.undo_revision, at)
+        at.answer(
+            {**done, "revision": revision}, [f"Restored {_count(plan.restored)}. To undo this, run: {undo}"]
+        )
+    if left and not is_accepted:
+        raise CommandFailedError(
+            f"{incomplete(left).message}. To accept that, add --partial, or restore such a key by its name"
+        )
+
+
+def _confirm(left: int) -> None:
+    question = f"Restore these keys, and leave {_count(left)} different?" if left else "Restore these keys?"
+    if not (sys.stdin.isatty() and typer.confirm(question, err=True)):
         raise CommandFailedError("nothing was written. Confirm on a terminal, or add --yes")
-    revision = _apply(plan, prefix, at)
-    told = f"Restored {_count(plan.restored)}. To undo this, run: {command(prefix, plan.undo_revision, at)}"
-    at.answer({**done, "revision": revision}, [told])
 
 
 def _apply(plan: RestorePlan, prefix: bytes, at: ClientOptions) -> int:
     again = command(prefix, plan.revision, at)
     try:
-        return plan.apply()
+        return plan.apply(partial=True)
     except RestoreConflictError as error:
         raise CommandFailedError(f"{error.message}. For a new preview, run: {again}") from error
     except (EtcrayError, KeyboardInterrupt) as error:

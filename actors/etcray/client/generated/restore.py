@@ -53,6 +53,8 @@ class RestorePlan:
     """The keys that differ, but are left alone because they had or have a lease."""
     own_keys: tuple[bytes, ...]
     """The keys that differ, but are left alone because they belong to etcray's own objects."""
+    expired_keys: tuple[bytes, ...]
+    """The entries whose TTL has ended since. The restored state lacks them."""
     restored: int
     """The number of writes that are known to be done."""
 
@@ -66,8 +68,12 @@ class RestorePlan:
     ) -> None:
         self.revision, self.undo_revision = revisions
         self.writes = tuple(writes)
-        self.leased_keys = tuple(one.key for one in differences if one.has_lease and not one.is_own)
-        self.own_keys = tuple(one.key for one in differences if one.is_own)
+        left = [one for one in differences if one.matters and not one.is_written]
+        self.leased_keys = tuple(one.key for one in left if not one.is_own)
+        self.own_keys = tuple(one.key for one in left if one.is_own)
+        self.expired_keys = tuple(
+            one.key for one in differences if one.has_expired and not (one.is_own or one.has_lease)
+        )
         self.restored = 0
         self._client = client
         self._batches = restoring.transactions_of(writes, batch_keys)
@@ -80,12 +86,15 @@ class RestorePlan:
         """Whether all writes fit in one transaction."""
         return len(self._batches) <= 1
 
-    def apply(self) -> int:
+    def apply(self, *, partial: bool = False) -> int:
         """Make the writes, and return the store's revision after the last one.
 
         Raises RestoreConflictError if keys have changed since the plan was made. An atomic plan has then
         written nothing, and any other has written all other keys. After another error or an interrupt, call
-        this again to finish."""
+        this again to finish.
+
+        Raises RestoreIncompleteError after the writes if there are `leased_keys` or `own_keys`, unless
+        `partial` accepts that those stay different."""
         for batch in self._batches[self._batches_done :]:
             changed = self._write(batch)
             if changed and self.is_atomic:
@@ -95,6 +104,8 @@ class RestorePlan:
             self.restored += len(batch) - len(changed)
         if self._conflicts:
             raise restoring.conflict(self._conflicts, is_atomic=False)
+        if not partial and (left := self.leased_keys + self.own_keys):
+            raise restoring.incomplete(left)
         return self._newest
 
     def _write(self, batch: list[RestoreWrite]) -> list[bytes]:
@@ -103,7 +114,7 @@ class RestorePlan:
         changed: list[bytes] = []
         for _ in range(ATTEMPTS_MAX):
             txn = when(*(ModRevision(one.key) == one.mod_revision for one in batch))
-            txn.then(*(Delete(one.key) if one.value is None else Put(one.key, one.value) for one in batch))
+            txn.then(*map(_operation, batch))
             answer = self._client._call(calls.txn(txn.request()))
             self._newest = answer.revision
             if answer.succeeded:
@@ -115,12 +126,16 @@ class RestorePlan:
                 pair = calls.first(as_range(response))
                 if (pair.mod_revision if pair else 0) == write.mod_revision:
                     unchanged.append(write)
-                elif (pair.value if pair else None) != write.value or (pair and pair.lease):
+                elif ((pair.value, pair.lease) if pair else (None, 0)) != (write.value, write.lease):
                     changed.append(write.key)
             batch = unchanged
             if not batch or (changed and self.is_atomic):
                 return changed
         return changed + [one.key for one in batch]
+
+
+def _operation(write: RestoreWrite) -> Put | Delete:
+    return Delete(write.key) if write.value is None else Put(write.key, write.value, lease=write.lease)
 
 
 def plan_restore(
