@@ -8,7 +8,8 @@ Members cannot represent an erased value, so the tables are compacted past all o
 the chosen revision are gone are left out, and the history records their deletion at the next revision.
 
 Leases have no history: a backup records those that existed at its end. Leases that keys refer to are granted
-again with their full TTL, or with `LEASE_SECONDS` if it is unknown. Alarms are not restored."""
+again with their full TTL, or with `LEASE_SECONDS` if it is unknown. Deadlines need no lease. Alarms are not
+restored."""
 
 from __future__ import annotations
 
@@ -46,8 +47,10 @@ from etcray_storage.mvcc.tables.generations import Builder, work_directory
 from etcray_storage.mvcc.tables.layout import scan
 from etcray_storage.mvcc.tables.schema import is_needed
 from etcray_storage.proto.auth_pb2 import Role, User
+from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.commands import SECRET_BYTES
 from etcray_storage.protocol.control import Control, ErasureRecord
+from etcray_storage.protocol.limits import LEASE_TTL_SECONDS_MAX
 
 LEASE_SECONDS: Final = 600
 """The TTL of a restored lease that had already ended when the backup was made."""
@@ -68,9 +71,11 @@ def restore_backup(
     on_progress: Callable[[int], None] = lambda revisions: None,
     *,
     bump_revision: int = 0,
+    is_copy: bool = False,
 ) -> RestoredLeases:
     """Fill an empty directory with the tables of the first of these members. `on_progress` is called with the
-    number of rows read so far, and may raise. For `bump_revision` see `FirstState.publish`.
+    number of rows read so far, and may raise. For `bump_revision` see `FirstState.publish`. A read-only copy
+    gets a lease for each deadline, because only its source may delete keys.
 
     Raises StorageCorruptError or StorageFullError; the directory's content is unusable then."""
     compact_revision = max(_compacted_at(found), erased_through(found))
@@ -89,8 +94,11 @@ def restore_backup(
             needed = f"{is_needed(loaded.engine, compact_revision, found.revision)} AND sub >= 0"
             builder.insert("revisions", scan(loaded.engine, needed))
             state = FirstState(members, time_ms)
-            leases = _leases(found, attached_leases(builder, found.revision))
-            state.grant(leases)
+            attached = attached_leases(builder, found.revision)
+            bare = set(filter(deadlines.is_deadline, attached)) - {one.id for one in found.backup.leases}
+            leases = _leases(found, attached - bare)
+            held = [(one, LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MAX) for one in sorted(bare) if is_copy]
+            state.grant(leases + held)
             _fill_users(state.users, found.newest.users)
             state.publish(builder, tables, found.revision, compact_revision, bump_of(found, bump_revision))
         except BaseException:

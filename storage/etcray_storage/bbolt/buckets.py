@@ -25,8 +25,9 @@ from etcray_storage.proto.auth_pb2 import Role, User
 from etcray_storage.proto.kv_pb2 import KeyValue
 from etcray_storage.proto.lease_pb2 import Lease as StoredLease
 from etcray_storage.proto.rpc_pb2 import AlarmMember
-from etcray_storage.protocol import wire
+from etcray_storage.protocol import deadlines, wire
 from etcray_storage.protocol.commands import OWN
+from etcray_storage.protocol.limits import LEASE_TTL_SECONDS_MAX
 from etcray_storage.protocol.types import MemberId, Membership
 
 KEY: Final = b"key"
@@ -109,15 +110,33 @@ def meta_pairs(
     return sorted(pairs.items())
 
 
-def lease_pairs(leases: Iterable[tuple[int, Lease]]) -> list[tuple[bytes, bytes]]:
-    """A checkpointed remaining time is rounded up, because 0 would mean the whole TTL."""
+def lease_pairs(
+    leases: Iterable[tuple[int, Lease]], key_deadlines: Iterable[int] = (), time_ms: int = 0
+) -> list[tuple[bytes, bytes]]:
+    """A checkpointed remaining time is rounded up, because 0 would mean the whole TTL.
+
+    etcd has no deadlines, so each of `key_deadlines` becomes a lease with that ID, for the time that is left
+    at `time_ms`. So does a deadline that a read-only copy holds as an endless lease."""
     pairs = []
+    stand_ins = set(key_deadlines)
     for number, lease in leases:
+        if number in stand_ins and lease.ttl_seconds == LEASE_TTL_SECONDS_MAX:
+            continue
+        stand_ins.discard(number)
         remaining = max(1, -(-lease.remaining_ms // 1000))
         left = remaining if remaining < lease.ttl_seconds else 0
         stored = StoredLease(ID=number, TTL=lease.ttl_seconds, RemainingTTL=left)
         pairs.append((_LEASE_ID.pack(number), stored.SerializeToString()))
+    for number in stand_ins:
+        left = min(max(1, -((time_ms - deadlines.time_ms_of(number)) // 1000)), LEASE_TTL_SECONDS_MAX)
+        stored = StoredLease(ID=number, TTL=left, RemainingTTL=left)
+        pairs.append((_LEASE_ID.pack(number), stored.SerializeToString()))
     return sorted(pairs)
+
+
+def stands_for_deadline(lease: StoredLease) -> bool:
+    """Whether `lease_pairs` made this lease for a deadline. It gives no other its whole TTL as remaining."""
+    return deadlines.is_deadline(lease.ID) and lease.RemainingTTL == lease.TTL
 
 
 def alarm_pairs(alarms: Iterable[tuple[MemberId, int]]) -> list[tuple[bytes, bytes]]:

@@ -7,6 +7,8 @@ What differs from the original cluster:
 
 - The members and their log are new. Alarms name members of the old cluster until they are disarmed.
 - etcd does not store when a revision was written. All revisions get the time of the restore.
+- The leases that a snapshot of etcray has in place of deadlines are deadlines again, unless the revision is
+  kept. A migration may follow then, and only its source may delete keys.
 - Users, roles and passwords are kept; tokens are not.
 """
 
@@ -108,11 +110,12 @@ def restore(
             rows = _Rows(database.pairs(buckets.KEY), time_ms, on_progress)
             count = builder.insert("revisions", rows.batches())
             revision = max(1, rows.revision, compact_revision)
+            is_own = buckets.is_from_etcray(database.pairs(buckets.MEMBERS))
             if bump_revision is None:
-                is_own = buckets.is_from_etcray(database.pairs(buckets.MEMBERS))
                 bump_revision = first_revision(revision, time_ms) - revision if is_own else 0
             state = FirstState(members, time_ms)
-            state.grant(_leases(database, attached_leases(builder, revision)))
+            attached = attached_leases(builder, revision)
+            state.grant(_leases(database, attached, has_deadlines=is_own and bump_revision > 0))
             state.raise_alarms(key for key, _ in database.pairs(buckets.ALARM))
             _fill_users(state.users, database)
             state.publish(builder, tables, revision, compact_revision, bump_revision)
@@ -237,16 +240,18 @@ def _batch(rows: list[RevisionRow]) -> pa.RecordBatch:
 
 
 def attached_leases(builder: Builder, revision: int) -> set[int]:
-    """The leases that keys have now."""
+    """The leases and deadlines that keys have now."""
     rows = needed_revisions(builder.engine, revision, revision)
     return {lease for (lease,) in builder.engine.query(f"SELECT DISTINCT lease FROM ({rows})") if lease}
 
 
-def _leases(database: Database, attached: set[int]) -> list[tuple[int, int, int]]:
+def _leases(database: Database, attached: set[int], *, has_deadlines: bool) -> list[tuple[int, int, int]]:
     """Each lease's ID, TTL and remaining seconds. A key may name a missing lease, and etcd then keeps the key
     for ever. Here the lease must exist, so it is created with the maximum TTL."""
     leases = [buckets.read_lease(value) for _, value in database.pairs(buckets.LEASE)]
     gone = attached - {lease.ID for lease in leases}
+    if has_deadlines:
+        leases = [lease for lease in leases if not buckets.stands_for_deadline(lease)]
     found = [(lease.ID, lease.TTL, lease.RemainingTTL or lease.TTL) for lease in leases]
     return found + [(lease, LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MAX) for lease in sorted(gone)]
 

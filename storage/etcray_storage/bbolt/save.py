@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 import tarfile
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO, Final
@@ -28,12 +29,14 @@ from etcray_storage.machine import leases as leases_part
 from etcray_storage.machine import members as members_part
 from etcray_storage.machine.alarms import Alarms
 from etcray_storage.machine.auth import Auth
+from etcray_storage.machine.clock import Clock
 from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.members import ListedMember, Members
+from etcray_storage.machine.version import Version
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.mvcc.rows import NoRows, StateItem
 from etcray_storage.mvcc.tables.snapshots.snapshot import ITEMS, MANIFEST, REVISIONS, Manifest, batches_of
-from etcray_storage.protocol import wire
+from etcray_storage.protocol import deadlines, wire
 from etcray_storage.protocol.control import Control, encode
 from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.query.workers.confinement import end_with_parent
@@ -54,17 +57,19 @@ def write_database(snapshot: Path, founders: Sequence[ListedMember]) -> int:
         alarms = Alarms()
         for item in items.get(alarms_part.PART, []):
             alarms.restore(item)
-        leases = Leases(Store(NoRows()))
+        leases = Leases(Store(NoRows()), Clock(), Version())
         leases.restore(items.get(leases_part.PART, []))
         auth = Auth()
         auth.restore(items.get(auth_part.PART, []))
         writer = Writer(file)
-        writer.add_bucket(buckets.KEY, _revisions(tar, path.parent))
+        expiring: dict[bytes, int] = {}
+        writer.add_bucket(buckets.KEY, _revisions(tar, path.parent, expiring))
         writer.add_bucket(
             buckets.META,
             buckets.meta_pairs(manifest.index, manifest.term, manifest.compact_revision, members.membership),
         )
-        writer.add_bucket(buckets.LEASE, buckets.lease_pairs(leases.items()))
+        now_ms = time.time_ns() // 1_000_000
+        writer.add_bucket(buckets.LEASE, buckets.lease_pairs(leases.items(), expiring.values(), now_ms))
         writer.add_bucket(buckets.ALARM, buckets.alarm_pairs(alarms.all))
         writer.add_bucket(buckets.MEMBERS, buckets.member_pairs(members.all))
         writer.add_bucket(buckets.MEMBERS_REMOVED, buckets.removed_pairs(members.removed))
@@ -80,13 +85,19 @@ def write_database(snapshot: Path, founders: Sequence[ListedMember]) -> int:
         return writer.finish()
 
 
-def _revisions(tar: tarfile.TarFile, directory: Path) -> Iterator[tuple[bytes, bytes]]:
-    """All rows, in their order, as etcd has them."""
+def _revisions(
+    tar: tarfile.TarFile, directory: Path, expiring: dict[bytes, int]
+) -> Iterator[tuple[bytes, bytes]]:
+    """All rows, in their order, as etcd has them. Fills `expiring` with the current keys' deadlines."""
     with parquet.ParquetFile(_part(tar, REVISIONS), pre_buffer=False) as file:
         for batch in batches_of(file, _COLUMNS):
             check_free_space(directory, 2 * batch.nbytes + DISK_FREE_LOW_BYTES)
             columns = [column.to_pylist() for column in batch.columns]
             for main, sub, key, value, create, version, lease, tombstone in zip(*columns, strict=True):
+                if deadlines.is_deadline(lease):
+                    expiring[key] = lease
+                elif expiring:
+                    expiring.pop(key, None)
                 pair = (
                     buckets.tombstone_value(key)
                     if tombstone

@@ -252,7 +252,9 @@ def _fill_from_backup(
     if bump is None:
         bump = 0 if new.source.endpoints else first_revision(found.highest_revision, now) - found.revision
     tables, history = member / "tables", member.with_name(HISTORY_NAME)
-    leases = restoring.restore_backup(found, tables, _listed(new), now, report, bump_revision=bump)
+    leases = restoring.restore_backup(
+        found, tables, _listed(new), now, report, bump_revision=bump, is_copy=bool(new.source.endpoints)
+    )
     if options.history is not False:
         cluster_id = f"{new.cluster_id:x}"
         restoring.restore_history(found, history, cluster_id, now, report, bump_revision=bump)
