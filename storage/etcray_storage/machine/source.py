@@ -2,7 +2,8 @@
 """The state of a read-only copy of another cluster, the *source*, and the command that writes its changes.
 
 Changes keep the source's revisions and versions, so the store's revision can jump. Only the source decides
-when a key ends: a lease exists here while it has keys, with a TTL that never runs out.
+when a key ends: a lease exists here while it has keys, with a TTL that never runs out. A deadline is held
+as such a lease too, which keeps the leader from deleting its keys.
 """
 
 from __future__ import annotations

@@ -21,7 +21,9 @@ from etcray.addons.source.plan import MARKER
 from etcray.cli.operations.migration import run
 from etcray.client import Client, CompactedError, Put
 from etcray.errors import CommandFailedError
+from etcray.testing import LocalServer
 from etcray_bench.etcd import EtcdCluster
+from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.limits import REQUEST_BYTES_MAX
 from tests.addons.migration.support import (
     Proxy,
@@ -473,3 +475,20 @@ def test_a_target_from_a_snapshot_gets_the_same_history(tool: Tool, tmp_path: Pa
                 compact(source)
                 migrate(source, target)
                 assert_identical(source, target)
+
+
+@pytest.mark.slow
+def test_only_the_source_ends_entries_with_a_ttl_until_the_migration_has_ended() -> None:
+    with (
+        LocalServer() as old,
+        LocalServer() as new,
+        Client(old.endpoint, timeout=30) as source,
+        Client(new.endpoint, timeout=30) as target,
+    ):
+        source.put("long", "1", lease=deadlines.of_ttl(600_000))
+        with Migration(source, target, lambda _: None) as migration:
+            migration.copy(overwrite=False)
+            source.put("short", "1", lease=deadlines.of_ttl(1_000))
+            migration.follow(lambda status: status.can_move and status.revision == 4)
+        assert (content(target), revisions(target)) == (content(source), revisions(source))
+        assert 500 < leases(target)[source.get("long").lease] <= 600

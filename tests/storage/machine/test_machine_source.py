@@ -9,6 +9,7 @@ from etcray_storage import errors
 from etcray_storage.lineage import IMPORT_MARKER
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.proto.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
+from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.commands import (
     INTERNAL_SESSION,
     OWN,
@@ -55,6 +56,15 @@ def test_changes_keep_their_numbers_and_apply_once_from_one_source():
         assert send(driver, refused) == SourceState(False, 900, 42, "")
     assert send(driver, SourceChanges(900, 42, deletion)).revision == 901
     assert driver.lease_ids() == []
+
+
+def test_a_copy_leaves_an_overdue_key_to_its_source():
+    driver, overdue = MachineDriver(), deadlines.at(1)
+    send(driver, SourceChanges(1, 42, [SourceChange(2, b"k", b"v", 2, 1, overdue)]))
+    assert driver.machine.leases.overdue_keys(deadlines.TIME_MS_MAX, 1) == []
+    assert [pair.lease for pair in driver.read(RangeRequest(key=b"k")).kvs] == [overdue]
+    send(driver, SourceChanges(2, 42, [SourceChange(3, b"k", b"", 0, 0, 0)]))
+    assert (driver.revision, driver.lease_ids()) == (3, [])
 
 
 def test_only_the_clusters_own_parts_read_a_copy_that_is_catching_up():

@@ -1,4 +1,8 @@
-"""The target's leases. A thread renews all of them, so that only the source decides when one ends."""
+"""The target's leases. A thread renews all of them, so that only the source decides when one ends.
+
+A deadline of the source becomes a lease with the same ID. The target would otherwise delete its keys by
+itself, at revisions of its own.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,7 @@ from etcray.client import GrantedLease, PreconditionError
 from etcray.client.core import calls
 from etcray.errors import CommandFailedError
 from etcray_storage.machine.leases import LEASE_TTL_SECONDS_MIN
+from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.limits import KEEP_ALIVE_LEASES_MAX, LEASE_TTL_SECONDS_MAX
 
 TICK_SECONDS: Final = 0.2
@@ -51,6 +56,11 @@ class Leases:
         """Make sure that the target has the lease to which this key is about to be attached."""
         if not lease or lease in self._due:
             return
+        if deadlines.is_deadline(lease):
+            told = self._source.time_to_live(lease)
+            left = min(max(told.ttl + 1, ENDED_TTL_SECONDS), LEASE_TTL_SECONDS_MAX)
+            self._grant(lease, told.granted_ttl or left)
+            return
         found = self._source.lease(lease)
         if found is None and (pair := self._source.get(key)) is not None and pair.lease == lease:
             # etcd can have keys whose lease no longer exists, and keeps them forever.
@@ -79,7 +89,10 @@ class Leases:
         for lease in wanted - self._due.keys():
             if (found := self._source.lease(lease)) is not None:
                 self._grant(lease, found.granted_ttl)
+        now_ms = time.time_ns() // 1_000_000
         for lease in self._due.keys() - wanted:
+            if deadlines.is_deadline(lease) and not deadlines.has_passed(lease, now_ms):
+                continue  # the source lists no deadlines, and there may be too many to ask about each
             # Keys are deleted only by following the source, at the source's revision.
             found = self._target.lease(lease, keys=True)
             if found is not None and not found.keys:

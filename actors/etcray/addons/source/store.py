@@ -312,8 +312,12 @@ class Store:
 
     def lease(self, lease: int, *, keys: bool = False) -> TimeToLiveResult | None:
         """Return a lease's TTL, or None if it does not exist. An overdue lease exists until it is revoked."""
-        found = self.call(lambda: GrantedLease(self.client, lease, 0, 0.0).time_to_live(keys))
+        found = self.time_to_live(lease, keys=keys)
         return found if found.granted_ttl > 0 else None
+
+    def time_to_live(self, lease: int, *, keys: bool = False) -> TimeToLiveResult:
+        """Also answers for a deadline, whose `granted_ttl` is 0."""
+        return self.call(lambda: GrantedLease(self.client, lease, 0, 0.0).time_to_live(keys))
 
     def pipeline(self, method: str, calls: Sequence[Sequence[bytes]], seconds: float) -> list[bytes]:
         """Start all calls in order, each with its request messages, then wait for the answers. Nothing is
