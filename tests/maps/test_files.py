@@ -439,7 +439,7 @@ def test_jobs_of_format_3_resume(jobs, local, tmp_path, event):
     }
     record |= {"half": numpy.float16(2), "day": datetime.date(2020, 1, 2), "none": numpy.zeros((0, 4), "u1")}
     assert described(jobs.map(str, [0], name="records", version=1, **options)) == described([record])
-    found = jobs.map(str, "cab", name="pickled", key=str, version=1, codec="pickle", **options)
+    found = jobs.map(str, [*"cab"], name="pickled", key=str, version=1, codec="pickle", **options)
     assert found == ["c", {"a"}, {"b"}]
     assert on_disk(first) == ([] if options else jobs.map_files("pickled") + jobs.map_files("records"))
 
@@ -492,7 +492,7 @@ def test_jobs_of_format_4_resume(jobs, local, tmp_path, has_store):
         local.delete("/etcray/maps/", prefix=True)
     options = {"version": 1, "storage": None if has_store else tmp_path}
     assert described(jobs.map(str, range(6), name="records", **options)) == described(recorded.OF_EVERY_TYPE)
-    assert jobs.map(str, "cab", name="pickled", key=str, codec="pickle", **options) == ["c", {"a"}, {"b"}]
+    assert jobs.map(str, [*"cab"], name="pickled", key=str, codec="pickle", **options) == ["c", {"a"}, {"b"}]
 
 
 def test_a_job_of_format_5_resumes(jobs, local, tmp_path):

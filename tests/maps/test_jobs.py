@@ -213,7 +213,7 @@ def test_a_class_gets_batches_and_a_bad_item_does_not_fail_its_batch(jobs):
         (dict.fromkeys, "the column 'a' must be a list"),
     ]:
         with pytest.raises(MapError, match=text):
-            jobs.map(function, "ab", name="shape", batch_size=2, on_change="restart", on_error="collect")
+            jobs.map(function, [*"ab"], name="shape", batch_size=2, on_change="restart", on_error="collect")
 
 
 def test_the_items_of_a_failed_batch_are_tried_again_as_they_were(jobs):
@@ -467,6 +467,8 @@ def test_a_job_waits_for_a_full_store_to_have_space(jobs, local, monkeypatch, fu
         ({"timeout": 0}, ValueError, "timeout must be"),
         ({"batch_size": 0}, ValueError, "batch_size must be"),
         ({"ray_options": {"max_restarts": 1}}, ValueError, "cannot set max_restarts"),
+        ({"items": "abc"}, TypeError, "list of items, not a str"),
+        ({"items": {"a": [1]}}, TypeError, "list of items, not a dict"),
         ({"items": [threading.Lock()]}, TypeError, "cannot hash a lock in an item.*key="),
         ({"storage": Path("s3://bucket/a")}, MapError, "pass a URL as a str"),
         ({"storage": "nowhere://x", "on_change": "restart"}, MapError, "cannot use storage="),
@@ -512,7 +514,7 @@ def test_jobs_of_format_2_resume(jobs, local):
     for on_change in ("keep", "error"):
         found = jobs.map(repr, FORMAT_2_ITEMS, name="hashed", on_change=on_change)
         assert found == ["stored"] * len(FORMAT_2_ITEMS)
-    assert jobs.map(str, "cab", name="named", key=str, version="v1") == ["c", "A", "B"]
+    assert jobs.map(str, [*"cab"], name="named", key=str, version="v1") == ["c", "A", "B"]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("__main__.Label", Label, raising=False)
         assert list(jobs.map_results("pickled", codec="pickle")) == [(0, Label(1))]

@@ -260,7 +260,7 @@ def test_a_batch_in_each_of_ray_datas_formats_gives_the_same_records(jobs, tmp_p
     for form in (*forms, pandas.DataFrame(table).astype({"label": "string"})):
         found = through_files(batches.results_of(form, 2), "json")
         assert described(list(found.values())).replace("True", "W") == expected
-    found = jobs.map(lambda items: {"text": numpy.array(items)}, "abc", name="j", batch_size=2)
+    found = jobs.map(lambda items: {"text": numpy.array(items)}, [*"abc"], name="j", batch_size=2)
     assert found == [{"text": one} for one in "abc"]
 
 

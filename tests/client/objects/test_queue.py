@@ -136,7 +136,7 @@ def test_any_number_of_new_items_near_the_limit_of_a_transaction_fits(kv):
 
 def test_a_dead_consumers_items_return_and_its_late_writes_are_refused(kv):
     zombie = kv.queue("q")
-    zombie.put_many("ab")
+    zombie.put_many(list("ab"))
     first, _ = held = zombie.get_many(2)
     assert kv.queue("q").get(timeout=0) is None
     kill_consumers(kv, "q")
@@ -194,7 +194,7 @@ def test_a_waiting_consumer_is_woken_by_a_put(kv, monkeypatch):
 
 def test_a_forgotten_message_or_handle_lets_its_lease_run_out(local):
     queue = local.queue("q", ttl=1)
-    queue.put_many("abc")
+    queue.put_many(list("abc"))
     kept, forgotten = queue.get_many(2)
     lease = kept._holder.lease
     del forgotten
@@ -356,7 +356,7 @@ def test_draining_waits_for_the_items_of_other_consumers(local):
         return [message.value for message in queue.drain() if message.ack()]
 
     with local.queue("q") as dying, local.queue("q") as queue, ThreadPoolExecutor(1) as pool:
-        dying.put_many("abc")
+        dying.put_many(list("abc"))
         held = dying.get()
         queue.put("d", delay=0.2)
         drained = pool.submit(drain)
@@ -381,7 +381,7 @@ sys.stdin.read()
 def test_a_consumer_keeps_its_messages_while_it_holds_the_gil_and_not_once_it_is_stopped(etcd):
     command = [sys.executable, "-c", HOLDS_THE_GIL, etcd.endpoints[0]]
     with Client(etcd.endpoints) as kv, kv.queue("gil") as queue:
-        queue.put_many("ab")
+        queue.put_many(list("ab"))
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as consumer:
             try:
                 assert consumer.stdout.readline() == "1 True None\n"

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Sized
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from etcray.client import many
 from etcray.maps import records
 from etcray.maps.identity import fingerprints
 from etcray.maps.identity.fingerprints import ITEM_DIGEST_BYTES
@@ -59,6 +60,7 @@ class Inputs:
     """Unless `is_stream`, the first piece has all items, so that they are all checked before any runs."""
 
     def __init__(self, items: Iterable[Any], key: Callable[[Any], Key] | None, *, is_stream: bool) -> None:
+        many.check(items, "items")
         if isinstance(items, set | frozenset) and key is None:
             raise TypeError("the order of a set differs between runs: pass sorted(items), or key=")
         self.total = len(items) if isinstance(items, Sized) else None
