@@ -14,7 +14,7 @@ from etcray.client.aio.keep_alive import Owner
 from etcray.client.aio.lease import AsyncSession, call_once, leave_block
 from etcray.client.aio.object_base import run
 from etcray.client.aio.watch import AsyncWatch
-from etcray.client.core import calls, recipes
+from etcray.client.core import recipes
 from etcray.client.core.forks import PARENT
 from etcray.client.core.leases import OwnedLease, logger
 from etcray.client.core.loans import Loan
@@ -235,7 +235,8 @@ class AsyncElection(_Contender):
 
     async def leader(self) -> KeyValue | None:
         """The leader's key and value, or None if there is no leader."""
-        return calls.first(await self._client._call(recipes.leader(self.name)))
+        leader, _ = await run(self._client, recipes.leader(self.name))
+        return leader
 
     async def observe(self) -> AsyncGenerator[KeyValue, None]:
         """Yield the current leader, then each new value and each new leader, until it is closed."""

@@ -11,12 +11,17 @@ the queue with this client:
    its own key and the older ones. So a release wakes only one waiter.
 4. Releasing is deleting the key, which the end of the lease does as well.
 
+etcd's package takes every key below `name/` for a contender, and so waits for ordinary keys and for the locks
+of longer names. This client skips those. Both wait for every real contender, so they exclude each other.
+
 Every step is idempotent, so a request without a response is sent again.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -26,7 +31,8 @@ from etcray.client.core.leases import OwnedLease, note_seen
 from etcray.client.core.loans import Loan
 from etcray.client.core.requests import Delete, DeleteOptions, Operation, Put, Range, RangeOptions, TxnParts
 from etcray.client.core.steps import Context, Steps, Wait
-from etcray.client.errors import LeaseLostError, NotLeaderError
+from etcray.client.core.watching import WatchEvent
+from etcray.client.errors import CompactedError, LeaseLostError, NotLeaderError
 from etcray.client.results import KeyValue, RangeResult, TxnResult
 from etcray.client.values import Data, prefix_end, to_bytes
 from etcray_storage.errors import Code
@@ -34,6 +40,12 @@ from etcray_storage.errors import Code
 WATCH_SECONDS_MAX: Final = 86_400.0
 """The limit of one wait. It is long because a watch survives an outage, while the read after it would
 fail."""
+
+PEEK_KEYS: Final = 8
+"""The keys that a request reads at one end of a queue. If none is a contender, the whole prefix is read."""
+PAGE_KEYS: Final = 500
+
+_GENERATED_LEASE_ID: Final = re.compile(rb"[0-9a-f]{8,16}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,21 +150,30 @@ def resign(place: Place) -> calls.Call[TxnResult]:
     return _transaction(place.is_taken, [Delete(place.key)], [])
 
 
-def leader(name: Data) -> calls.Call[RangeResult]:
-    """The oldest key is the leader's."""
-    return calls.range(
-        _prefix(name), None, RangeOptions(prefix=True, sort="create", descending=False, limit=1)
-    )
+def leader(name: Data) -> Steps[tuple[KeyValue | None, int]]:
+    """The oldest contender, if there is one, and the revision of the read."""
+    prefix = _prefix(name)
+    options = RangeOptions(prefix=True, sort="create", descending=False, limit=PEEK_KEYS)
+    while True:
+        found: RangeResult = yield calls.range(prefix, None, options)
+        with suppress(CompactedError):
+            contenders = yield from _contenders(prefix, found, found.revision)
+            return min(contenders, key=_position, default=None), found.revision
 
 
 def await_leader(name: Data) -> Steps[tuple[KeyValue, int]]:
     """The current leader, or the next one if there is none, and a revision at which it led."""
     prefix = _prefix(name)
-    while not (found := (yield leader(name))).kvs:
-        end = prefix_end(prefix)
-        if puts := (yield Wait(prefix, end, found.revision, WATCH_SECONDS_MAX, lambda e: not e.is_delete)):
+
+    def is_campaign(event: WatchEvent) -> bool:
+        return not event.is_delete and _is_contender(prefix, event.kv)
+
+    while True:
+        found, revision = yield from leader(name)
+        if found is not None:
+            return found, revision
+        if puts := (yield Wait(prefix, prefix_end(prefix), revision, WATCH_SECONDS_MAX, is_campaign)):
             return puts[0].kv, puts[0].revision
-    return found.kvs[0], found.revision
 
 
 # --- what both are made of --------------------------------------------------------------------
@@ -164,7 +185,7 @@ class _Entered:
     value: bytes
     is_first: bool
     before: KeyValue | None
-    """The newest of the older keys, if it is known."""
+    """The newest of the older contenders, if it is known."""
 
 
 def _prefix(name: Data) -> bytes:
@@ -173,6 +194,33 @@ def _prefix(name: Data) -> bytes:
 
 def _place_key(name: Data, lease_id: int) -> bytes:
     return _prefix(name) + b"%x" % lease_id
+
+
+def _is_contender(prefix: bytes, pair: KeyValue) -> bool:
+    """Whether the key is named after its lease; some of etcd's clients write that in decimal. A leader that
+    resumes with a new lease keeps its key, so a name that looks like another lease's counts too."""
+    rest = pair.key[len(prefix) :]
+    return pair.lease != 0 and (
+        rest in (b"%x" % pair.lease, b"%d" % pair.lease) or _GENERATED_LEASE_ID.fullmatch(rest) is not None
+    )
+
+
+def _position(pair: KeyValue) -> int:
+    return pair.create_revision
+
+
+def _contenders(prefix: bytes, peeked: RangeResult, revision: int) -> Steps[list[KeyValue]]:
+    """The contenders among the keys at one end of a queue. If other keys hide them, all contenders at the
+    `revision` of that read. Raises CompactedError."""
+    found = [pair for pair in peeked.kvs if _is_contender(prefix, pair)]
+    start, more = prefix, peeked.more and not found
+    while more:
+        options = RangeOptions(revision=revision, limit=PAGE_KEYS)
+        page: RangeResult = yield calls.range(start, prefix_end(prefix), options)
+        found += (pair for pair in page.kvs if _is_contender(prefix, pair))
+        if more := page.more:
+            start = page.kvs[-1].key + b"\0"
+    return found
 
 
 def _transaction(
@@ -186,18 +234,18 @@ def _transaction(
 def _enter(name: Data, lease: OwnedLease, value: bytes) -> calls.Call[_Entered]:
     """Put our key, or find the one that we put before."""
     prefix, key = _prefix(name), _place_key(name, lease.id)
-    oldest, newest = (
-        Range(prefix, prefix=True, sort="create", descending=descending, limit=1)
-        for descending in (False, True)
-    )
+    oldest = Range(prefix, prefix=True, sort="create", descending=False, limit=1)
+    newest = Range(prefix, prefix=True, sort="create", descending=True, limit=PEEK_KEYS)
 
     def read(answer: TxnResult) -> _Entered:
-        other = calls.first(answer.responses[0])
+        peeked: RangeResult = answer.responses[0]
         place = Place(prefix, key, lease.id, answer.revision, answer.revision)
         if answer.succeeded:
-            return _Entered(place, value, other is None, other)
+            before = next((pair for pair in peeked.kvs if _is_contender(prefix, pair)), None)
+            return _Entered(place, value, before is None and not peeked.more, before)
         (ours,) = answer.responses[1].kvs
-        return _Entered(replace(place, create_revision=ours.create_revision), ours.value, other == ours, None)
+        place = replace(place, create_revision=ours.create_revision)
+        return _Entered(place, ours.value, calls.first(peeked) == ours, None)
 
     put = Put(key, value, lease=lease)
     return calls.mapped(_transaction(CreateRevision(key) == 0, [newest, put], [oldest, Range(key)]), read)
@@ -206,7 +254,7 @@ def _enter(name: Data, lease: OwnedLease, value: bytes) -> calls.Call[_Entered]:
 def _await_turn(
     context: Context, entered: _Entered, lease: OwnedLease, deadline: float
 ) -> Steps[Place | None]:
-    """Wait until no older key is left; None at the deadline."""
+    """Wait until no older contender is left; None at the deadline."""
     place, before, revision = entered.place, entered.before, entered.place.revision
     if entered.is_first:
         return place
@@ -215,7 +263,7 @@ def _await_turn(
         prefix=True,
         sort="create",
         descending=True,
-        limit=1,
+        limit=PEEK_KEYS,
         max_create_revision=place.create_revision - 1,
     )
     while True:
@@ -229,6 +277,12 @@ def _await_turn(
         answer: TxnResult = yield _transaction(place.is_taken, [older], [])
         if not answer.succeeded:
             raise LeaseLostError(Code.NOT_FOUND, f"lease {place.lease_id:x} was lost while waiting")
-        before, revision = calls.first(answer.responses[0]), answer.revision
+        before, revision = None, answer.revision
+        try:
+            contenders = yield from _contenders(place.prefix, answer.responses[0], revision)
+        except CompactedError:
+            continue
+        ahead = (pair for pair in contenders if pair.create_revision < place.create_revision)
+        before = max(ahead, key=_position, default=None)
         if before is None:
             return replace(place, revision=revision)

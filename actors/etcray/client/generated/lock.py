@@ -10,7 +10,7 @@ from contextlib import suppress
 from itertools import takewhile
 from typing import Self
 
-from etcray.client.core import calls, recipes
+from etcray.client.core import recipes
 from etcray.client.core.forks import PARENT
 from etcray.client.core.leases import OwnedLease, logger
 from etcray.client.core.loans import Loan
@@ -234,7 +234,8 @@ class Election(_Contender):
 
     def leader(self) -> KeyValue | None:
         """The leader's key and value, or None if there is no leader."""
-        return calls.first(self._client._call(recipes.leader(self.name)))
+        leader, _ = run(self._client, recipes.leader(self.name))
+        return leader
 
     def observe(self) -> Generator[KeyValue, None, None]:
         """Yield the current leader, then each new value and each new leader, until it is closed."""
