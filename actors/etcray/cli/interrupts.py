@@ -58,11 +58,11 @@ def discard_output() -> None:
 
 
 @contextmanager
-def interruptible(*, is_endless: bool = False) -> Iterator[None]:
+def interruptible(*, is_endless: bool = False, on_hangup: bool = False) -> Iterator[None]:
     """Ctrl-C and SIGTERM unwind the block, so the command releases its locks and leases, and raise CutShort.
 
     `is_endless` says that the block runs until it is stopped. A signal, or a reader that closes standard
-    output, then ends it without an error."""
+    output, then ends it without an error. With `on_hangup`, SIGHUP acts like SIGTERM, except under nohup."""
     came = 0
 
     def interrupt(number: int, frame: FrameType | None) -> None:
@@ -76,7 +76,9 @@ def interruptible(*, is_endless: bool = False) -> Iterator[None]:
         raise KeyboardInterrupt
 
     # A shell without a terminal starts background commands with SIGINT ignored.
-    numbers = (signal.SIGINT, signal.SIGTERM)
+    numbers = [signal.SIGINT, signal.SIGTERM]
+    if on_hangup and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        numbers.append(signal.SIGHUP)
     before = [signal.signal(number, interrupt) for number in numbers]
     try:
         with _waking_main_thread():

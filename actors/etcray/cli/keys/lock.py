@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import subprocess
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from etcray.cli.client_options import ClientOptions
 from etcray.cli.interrupts import interruptible
+from etcray.cli.keys.process_tree import ProcessTree
 from etcray.cli.option_classes import Commands
 from etcray.errors import OptionsError
 
@@ -19,7 +19,9 @@ if TYPE_CHECKING:
 
 POLL_SECONDS: Final = 0.1
 KILL_SECONDS: Final = 5.0
-"""The time between SIGTERM and SIGKILL for the command."""
+"""The time between SIGTERM and SIGKILL for the command, while the lock is still held."""
+LOST_KILL_SECONDS: Final = 0.5
+"""The same once the lock is lost, when the next holder may already be working."""
 
 ELECT_TTL_SECONDS: Final = 10
 
@@ -53,7 +55,7 @@ def lock(
 
     code = 0
     with (
-        interruptible(is_endless=not command),
+        interruptible(is_endless=not command, on_hangup=True),
         at.client() as client,
         client.lock(os.fsencode(name), ttl=ttl) as held,
     ):
@@ -73,31 +75,19 @@ def _run_command(command: list[str], held: Lock) -> int:
         "ETCD_LOCK_KEY": os.fsdecode(held.key),
         "ETCD_LOCK_REV": str(held.revision),
     }
-    try:
-        child = subprocess.Popen(command, env=environment)
-    except OSError as error:
-        raise OptionsError(f"{command[0]}: {error.strerror}") from error
-    try:
-        while not held.lost.is_set():
-            try:
-                code = child.wait(POLL_SECONDS)
-            except subprocess.TimeoutExpired:
-                continue
-            return code if code >= 0 else 128 - code
-        return 0
-    finally:
-        _end(child)
-
-
-def _end(child: subprocess.Popen[bytes]) -> None:
-    """Stop the command, which must not run without the lock."""
-    if child.poll() is None:
-        child.terminate()
+    code = None
+    with ProcessTree() as tree:
         try:
-            child.wait(KILL_SECONDS)
-        except subprocess.TimeoutExpired:
-            child.kill()
-            child.wait()
+            tree.start(command, environment)
+            while code is None and not held.lost.is_set():
+                code = tree.wait(POLL_SECONDS)
+        finally:
+            # What a command leaves behind when it exits by itself, such as a daemon, is meant to stay.
+            if code is None or code < 0 or held.lost.is_set():
+                tree.stop(lambda: LOST_KILL_SECONDS if held.lost.is_set() else KILL_SECONDS)
+    if code is None:
+        return 1
+    return code if code >= 0 else 128 - code
 
 
 @app.command()
@@ -117,7 +107,7 @@ def elect(
         raise OptionsError("--listen only observes: omit PROPOSAL")
     if not listen and proposal is None:
         raise OptionsError("elect needs a PROPOSAL, or --listen")
-    with interruptible(is_endless=True), at.client() as client:
+    with interruptible(is_endless=True, on_hangup=True), at.client() as client:
         if proposal is None:
             for leader in client.election(os.fsencode(name)).observe():
                 _show(leader, at)
