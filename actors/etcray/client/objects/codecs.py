@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import pickle
+import shlex
 from collections.abc import Callable
 from typing import Any, Final, Literal
 
@@ -17,6 +18,9 @@ Codec = Literal["json", "pickle"]
 
 _PICKLE_MARK: Final = b"\x80"
 """The first byte of every pickle since protocol 2, and of no JSON text."""
+
+SHOWN_CHARACTERS_MAX: Final = 200
+"""The longest key or value that an error puts into a command."""
 
 _to_json: Final = json.JSONEncoder(
     ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=json_values.from_array
@@ -66,4 +70,26 @@ def decode(data: bytes, codec: Codec, key: bytes, unpickle: Callable[[bytes], An
     except Exception as error:
         kind = "pickle" if is_pickle(data) else "JSON"
         message = f"cannot decode {key.decode(errors='replace')} as {kind}: {error}"
+        if not is_pickle(data):
+            message += f". {_cure(key, data)}"
         raise CodecError(Code.INVALID_ARGUMENT, message) from error
+
+
+def _cure(key: bytes, data: bytes) -> str:
+    """Advice for a value that was written without a codec. It ends with a command for a shell."""
+    name, text = _short_text(key), _short_text(data)
+    if name is None or not name.isprintable():
+        return "Write the key again as JSON, or delete it"
+    name = ("-- " if name.startswith("-") else "") + shlex.quote(name)
+    if text is None or not _to_json(text).isprintable():
+        return f"Write the key again as JSON, or delete it with: etcray del {name}"
+    value = shlex.quote(_to_json(text))
+    return f"In JSON, text needs double quotes. To store this value as text, run: etcray put {name} {value}"
+
+
+def _short_text(data: bytes) -> str | None:
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return None
+    return text if len(text) <= SHOWN_CHARACTERS_MAX else None
