@@ -41,6 +41,7 @@ Each of these imports only from those below it:
     load           the load generator
     processes      CPU time and memory of processes
     results        the DuckDB results file
+    redis_server   runs a real Redis
     etcd           runs a real etcd; failures: detects unplanned actor deaths; tables: prints tables
 
 `python -m etcray_bench.programs` checks queues, semaphores, `Cluster.map`, cached reads and sessions under

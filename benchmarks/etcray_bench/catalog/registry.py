@@ -24,6 +24,7 @@ MODULES: Final = (
     "versus_etcd",
     "versus_etcd_watch",
     "versus_etcd_history",
+    "versus_redis",
     "history_costs",
     "query_costs",
     "ten_questions",

@@ -224,6 +224,9 @@ class Experiment:
         """Whether to measure this point. Override it to skip redundant combinations."""
         return True
 
+    def check_installed(self, points: Sequence[PointValues]) -> None:
+        """Override it to raise LaboratoryError, before anything starts, if the points lack a program."""
+
     def repetitions_of(self, point: PointValues, settings: Settings) -> int:
         return settings.repetitions
 

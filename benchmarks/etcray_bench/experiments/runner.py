@@ -70,6 +70,7 @@ def run_experiment(experiment: Experiment, chosen: Mapping[str, Sequence[Value]]
     points = experiment.points(chosen, quick=request.quick)
     settings = _settings_of(experiment, request)
     checking.check(experiment, points, settings)
+    experiment.check_installed(points)
     plan = replace(_plan_of(experiment, points, settings, request.etcd), command=request.command)
     etcd = _find_etcd(plan.etcd) if plan.etcd else None
     if request.data_dir is not None:
