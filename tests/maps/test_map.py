@@ -23,6 +23,7 @@ from hypothesis import strategies as st
 
 from etcray.maps import MapChangedError, MapError
 from etcray.support.processes import wait_until_gone
+from etcray_bench.etcd import free_ports
 from etcray_bench.programs import kills, maps, queues, waiters
 from tests.maps import values
 
@@ -364,12 +365,28 @@ def test_an_example_runs(cluster, tmp_path, monkeypatch, capsys, example, printe
 
 @pytest.mark.long(part="ray-libraries")
 @pytest.mark.skipif(find_spec("fastapi") is None, reason="needs pip install 'ray[serve]'")
-def test_serve_replicas_share_a_limit(tmp_path):
-    command = [sys.executable, DOCS / "examples" / "serve_rate_limit.py"]
+@pytest.mark.parametrize(("outcome", "status"), [("pass", 200), ("raise ConnectionError", 500)])
+def test_serve_replicas_share_a_limit_also_if_the_api_fails(tmp_path, outcome, status):
+    calls = tmp_path / "calls"
+    api = f"""with open({str(calls)!r}, "a") as file:
+        print(time.monotonic(), os.getpid(), file=file)
+    {outcome}"""
+    program = (DOCS / "examples" / "serve_rate_limit.py").read_text()
+    program = program.replace("await asyncio.sleep(0.05)", api).replace("8000", str(free_ports(1)[0]))
+    (tmp_path / "example.py").write_text(f"import os, time\n{program}")
+    command = [sys.executable, "example.py"]
     printed = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=True).stdout
-    found = re.search(r"20 calls, at most [12] at once, (\S+) a second", printed)
-    assert found, printed
-    assert float(found[1]) <= 10
+
+    answers = set(re.findall(r"(\w+): (\d+) responses with status (\d+)", printed))
+    assert answers == {("alice", "25", str(status)), ("alice", "3", "429"), ("bob", "10", str(status))}
+    waits = [int(seconds) for seconds in re.findall(r"alice may retry after (\d+) s", printed)]
+    assert len(waits) == 3
+    assert all(30 <= seconds <= 62 for seconds in waits)
+    times, replicas = numpy.loadtxt(calls, unpack=True)
+    times.sort()
+    assert len(times) == 35
+    assert len(set(replicas)) > 1
+    assert min(times[10:] - times[:-10]) > 0.95  # a replica can be preempted before it reads the clock
 
 
 def test_the_demonstrations_run(cluster):

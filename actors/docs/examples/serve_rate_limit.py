@@ -1,34 +1,35 @@
-"""Three Ray Serve replicas share an API that allows two calls at a time and ten a second.
+"""Three Ray Serve replicas share an API that allows ten calls a second, and give each tenant a quota.
 
 Needs `pip install 'ray[serve]'`.
 """
 
 import asyncio
-import time
+import math
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 import ray
+import requests
 from ray import serve
+from starlette.responses import Response
 
 from etcray import Cluster
 
-CALLS_AT_ONCE = 2
-CALLS_PER_SECOND = 10
+PORT = 8000
 
 
 @serve.deployment(num_replicas=3, ray_actor_options={"num_cpus": 0})
 class Translator:
-    def __init__(self, semaphore, calls):
-        self.semaphore = semaphore
-        self.calls = calls
+    def __init__(self, kv):
+        self.api = kv.limiter("api", rate=10, per=1)
+        self.quota = kv.limiter("quota", rate=25, per=60)
 
-    async def __call__(self, text):
-        async with self.semaphore:  # if this replica dies, its permit returns after the TTL
-            began = time.time()
-            # Holding each permit for a minimum time turns the concurrency limit into a rate limit.
-            answer, _ = await asyncio.gather(call_api(text), asyncio.sleep(CALLS_AT_ONCE / CALLS_PER_SECOND))
-            ended = time.time()
-        await self.calls.add()
-        return answer, began, ended
+    async def __call__(self, request):
+        admission = await self.quota.try_acquire(request.query_params["tenant"])
+        if not admission:
+            return Response("quota exceeded", 429, {"Retry-After": str(math.ceil(admission.retry_after))})
+        await self.api.acquire()  # waits for its turn; a call that then fails counts too
+        return await call_api(request.query_params["text"])
 
 
 async def call_api(text):
@@ -36,15 +37,20 @@ async def call_api(text):
     return text.upper()
 
 
+def ask(tenant):
+    response = requests.get(f"http://127.0.0.1:{PORT}", {"tenant": tenant, "text": "word"}, timeout=60)
+    if response.status_code == 429:
+        print(f"{tenant} may retry after {response.headers['Retry-After']} s")
+    return tenant, response.status_code
+
+
 ray.init(include_dashboard=False)
 with Cluster.launch(nodes=1, name="limits", listen="127.0.0.1:0", history=False) as cluster:
-    kv = cluster.async_client()
-    serve.start(proxy_location="Disabled")
-    translator = serve.run(Translator.bind(kv.semaphore("api", CALLS_AT_ONCE), kv.counter("calls")))
-    calls = [response.result() for response in [translator.remote(f"word {n}") for n in range(20)]]
+    serve.start(http_options={"host": "127.0.0.1", "port": PORT})
+    serve.run(Translator.bind(cluster.async_client()))
+    with ThreadPoolExecutor(15) as pool:
+        answers = Counter(pool.map(ask, ["alice"] * 28 + ["bob"] * 10))
     serve.shutdown()
 
-    at_once = max(sum(began <= moment < ended for _, began, ended in calls) for _, moment, _ in calls)
-    rate = len(calls) / (max(ended for *_, ended in calls) - min(began for _, began, _ in calls))
-    with cluster.client() as blocking:
-        print(f"{blocking.counter('calls').get()} calls, at most {at_once} at once, {rate:.1f} a second")
+for (tenant, status), count in sorted(answers.items()):
+    print(f"{tenant}: {count} responses with status {status}")
