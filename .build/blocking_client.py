@@ -17,7 +17,7 @@ from typing import Final
 CLIENT: Final = Path(__file__).parents[1] / "actors" / "etcray" / "client"
 SOURCES: Final = (
     *("client", "auth", "caller", "change_feed", "lease", "lock", "login"),
-    *("object_base", "queue", "synchronization", "containers", "cached_view", "restore"),
+    *("object_base", "queue", "synchronization", "containers", "limiter", "cached_view", "restore"),
 )
 """Modules of `client.aio`. Each becomes the module of the same name in `client.generated`."""
 

@@ -90,7 +90,7 @@ MUTANTS = (
         (
             Edit(
                 "check_put_applies",
-                "    if request.lease and request.lease not in leases:\n",
+                "    if request.lease:\n",
                 "    if False:\n",
             ),
         ),

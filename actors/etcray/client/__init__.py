@@ -22,7 +22,7 @@ outcome is unknown, and the client raises `NotAnsweredError`. Locks, elections a
 Packages
 --------
     core        what both clients share: calls, retries, HTTP/2, and the logic of watches, leases and locks
-    objects     the protocols of dictionaries, counters, semaphores, barriers, queues and actor state
+    objects     the protocols of dictionaries, counters, limiters, semaphores, barriers, queues, actor state
     aio         the asyncio client
     generated   the blocking client, which `.build/blocking_client.py` generates from `aio`
     sync        its hand-written parts: sockets and threads
@@ -48,6 +48,7 @@ from etcray.client.aio.change_feed import AsyncChanges
 from etcray.client.aio.client import AsyncClient, AsyncTxn
 from etcray.client.aio.containers import AsyncCachedDict, AsyncCounter, AsyncDict, AsyncDictWatch, AsyncState
 from etcray.client.aio.lease import AsyncGrantedLease, AsyncSession
+from etcray.client.aio.limiter import AsyncLimiter
 from etcray.client.aio.lock import AsyncElection, AsyncLock
 from etcray.client.aio.queue import AsyncMessage, AsyncQueue
 from etcray.client.aio.restore import AsyncRestorePlan
@@ -86,14 +87,22 @@ from etcray.client.generated.change_feed import Changes
 from etcray.client.generated.client import Client, Txn
 from etcray.client.generated.containers import CachedDict, Counter, Dict, DictWatch, State
 from etcray.client.generated.lease import GrantedLease, Session
+from etcray.client.generated.limiter import Limiter
 from etcray.client.generated.lock import Election, Lock
 from etcray.client.generated.queue import Message, Queue
 from etcray.client.generated.restore import RestorePlan
 from etcray.client.generated.synchronization import Barrier, Permit, Semaphore
-from etcray.client.objects.errors import BarrierBrokenError, CodecError, FencedError, ValueTooLargeError
+from etcray.client.objects.errors import (
+    BarrierBrokenError,
+    CodecError,
+    FencedError,
+    RateLimitedError,
+    ValueTooLargeError,
+)
 from etcray.client.objects.queue_items import DeadLetter, QueueStats
+from etcray.client.objects.rate_limits import Admission
 from etcray.client.objects.updates import DictChange
-from etcray.client.restoring import RestoreConflictError, RestoreWrite
+from etcray.client.restoring import RestoreConflictError, RestoreIncompleteError, RestoreWrite
 from etcray.client.results import (
     CompactResult,
     DeleteResult,
@@ -111,6 +120,7 @@ from etcray.client.users import AuthStatus, Permission, Role, User
 
 __all__ = [
     "AccessDeniedError",
+    "Admission",
     "AsyncAuth",
     "AsyncBarrier",
     "AsyncCachedDict",
@@ -122,6 +132,7 @@ __all__ = [
     "AsyncDictWatch",
     "AsyncElection",
     "AsyncGrantedLease",
+    "AsyncLimiter",
     "AsyncLock",
     "AsyncMessage",
     "AsyncPermit",
@@ -166,6 +177,7 @@ __all__ = [
     "KeyValue",
     "Lease",
     "LeaseLostError",
+    "Limiter",
     "Lock",
     "LockLostError",
     "LockTimeoutError",
@@ -185,7 +197,9 @@ __all__ = [
     "QueueStats",
     "Range",
     "RangeResult",
+    "RateLimitedError",
     "RestoreConflictError",
+    "RestoreIncompleteError",
     "RestorePlan",
     "RestoreWrite",
     "Role",

@@ -1,4 +1,4 @@
-"""The table of client RPCs: etcd's API as gateways serve it, and etcray's addition to a counter.
+"""The table of client RPCs: etcd's API as gateways serve it, and etcray's own for counters and limiters.
 
 The JSON routes, the audit log, the log of slow requests and the console's overview are derived from it. A new
 RPC needs a row here and a handler in `gateway.services`; a test checks that the two agree.
@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
-from etcray_storage.proto import counter_pb2, election_pb2, lock_pb2, rpc_pb2
+from etcray_storage.proto import counter_pb2, election_pb2, limiter_pb2, lock_pb2, rpc_pb2
 from etcray_storage.protocol.commands import CommandKind, ReadKind
 
 
@@ -103,7 +103,11 @@ _SERVICES: Final[Mapping[tuple[str, ModuleType], tuple[Rpc, ...]]] = {
         Rpc("Observe", "election/observe", "Leader", names_keys=True),
         Rpc("Resign", "election/resign", names_keys=True),
     ),
-    ("etcraypb.Counter", counter_pb2): (Rpc("Add", "", names_keys=True, sent_as=(CommandKind.ADD,)),),
+    ("etcraypb.Counter", counter_pb2): (
+        Rpc("Add", "", names_keys=True, sent_as=(CommandKind.ADD,)),
+        Rpc("AddWithTtl", "", "Add", names_keys=True, sent_as=(CommandKind.ADD_WITH_TTL,)),
+    ),
+    ("etcraypb.Limiter", limiter_pb2): (Rpc("Admit", "", names_keys=True, sent_as=(CommandKind.ADMIT,)),),
 }
 
 

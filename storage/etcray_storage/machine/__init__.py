@@ -16,9 +16,9 @@ and writes the same rows to its tables. These rules keep apply deterministic:
 Design
 ------
 `machine.StateMachine.apply` decodes an entry into batches, asks `sessions` whether each batch is new, and
-passes its commands to `handlers`: `operations`, `txn` and `counters` on the `mvcc` store, `leases`, `alarms`,
-`members`, `auth`, `quotas`, `control` and `version`. `validate` has the stateless request checks, which the
-gateways share, and `budget` limits what one command may read or delete.
+passes its commands to `handlers`: `operations`, `txn`, `counters` and `rate_limits` on the `mvcc` store,
+`leases`, `alarms`, `members`, `auth`, `quotas`, `control` and `version`. `validate` has the stateless request
+checks, which the gateways share, and `budget` limits what one command may read or delete.
 
 Permissions are checked when a command is applied or a read is served (`access`, `key_set`), so a permission
 change takes effect for all clients at one log index.

@@ -24,9 +24,11 @@ from etcray_storage.errors import error_by_number
 from etcray_storage.machine import plain
 from etcray_storage.machine.auth import Auth, Rights
 from etcray_storage.machine.key_set import OPEN_END
+from etcray_storage.machine.leases import Leases
 from etcray_storage.machine.plain import PlainOperation, PlainTxn
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.counter_pb2 import AddRequest
+from etcray_storage.proto.limiter_pb2 import AdmitRequest
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
     AuthRoleGetRequest,
@@ -52,9 +54,10 @@ _NO_RIGHTS: Final = Rights(False, [])
 class Access:
     """The sender of the current request, and the checks of its permissions."""
 
-    def __init__(self, auth: Auth, store: Store) -> None:
+    def __init__(self, auth: Auth, store: Store, leases: Leases) -> None:
         self._auth = auth
         self._store = store
+        self._leases = leases
         self.by: ByUser | None = None
         """None for an anonymous request."""
         self._lease_writers: dict[int, str] = {}
@@ -137,7 +140,7 @@ class Access:
 
     def _put(self, key: bytes, lease: int, wants_previous: bool) -> None:
         self.to_write(key, b"")
-        if lease:
+        if lease and not self._leases.is_deadline(lease):
             self._to_attach(lease)
         if wants_previous:
             self.to_read(key, b"")
@@ -145,6 +148,9 @@ class Access:
     def add(self, request: AddRequest) -> None:
         self._put(request.key, 0, wants_previous=True)
         self._put(request.receipt_key, request.lease, wants_previous=True)
+
+    def admit(self, request: AdmitRequest) -> None:
+        self._put(request.key, 0, wants_previous=True)
 
     def delete_range(self, request: DeleteRangeRequest) -> None:
         self.to_write(request.key, request.range_end)

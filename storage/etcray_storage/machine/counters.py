@@ -4,6 +4,8 @@
 It becomes a transaction of two puts, as a client's compare-and-swap does: the sum, and a receipt with the
 value `SEQUENCE=SUM`. A copy of the request that finds this receipt, or a later one, changes nothing. So the
 client may resend it through another gateway, which `sessions` would not recognise.
+
+The sum keeps the key's deadline, and begins again at 0 once that has passed.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from etcray_storage.machine.plain import PUT, PlainOperation, PlainTxn
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.counter_pb2 import AddRequest
+from etcray_storage.protocol import deadlines
 
 SEQUENCE_BYTES_MAX: Final = 32
 PAIR_EXTRA_BYTES_MAX: Final = 256
@@ -36,18 +39,25 @@ def check(request: AddRequest) -> None:
         raise error_by_number(errors.MALFORMED_REQUEST.number)
 
 
-def plan(store: Store, request: AddRequest) -> tuple[bytes, PlainTxn | None]:
-    """The receipt for the response, and the transaction to run first, if any."""
+def plan(store: Store, request: AddRequest, ttl_ms: int, now_ms: int | None) -> tuple[bytes, PlainTxn | None]:
+    """The receipt for the response, and the transaction to run first, if any. `now_ms` is None at a cluster
+    version without deadlines."""
     receipt = _small_value(store, request.receipt_key, b"")
     if receipt > request.sequence:
         return receipt, None
-    count = _small_value(store, request.key, b"0")
+    count, pair = _small_value(store, request.key, b"0"), store.index.pair(request.key)
+    deadline = deadlines.of_ttl(ttl_ms) if ttl_ms > 0 else 0
+    if pair and now_ms is not None and deadlines.is_deadline(pairs.lease(pair)):
+        if deadlines.has_passed(pairs.lease(pair), now_ms):
+            count = b"0"
+        else:
+            deadline = pairs.lease(pair)
     if _COUNT.fullmatch(count) is None:
         return b"", None
     total = str(int(count) + request.amount).encode()
     receipt = request.sequence + b"=" + total
     txn = PlainTxn()
-    txn.success.append(PlainOperation(PUT, request.key, total, 0, False))
+    txn.success.append(PlainOperation(PUT, request.key, total, deadline, False))
     txn.success.append(PlainOperation(PUT, request.receipt_key, receipt, request.lease, False))
     return receipt, txn
 

@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 
 from etcray_storage import errors
 from etcray_storage.errors import EtcdError, error_by_number
-from etcray_storage.machine import counters, plain, plain_apply, validate
+from etcray_storage.machine import counters, plain, plain_apply, rate_limits, validate
 from etcray_storage.machine.access import Access
 from etcray_storage.machine.alarms import Alarms
 from etcray_storage.machine.auth import Auth
@@ -38,6 +38,7 @@ from etcray_storage.mvcc.memory.children import find_children
 from etcray_storage.mvcc.memory.range import Selection, execute_range, select
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.proto.counter_pb2 import AddRequest
+from etcray_storage.proto.limiter_pb2 import AdmitRequest
 from etcray_storage.proto.rpc_pb2 import (
     AlarmRequest,
     AuthDisableRequest,
@@ -66,7 +67,7 @@ from etcray_storage.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
 )
-from etcray_storage.protocol import wire
+from etcray_storage.protocol import versions, wire
 from etcray_storage.protocol.commands import (
     OWN,
     RECONFIGURATIONS,
@@ -141,7 +142,7 @@ class Handlers:
         self._version = version
         self._source = source
         self._control = control
-        self._access = Access(auth, store)
+        self._access = Access(auth, store, leases)
         self.budget = Budget(store)
         self.index = Index(0)
         """The index of the entry being applied."""
@@ -163,6 +164,9 @@ class Handlers:
             CommandKind.DELETE_RANGE: (DeleteRangeRequest.FromString, may.delete_range, self._delete_range),
             CommandKind.TXN: (_decode_txn, may.txn, self._txn),
             CommandKind.ADD: (AddRequest.FromString, may.add, self._add),
+            CommandKind.ADD_WITH_TTL: (AddRequest.FromString, may.add, self._add_with_ttl),
+            CommandKind.ADMIT: (AdmitRequest.FromString, may.admit, self._admit),
+            CommandKind.EXPIRE_KEYS: (bytes, may.own, self._expire_keys),
             CommandKind.COMPACT: (CompactionRequest.FromString, may.admin, self._compact),
             CommandKind.ALARM: (AlarmRequest.FromString, may.alarm, alarms.apply),
             CommandKind.LEASE_GRANT: (LeaseGrantRequest.FromString, may.signed_in, self._grant),
@@ -378,13 +382,25 @@ class Handlers:
         self._store.end()
         return self._store.marked(references.TXN, body)
 
-    def _add(self, request: AddRequest) -> bytes:
+    def _add_with_ttl(self, request: AddRequest) -> bytes:
+        return self._add(request, request.ttl_ms)
+
+    def _add(self, request: AddRequest, ttl_ms: int = 0) -> bytes:
         counters.check(request)
         self._refuse_write(needs_space=False)
-        receipt, txn = counters.plan(self._store, request)
+        now_ms = self._clock.time_ms if self._version.value >= versions.DEADLINES else None
+        receipt, txn = counters.plan(self._store, request, ttl_ms, now_ms)
         if txn is not None:
             self._txn(txn)
         return wire.bytes_field(2, receipt)
+
+    def _admit(self, request: AdmitRequest) -> bytes:
+        rate_limits.check(request)
+        self._refuse_write(needs_space=False)
+        window, txn = rate_limits.plan(self._store, request, self._clock.time_ms)
+        if txn is not None:
+            self._txn(txn)
+        return wire.bytes_field(2, window) + wire.varint_field(3, self._clock.time_ms)
 
     def _compact(self, request: CompactionRequest) -> bytes:
         self._refuse_write(needs_space=False)
@@ -403,6 +419,11 @@ class Handlers:
     def _expire(self, command: LeaseExpiry) -> bytes:
         self._refuse_write(needs_space=False)
         self._leases.expire(command, self._clock.time_ms)
+        return b""
+
+    def _expire_keys(self, _request: bytes) -> bytes:
+        self._refuse_write(needs_space=False)
+        self._leases.expire_keys()
         return b""
 
     def _checkpoint(self, command: LeaseCheckpoint) -> bytes:

@@ -1,7 +1,7 @@
 # etcray: pure
 """The replicated state of leases.
 
-This module reads no clock. The leader decides that a lease has expired (`etcray.member.leases.lessor`), and
+The leader decides that a lease has expired (`etcray.member.leases.lessor`), and
 proposes a `LeaseExpiry`. Only a lease's existence, its granted TTL and its last `LeaseCheckpoint` are
 replicated.
 
@@ -12,6 +12,9 @@ Clients may choose lease IDs, which allows a race: 1. The leader proposes the ex
 that, one client's revoke of 7 and another's grant of 7 enter the log. 3. The expiry would end the new lease.
 So a lease stores the index of its grant, and the leader's command states the index up to which it knew the
 leases: a lease granted later is skipped.
+
+A key may have a deadline in place of a lease (`protocol.deadlines`). Nothing else is stored for it. The
+leader proposes EXPIRE_KEYS when one has passed, and the replicated clock decides which keys that deletes.
 """
 
 from __future__ import annotations
@@ -24,10 +27,12 @@ import msgspec
 
 from etcray_storage import errors
 from etcray_storage.errors import error_by_number
+from etcray_storage.machine.clock import Clock
+from etcray_storage.machine.version import Version
 from etcray_storage.mvcc.memory.store import Store
 from etcray_storage.mvcc.rows import StateItem
 from etcray_storage.proto.rpc_pb2 import LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest
-from etcray_storage.protocol import wire
+from etcray_storage.protocol import deadlines, versions, wire
 from etcray_storage.protocol.commands import LeaseCheckpoint, LeaseExpiry
 from etcray_storage.protocol.limits import LEASE_TTL_SECONDS_MAX
 from etcray_storage.protocol.types import Index
@@ -35,6 +40,8 @@ from etcray_storage.protocol.types import Index
 LEASE_TTL_SECONDS_MIN: Final = 2
 """Shorter TTLs are raised to this. etcd's minimum is one and a half election timeouts, rounded up."""
 
+EXPIRED_KEYS_MAX: Final = 1_000
+"""The most keys that one EXPIRE_KEYS deletes. A change needs a new cluster version."""
 
 PART = "lease"
 
@@ -63,8 +70,12 @@ class Lease(msgspec.Struct, gc=False):
 class Leases:
     """Every lease. Not thread-safe; changed only by `StateMachine`."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, clock: Clock, version: Version) -> None:
         self._store = store
+        self._clock = clock
+        self._version = version
+        self.key_expiries = 0
+        """How often this instance has applied EXPIRE_KEYS."""
         self._leases: dict[int, Lease] = {}
         self._dirty: set[int] = set()
         self._changed: list[int] = []
@@ -92,6 +103,32 @@ class Leases:
         """The leases granted or revoked since the last call, once for each event. Call after each entry."""
         changed, self._changed = self._changed, []
         return changed
+
+    def is_deadline(self, lease: int) -> bool:
+        """Whether this number in a put is a deadline or a TTL, and no lease."""
+        if lease >= 0 or lease in self._leases or self._version.value < versions.DEADLINES:
+            return False
+        return deadlines.is_deadline(lease) or deadlines.is_ttl(lease)
+
+    def to_store(self, lease: int) -> int:
+        """The lease field of the pair that a put with this lease makes. Raises LEASE_NOT_FOUND."""
+        if lease == NO_LEASE or lease in self._leases:
+            return lease
+        if not self.is_deadline(lease):
+            raise error_by_number(errors.LEASE_NOT_FOUND.number)
+        if deadlines.is_ttl(lease):
+            return deadlines.at(self._clock.time_ms + deadlines.ttl_ms_of(lease))
+        return lease
+
+    def overdue_keys(self, time_ms: int, count: int) -> list[bytes]:
+        """The first keys whose deadlines have passed at this time, longest overdue first."""
+        keys: list[bytes] = []
+        for deadline in self._store.index.deadlines_until(time_ms):
+            if deadline not in self._leases:
+                keys += self._store.index.first_attached(deadline, count - len(keys))
+                if len(keys) == count:
+                    break
+        return keys
 
     # --- commands -----------------------------------------------------------------------------
     def grant(self, request: LeaseGrantRequest, index: Index) -> bytes:
@@ -138,6 +175,17 @@ class Leases:
             if self._is_meant(lease, command.seen_index):
                 self.revoke(lease, time_ms)
         self._store.is_expiring = False
+
+    def expire_keys(self) -> None:
+        """Delete overdue keys, in one revision."""
+        self.key_expiries += 1
+        store = self._store
+        store.is_expiring = True
+        store.begin(self._clock.time_ms)
+        for key in sorted(self.overdue_keys(self._clock.time_ms, EXPIRED_KEYS_MAX)):
+            store.delete(key, b"")
+        store.end()
+        store.is_expiring = False
 
     def checkpoint(self, command: LeaseCheckpoint) -> None:
         """Record the leases' remaining times, capped at their TTLs."""
@@ -195,5 +243,6 @@ class Leases:
                 ttl_seconds, remaining_ms, index = _VALUE.unpack(item.value)
                 (lease,) = _ID.unpack(item.key)
                 self._leases[lease] = Lease(ttl_seconds, remaining_ms, index)
-        unknown = [lease for lease in self._store.index.leases() if lease not in self._leases]
+        others = (lease for lease in self._store.index.leases() if lease not in self._leases)
+        unknown = [lease for lease in others if not deadlines.is_deadline(lease)]
         assert not unknown, f"{len(unknown)} leases have keys and do not exist, such as {unknown[0]}"

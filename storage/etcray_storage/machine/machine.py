@@ -93,16 +93,16 @@ class StateMachine:
         """What the last applied entry changed."""
         self._flushed_index = Index(0)
         self._store = Store(reader, cache_bytes)
-        self.leases = Leases(self._store)
+        self._clock = Clock()
+        self._version = Version()
+        self.leases = Leases(self._store, self._clock, self._version)
         """Other classes must not change the leases."""
         self._sessions = Sessions()
         self._alarms = Alarms()
         self._members = Members(founders)
-        self._clock = Clock()
         self._state_hash = StateHash()
         self._auth = Auth()
         self._quotas = Quotas(self._store)
-        self._version = Version()
         self._source = Source(self._store, self.leases)
         self._control = ControlRecords()
         self._handlers = Handlers(

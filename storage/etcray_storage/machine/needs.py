@@ -16,6 +16,7 @@ from google.protobuf.message import DecodeError
 from etcray_storage.machine import plain
 from etcray_storage.machine.key_set import KeySet
 from etcray_storage.proto.counter_pb2 import AddRequest
+from etcray_storage.proto.limiter_pb2 import AdmitRequest
 from etcray_storage.proto.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -61,7 +62,9 @@ def _of_command(kind: int, data: bytes, for_responses: bool, found: list[KeyRang
             _of_plain_txn(txn, for_responses, found)
     elif kind == CommandKind.PUT:
         _of_put(PutRequest.FromString(data), for_responses, found)
-    elif kind == CommandKind.ADD:
+    elif kind == CommandKind.ADMIT:
+        found.append((AdmitRequest.FromString(data).key, b""))
+    elif kind in (CommandKind.ADD, CommandKind.ADD_WITH_TTL):
         add = AddRequest.FromString(data)
         found += [(add.key, b""), (add.receipt_key, b"")]
     elif kind == CommandKind.DELETE_RANGE and for_responses:

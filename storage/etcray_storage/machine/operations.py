@@ -1,7 +1,7 @@
 # etcray: pure
 """Put, DeleteRange, Compact: the single operations, alone or as a part of a transaction.
 
-Each has two halves: a check that may fail and changes nothing, and an execution that cannot fail.
+Each has two halves: a check that may fail and changes no state, and an execution that cannot fail.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ from etcray_storage.protocol import wire
 
 
 def check_put_applies(store: Store, leases: Leases, request: PutRequest) -> None:
-    """Raises LEASE_NOT_FOUND, or KEY_NOT_FOUND for `ignore_value` or `ignore_lease` on a missing key."""
-    if request.lease and request.lease not in leases:
-        raise error_by_number(errors.LEASE_NOT_FOUND.number)
+    """Raises LEASE_NOT_FOUND, or KEY_NOT_FOUND for `ignore_value` or `ignore_lease` on a missing key.
+    A TTL in the request becomes a deadline."""
+    if request.lease:
+        request.lease = leases.to_store(request.lease)
     if (request.ignore_value or request.ignore_lease) and store.index.get(request.key) is None:
         raise error_by_number(errors.KEY_NOT_FOUND.number)
 

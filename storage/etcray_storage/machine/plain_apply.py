@@ -6,8 +6,6 @@ from __future__ import annotations
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-from etcray_storage import errors
-from etcray_storage.errors import error_by_number
 from etcray_storage.machine import plain
 from etcray_storage.machine.budget import Budget
 from etcray_storage.machine.leases import Leases
@@ -35,8 +33,8 @@ def execute_txn(store: Store, leases: Leases, budget: Budget, txn: PlainTxn) -> 
     operations: list[PlainOperation] = []
     _choose(store, txn, operations)
     for operation in operations:
-        if operation.lease and operation.lease not in leases:
-            raise error_by_number(errors.LEASE_NOT_FOUND.number)
+        if operation.lease:
+            operation.lease = leases.to_store(operation.lease)
     ranges = [RangeRequest.FromString(one.range_request) for one in operations if one.range_request]
     if ranges:
         budget.charge(ranges, [PutRequest(key=one.key) for one in operations if one.kind == plain.PUT], [])

@@ -17,12 +17,12 @@ from typing import Final
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-from etcray_storage.proto.kv_pb2 import KeyValue
 from etcray_storage.protocol import wire
 
 _VALUE_TAG: Final = 0x2A
 _LEASE_TAG: Final = 0x30
 _SIZE_TAG: Final = 0x38
+_INT64_MIN: Final = -(1 << 63)
 _NEGATIVE_BYTES: Final = 11
 """A negative number takes a tag and a varint of ten bytes. No other number takes as many."""
 
@@ -119,7 +119,10 @@ def lease(pair: bytes) -> i64:
     assert pair[end] == _LEASE_TAG, f"{pair!r} is no pair of the store"
     if len(pair) - end < _NEGATIVE_BYTES:
         return number_at(pair, end + 1)
-    attached: i64 = KeyValue.FromString(pair).lease
+    attached: i64 = _INT64_MIN
+    for place in range(9):  # the tenth byte is the sign
+        byte: i64 = pair[end + 1 + place]
+        attached += (byte & 0x7F) << 7 * place
     return attached
 
 

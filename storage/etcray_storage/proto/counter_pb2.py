@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from etcray_storage.proto import rpc_pb2 as etcray__storage_dot_proto_dot_rpc__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"etcray_storage/proto/counter.proto\x12\x0f\x65tcray.etcraypb\x1a\x1e\x65tcray_storage/proto/rpc.proto\"_\n\nAddRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0e\n\x06\x61mount\x18\x02 \x01(\x12\x12\x13\n\x0breceipt_key\x18\x03 \x01(\x0c\x12\x10\n\x08sequence\x18\x04 \x01(\x0c\x12\r\n\x05lease\x18\x05 \x01(\x03\"S\n\x0b\x41\x64\x64Response\x12\x33\n\x06header\x18\x01 \x01(\x0b\x32#.etcray.etcdserverpb.ResponseHeader\x12\x0f\n\x07receipt\x18\x02 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"etcray_storage/proto/counter.proto\x12\x0f\x65tcray.etcraypb\x1a\x1e\x65tcray_storage/proto/rpc.proto\"o\n\nAddRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0e\n\x06\x61mount\x18\x02 \x01(\x12\x12\x13\n\x0breceipt_key\x18\x03 \x01(\x0c\x12\x10\n\x08sequence\x18\x04 \x01(\x0c\x12\r\n\x05lease\x18\x05 \x01(\x03\x12\x0e\n\x06ttl_ms\x18\x06 \x01(\x03\"S\n\x0b\x41\x64\x64Response\x12\x33\n\x06header\x18\x01 \x01(\x0b\x32#.etcray.etcdserverpb.ResponseHeader\x12\x0f\n\x07receipt\x18\x02 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -23,7 +23,7 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'etcray_storage.proto.counte
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_ADDREQUEST']._serialized_start=87
-  _globals['_ADDREQUEST']._serialized_end=182
-  _globals['_ADDRESPONSE']._serialized_start=184
-  _globals['_ADDRESPONSE']._serialized_end=267
+  _globals['_ADDREQUEST']._serialized_end=198
+  _globals['_ADDRESPONSE']._serialized_start=200
+  _globals['_ADDRESPONSE']._serialized_end=283
 # @@protoc_insertion_point(module_scope)

@@ -7,18 +7,20 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class AddRequest(_message.Message):
-    __slots__ = ("key", "amount", "receipt_key", "sequence", "lease")
+    __slots__ = ("key", "amount", "receipt_key", "sequence", "lease", "ttl_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     AMOUNT_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_KEY_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     amount: int
     receipt_key: bytes
     sequence: bytes
     lease: int
-    def __init__(self, key: _Optional[bytes] = ..., amount: _Optional[int] = ..., receipt_key: _Optional[bytes] = ..., sequence: _Optional[bytes] = ..., lease: _Optional[int] = ...) -> None: ...
+    ttl_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., amount: _Optional[int] = ..., receipt_key: _Optional[bytes] = ..., sequence: _Optional[bytes] = ..., lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
 
 class AddResponse(_message.Message):
     __slots__ = ("header", "receipt")

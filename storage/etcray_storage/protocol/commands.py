@@ -81,6 +81,12 @@ class CommandKind(IntEnum):
     """A `control.SetSettings` or `control.AddRemovals`, from the supervisor or the history."""
     ADD = 33
     """An AddRequest of `proto/counter.proto`."""
+    EXPIRE_KEYS = 34
+    """Deletes some of the keys whose deadlines have passed. The request is empty, and from the leader."""
+    ADD_WITH_TTL = 35
+    """An AddRequest with `ttl_ms`, which a member that knows only ADD would ignore."""
+    ADMIT = 36
+    """An AdmitRequest of `proto/limiter.proto`."""
 
 
 RECONFIGURATIONS: Final = frozenset(

@@ -18,6 +18,7 @@ begins at FIRST, and an entry is always applied by the rules of the version at w
     8   the replicated clock can go back; backups of format 4
     9   the command CONTROL, and the records that it leaves
     10  the command ADD
+    11  deadlines of keys; the commands EXPIRE_KEYS, ADD_WITH_TTL and ADMIT
 """
 
 from __future__ import annotations
@@ -37,10 +38,11 @@ CLOCK_STEPS: Final = 8
 """The replicated clock follows a leader's clock that was set back."""
 CONTROL_RECORDS: Final = 9
 ADDITIONS: Final = 10
+DEADLINES: Final = 11
 FLOOR: Final = 10
 """The lowest at which a cluster serves. Every release that may run beside this one supports it, so a quorum
 is enough to raise a cluster to it, and it cannot be held back."""
-NEWEST: Final = 10
+NEWEST: Final = 11
 """The highest that this release supports."""
 
 COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {
@@ -48,6 +50,9 @@ COMMANDS_SINCE: Final[Mapping[CommandKind, int]] = {
     CommandKind.SOURCE_CHANGES: SOURCE_CHANGES,
     CommandKind.CONTROL: CONTROL_RECORDS,
     CommandKind.ADD: ADDITIONS,
+    CommandKind.EXPIRE_KEYS: DEADLINES,
+    CommandKind.ADD_WITH_TTL: DEADLINES,
+    CommandKind.ADMIT: DEADLINES,
 }
 """A new command needs a row here, with a new version; all others are in FIRST. `tests/upgrade` checks it."""
 

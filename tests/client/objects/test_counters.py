@@ -5,15 +5,21 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from etcray.client import AccessDeniedError, Client, CodecError, InvalidRequestError
-from etcray.client.core import calls, http2
+from etcray.client.core import calls, http2, steps
 from etcray.client.objects import counters
 from etcray.testing import LocalServer
 from etcray_storage.errors import Code
+from etcray_storage.proto.counter_pb2 import AddRequest
 from tests.client.objects.interleaving import World
 
 KEY = "/etcray/counters/c/value"
 NUMBERS = st.integers() | st.sampled_from([2**63 - 1, 2**63, -(2**63), 10**40 - 1, 10**300])
 STORED = st.none() | NUMBERS.map(lambda n: b"%d" % n) | st.text(" +-_01x\n", max_size=4).map(str.encode)
+
+
+def addition(key, amount, receipt, sequence, lease):
+    request = AddRequest(key=key, amount=amount, receipt_key=receipt, sequence=sequence, lease=lease)
+    return calls.add(calls.ADD_METHOD, request)
 
 
 @settings(max_examples=150, suppress_health_check=list(HealthCheck))
@@ -54,7 +60,7 @@ def test_an_addition_is_one_request_and_an_ordinary_put(kv, request, monkeypatch
 
 @pytest.mark.parametrize("seed", range(12))
 def test_each_addition_counts_once_when_only_some_gateways_know_the_command(local, seed, monkeypatch):
-    monkeypatch.setattr(counters, "WITHOUT_ADD_SECONDS", 0.01)
+    monkeypatch.setattr(steps, "LACKING_SECONDS", 0.01)
     world, seen, call = World(local, seed, faults=0.5), [], local._call
 
     def through_any_gateway(one):
@@ -80,7 +86,7 @@ def test_each_addition_counts_once_when_only_some_gateways_know_the_command(loca
 )
 def test_a_malformed_addition_changes_nothing(local, key, receipt, sequence):
     with pytest.raises(InvalidRequestError):
-        local._call(calls.add(key, 1, receipt, sequence, 0))
+        local._call(addition(key, 1, receipt, sequence, 0))
     assert not local.get_prefix("").kvs
 
 
@@ -98,8 +104,8 @@ def test_an_addition_needs_to_read_and_write_both_keys():
             for denied in (b"read/k", b"write/k"):
                 for key, receipt in ((denied, b"readwrite/r"), (b"readwrite/k", denied)):
                     with pytest.raises(AccessDeniedError):
-                        user._call(calls.add(key, 1, receipt, b"1", 0))
-            assert user._call(calls.add(b"readwrite/k", 7, b"readwrite/r", b"1", 0)) == b"1=7"
+                        user._call(addition(key, 1, receipt, b"1", 0))
+            assert user._call(addition(b"readwrite/k", 7, b"readwrite/r", b"1", 0)) == b"1=7"
 
 
 @pytest.mark.parametrize("status", ["400", "403", "404", "405", "502", "503"])
@@ -112,7 +118,7 @@ def test_an_http_error_of_a_proxy_ends_the_attempts_to_add_and_the_sum_is_exact(
 
     refused, decode = [], http2.Http2._decode
     monkeypatch.setattr(http2.Http2, "_decode", behind_proxy)
-    monkeypatch.setattr(local._objects.receipts, "lacks_add_until", 0.0)
+    monkeypatch.setattr(local._objects.receipts, "lacks_until", {})
     assert local.counter("c").add() == local.counter("c").get() == 1
     assert refused == [status]
 

@@ -50,9 +50,7 @@ def test_a_write_to_a_dictionary_is_never_repeated_after_a_later_one(kv, seed):
             if name == "c":
                 yield from updates.set_many(world.context(), b"/d/", [put])
             else:
-                yield from updates.overwrite(
-                    world.context(), b"/d/", b"/d/k", put.message.request_put.value, 0
-                )
+                yield from steps.once(world.context(), b"/d/", [], [put])
 
     for name in "abc":
         world.start(write(name))
@@ -69,7 +67,7 @@ def test_an_entry_is_created_once_and_a_deletion_happens_once(kv, seed):
 
     def create(context):
         for number in range(20):
-            yield from updates.overwrite(context, b"/d/", b"/d/k%d" % number, b"1", 0)
+            yield from steps.once(context, b"/d/", [], [Put(b"/d/k%d" % number, b"1")])
 
     def delete(context):
         for _ in range(3):

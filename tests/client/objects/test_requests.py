@@ -118,18 +118,23 @@ def test_dictionaries_counters_and_states(kv, takes):
     takes(2, entries.modify, "k", abs)
     for write in (entries.pop, entries.setdefault, entries.delete):
         takes(2, write, "k")
-    takes(2, entries.set, "k", 1, ttl=TTL)
-    takes(4, entries.set, "k", 1, ttl=TTL)
-    takes(4, entries.delete, "k")
+    takes(1, entries.setdefault, "k", 1, ttl=TTL)
+    takes(1, entries.set, "k", 1, ttl=TTL)
+    takes(2, entries.delete, "k")
     takes(2, entries.update, [*many.items()][:2])
     takes(1, entries.set_many, [*many.items()][:1_000])
     takes(2, entries.set_many, many)
     takes(1, entries.get_many, [*many][:128])
     assert takes(8, entries.get_many, many) == many
-    takes(3, entries.clear)
+    takes(1, entries.clear)
     counter, state = kv.counter("c"), kv.state("s")
     counter.add()
-    takes(2 if kv._objects.receipts.lacks_add_until else 1, counter.add)
+    expiring, limiter = kv.counter("e", ttl=TTL), kv.limiter("l", 2, TTL)
+    expiring.add(), limiter.acquire()
+    for call in (counter.add, expiring.add, limiter.try_acquire):
+        takes(2 if kv._objects.receipts.lacks_until else 1, call)
+    assert not takes(1, limiter.try_acquire)
+    assert not takes(0, limiter.try_acquire)
     for call in (counter.get, counter.delete, state.load, lambda: state.save(1), state.peek, state.delete):
         takes(1, call)
 

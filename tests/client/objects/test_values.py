@@ -92,20 +92,6 @@ def test_modify_and_add_are_atomic_among_threads(kv):
     assert counter.get() == 0
 
 
-def test_an_entry_keeps_its_ttl_when_modified_and_a_watch_sees_it_go(kv):
-    sessions = kv.dict("/sessions/")
-    with sessions.watch() as changes, sessions.watch("other") as others:
-        sessions.set("s", 1, ttl=100)
-        sessions.modify("s", lambda old: old + 1)
-        lease = kv.find_lease(kv.get("/sessions/s").lease)
-        assert lease.ttl == 100
-        lease.revoke()
-        sessions["other"] = 7
-        seen = [(one.key, one.value, one.is_delete) for one, _ in zip(changes, range(3), strict=False)]
-        assert seen == [("s", 1, False), ("s", 2, False), ("s", None, True)]
-        assert next(others).value == 7
-
-
 @pytest.mark.slow
 def test_pickle_carries_functions_and_classes_of_a_script_and_is_read_only_on_request(local):
     script = (
@@ -132,7 +118,7 @@ def test_pickle_carries_functions_and_classes_of_a_script_and_is_read_only_on_re
         (lambda kv: kv.queue("q").put_many([1, "x" * 2**20]), ValueTooLargeError, "1,048,578 bytes"),
         (lambda kv: kv.dict("/d/").set(1, 1), TypeError, "is a str"),
         (lambda kv: kv.dict("/d/").set(".etcray/x", 1), ValueError, "reserved"),
-        (lambda kv: kv.dict("/d/").set("k", 1, ttl=0.5), ValueError, "ttl must be an integer"),
+        (lambda kv: kv.dict("/d/").set("k", 1, ttl=0), ValueError, "ttl must be seconds"),
         (lambda kv: kv.dict("/d/").set_many({"a": 1, "b": {1}}), CodecError, "cannot encode"),
         (lambda kv: kv.dict("/d/").get_many("key"), TypeError, "list of keys"),
         (lambda kv: kv.queue("q").put_new("url"), TypeError, "list of items"),
@@ -262,34 +248,6 @@ def test_copies_of_a_client_share_one_lease_for_their_receipts(kv):
         with (copy := pickle.loads(counter))._client:
             assert copy.add() == number
     assert len(set(kv.leases()) - before) <= 1
-
-
-def test_the_lease_of_an_entry_ends_with_it_and_a_users_lease_does_not(kv):
-    def leases():
-        return set(kv.leases()) - before - {kv._objects.receipts.lease[0]}
-
-    before, entries = set(kv.leases()), kv.dict("/ttl/")
-    for end in (
-        entries.delete,
-        entries.pop,
-        lambda key: entries.set(key, 1),
-        lambda _: entries.update(k=1),
-        lambda _: entries.clear(),
-    ):
-        entries.set("k", 1, ttl=600)
-        entries.set("k", 2, ttl=600)
-        entries.modify("k", abs, ttl=600)
-        entries.modify("k", abs)
-        with pytest.raises(KeyError):
-            entries.modify("missing", abs, ttl=600)
-        assert leases() == {kv.get("/ttl/k").lease}
-        end("k")
-        assert not leases()
-    kv.put("/ttl/own", "1", lease=(own := kv.lease(600)))
-    entries.set("k", 1, ttl=600)
-    kv.put("/beside", "", lease=(shared := kv.get("/ttl/k").lease))
-    entries.clear()
-    assert leases() == {own.id, shared}
 
 
 CLASSES = """

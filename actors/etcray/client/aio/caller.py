@@ -7,19 +7,20 @@ import os
 import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from typing import Self, TypeVar
 
 from etcray.client.aio.channels import AsyncChannels, AsyncPool
 from etcray.client.aio.keep_alive import AsyncLeaseRenewer
 from etcray.client.aio.login import AsyncLogin
 from etcray.client.aio.watch import AsyncWatchStream
-from etcray.client.core import calls, forks, gateways, known_writes, sharing
+from etcray.client.core import calls, expiry, forks, gateways, known_writes, sharing
 from etcray.client.core.http2 import Metadata
 from etcray.client.core.identity import Identity, LoginState, identity_of
 from etcray.client.core.retry import Attempts, EndpointRotation, parse_endpoints
 from etcray.client.core.steps import Context
 from etcray.client.core.tls import Tls, TlsOptions
-from etcray.client.errors import CallError, EtcrayError
+from etcray.client.errors import CallError, EtcrayError, NotFoundError, PreconditionError
 from etcray.client.objects.handles import receipts_of
 from etcray.support.tls_files import stamps_of
 
@@ -94,6 +95,32 @@ class AsyncCaller:
         return AsyncLogin(pool, identity)
 
     async def _call(self, call: calls.Call[Result]) -> Result:
+        """A store without deadlines gets leases in place of the TTLs in a transaction; see `expiry`."""
+        context = self._objects
+        if context.lacks(expiry.FEATURE):
+            return await self._send(await self._with_leases(call) or call)
+        try:
+            return await self._send(call)
+        except NotFoundError:
+            replaced = await self._with_leases(call)
+            if replaced is None:
+                raise
+        result = await self._send(replaced)
+        context.note_lack(expiry.FEATURE)
+        return result
+
+    async def _with_leases(self, call: calls.Call[Result]) -> calls.Call[Result] | None:
+        request = expiry.request_with_ttls(call)
+        if request is None:
+            return None
+        for grant in expiry.replace_ttls(self._objects, request):
+            try:
+                await self._send(grant.call)
+            except PreconditionError:
+                grant.is_taken = True
+        return replace(call, request=request.SerializeToString())
+
+    async def _send(self, call: calls.Call[Result]) -> Result:
         method, request = call.method, call.request
         try:
             answer = await self._repeat(

@@ -14,6 +14,7 @@ from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.change_feed import AsyncChanges
 from etcray.client.aio.containers import AsyncCounter, AsyncDict, AsyncState
 from etcray.client.aio.lease import AsyncGrantedLease, AsyncSession, find, grant
+from etcray.client.aio.limiter import AsyncLimiter
 from etcray.client.aio.lock import AsyncElection, AsyncLock
 from etcray.client.aio.object_base import run
 from etcray.client.aio.queue import AsyncQueue
@@ -195,9 +196,15 @@ class AsyncClient(AsyncCaller):
             )
         return handle
 
-    def counter(self, name: str) -> AsyncCounter:
-        """An integer that stays exact under retries and failover."""
-        return AsyncCounter(self, name)
+    def counter(self, name: str, ttl: float | None = None) -> AsyncCounter:
+        """An integer that stays exact under retries and failover. With `ttl`, it expires so many seconds
+        after its first addition."""
+        return AsyncCounter(self, name, ttl)
+
+    def limiter(self, name: str, rate: int, per: float = 1.0) -> AsyncLimiter:
+        """A rate limiter that admits at most `rate` units in any `per` seconds, for each of any number of
+        keys."""
+        return AsyncLimiter(self, name, rate, per)
 
     def state(self, name: str, codec: Codec = "json") -> AsyncState[Any]:
         """The state of a Ray actor: `load` it in the constructor and `save` it after changes. Writes of an

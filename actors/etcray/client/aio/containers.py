@@ -8,15 +8,15 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, Self, SupportsIndex, TypeVar
 
+from etcray.client import many
 from etcray.client.aio.cached_view import AsyncCachedView
 from etcray.client.aio.caller import AsyncCaller
 from etcray.client.aio.object_base import AsyncHandle
 from etcray.client.aio.watch import AsyncWatch
 from etcray.client.compare import Condition, ModRevision
-from etcray.client.core import steps
+from etcray.client.core import expiry, steps
 from etcray.client.core.caching import CacheOptions, WhenStale
 from etcray.client.core.requests import Delete, Operation, Put
-from etcray.client.errors import NotAnsweredError, UnavailableError
 from etcray.client.objects import codecs, counters, updates
 from etcray.client.objects.codecs import Codec
 from etcray.client.objects.handles import MISSING, AsyncOperators
@@ -48,7 +48,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         return full
 
     async def _pair(self, key: str) -> KeyValue | None:
-        return await self._run(steps.get(self._context, self._key(key)))
+        return await self._run(expiry.get(self._context, self._key(key)))
 
     async def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
         return await self._run(updates.snapshot(self._context, self._prefix, keys_only=keys_only))
@@ -67,50 +67,44 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         pair = await self._pair(key)
         return default if pair is None else self._value(pair, key, default)
 
-    async def set(self, key: str, value: V, ttl: int | None = None) -> None:
-        """With `ttl`, the entry is deleted after so many seconds; without, it loses any TTL that it had."""
-        full, data = self._key(key), codecs.encode(value, self._codec)
-        lease = await self._run(updates.lease_for(self._context, full, ttl))
-        await self._drop_lease(
-            await self._run(updates.overwrite(self._context, self._prefix, full, data, lease))
-        )
+    async def set(self, key: str, value: V, ttl: float | None = None) -> None:
+        """With `ttl`, the entry expires after so many seconds; without, it loses any TTL that it had."""
+        await self._run(steps.once(self._context, self._prefix, [], [self.prepare_set(key, value, ttl)]))
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """The entries of any number of keys, at one revision. Missing keys are left out."""
-        if isinstance(keys, str):
-            raise TypeError(f"keys is a list of keys: pass [{keys!r}]")
-        names = {self._key(key): key for key in keys}
+        names = {
+            self._key(key): key for key in (keys if isinstance(keys, Mapping) else many.listed(keys, "keys"))
+        }
         return {names[pair.key]: self._value(pair, "", None) for pair in await self._pairs_of([*names])}
 
-    async def set_many(self, entries: Mapping[str, V] | Iterable[tuple[str, V]]) -> None:
-        """Write any number of entries, without a TTL. All values are encoded before the first is stored. Up
-        to 1,000 entries and 1 MiB are stored atomically; more take several transactions, in order."""
-        pairs = entries.items() if isinstance(entries, Mapping) else entries
+    async def set_many(
+        self, entries: Mapping[str, V] | Iterable[tuple[str, V]], ttl: float | None = None
+    ) -> None:
+        """As `set`, for any number of entries. All values are encoded before the first is stored. Up to 1,000
+        entries and 1 MiB are stored atomically; more take several transactions, in order."""
+        pairs = (
+            entries.items() if isinstance(entries, Mapping) else many.listed(entries, "(key, value) pairs")
+        )
         encoded = {self._key(key): codecs.encode(value, self._codec) for key, value in pairs}
-        puts = [Put(key, data) for key, data in encoded.items()]
+        lease = expiry.lease_of(ttl)
+        puts = [Put(key, data, lease=lease) for key, data in encoded.items()]
         await self._run(updates.set_many(self._context, self._prefix, puts))
-
-    async def _drop_lease(self, previous: KeyValue | None) -> None:
-        if previous is not None:
-            await self._run(updates.drop_lease(previous.key, previous.lease))
 
     async def delete(self, key: str) -> bool:
         """Returns whether the entry existed."""
-        full = self._key(key)
-        previous = await self._run(updates.remove(self._context, full))
-        await self._drop_lease(previous)
-        return previous is not None
+        return await self._run(updates.remove(self._context, self._key(key))) is not None
 
     async def modify(
-        self, key: str, function: Callable[[V], V], default: V = MISSING, ttl: int | None = None
+        self, key: str, function: Callable[[V], V], default: V = MISSING, ttl: float | None = None
     ) -> V:
         """Atomically replace the value by `function(value)`, exactly once, and return the new one.
 
         `function` is called again if another writer came first, so it should have no side effects. A missing
-        entry counts as `default`, or raises KeyError. The entry keeps its TTL unless `ttl` is given."""
-        full, new = self._key(key), b""
+        entry counts as `default`, or raises KeyError. The entry keeps its deadline, unless `ttl` sets a new
+        one."""
+        full, new, lease = self._key(key), b"", expiry.lease_of(ttl)
         initial = None if default is MISSING else codecs.encode(default, self._codec)
-        lease = await self._run(updates.lease_for(self._context, full, ttl))
 
         def change(pair: KeyValue | None) -> Put:
             nonlocal new
@@ -120,25 +114,18 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
             new = codecs.encode(function(codecs.decode(data, self._codec, full)), self._codec)
             return Put(full, new, lease=lease or (pair.lease if pair else 0))
 
-        try:
-            previous = await self._run(updates.update(self._context, self._prefix, full, change))
-        except Exception as error:
-            if not isinstance(error, NotAnsweredError | UnavailableError):
-                await self._run(updates.drop_lease(full, lease))
-            raise
-        if lease:
-            await self._drop_lease(previous)
+        await self._run(updates.update(self._context, self._prefix, full, change))
         value: V = codecs.decode(new, self._codec, full)
         return value
 
-    async def setdefault(self, key: str, default: Any = None) -> Any:
-        """Atomic: concurrent callers all get the same value."""
-        full = self._key(key)
-        put = Put(full, codecs.encode(default, self._codec))
-        pair = await self._run(
-            updates.update(self._context, self._prefix, full, lambda pair: None if pair else put)
-        )
-        return self._value(pair, key, default)
+    async def setdefault(self, key: str, default: Any = None, ttl: float | None = None) -> Any:
+        """Atomic: concurrent callers all get the same value. `ttl` applies only if this call sets it."""
+        full, put = self._key(key), self.prepare_set(key, default, ttl)
+        if ttl is None:  # as a rule the entry exists, and a read is cheaper
+            protocol = updates.update(self._context, self._prefix, full, lambda pair: None if pair else put)
+        else:
+            protocol = updates.put_if_absent(self._context, self._prefix, full, put)
+        return self._value(await self._run(protocol), key, default)
 
     async def pop(self, key: str, default: Any = MISSING) -> Any:
         """Atomic: of concurrent callers, one gets the value."""
@@ -149,7 +136,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
             value = self._value(pair, key, default)  # before the delete: it may not be decodable
             return Delete(full) if pair else None
 
-        await self._drop_lease(await self._run(updates.update(self._context, self._prefix, full, change)))
+        await self._run(updates.update(self._context, self._prefix, full, change))
         return value
 
     async def contains(self, key: str) -> bool:
@@ -170,9 +157,11 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     async def clear(self) -> None:
         await self._run(updates.clear_entries(self._context, self._prefix))
 
-    def prepare_set(self, key: str, value: V) -> Put:
-        """The write as an operation for `Message.ack`, `State.save` or a transaction."""
-        return Put(self._key(key), codecs.encode(value, self._codec))
+    def prepare_set(self, key: str, value: V, ttl: float | None = None) -> Put:
+        """The write as an operation for `Message.ack`, `State.save` or a transaction. `ttl` counts from the
+        commit."""
+        full, data = self._key(key), codecs.encode(value, self._codec)
+        return Put(full, data) if ttl is None else Put(full, data, lease=expiry.lease_of(ttl))
 
     def watch(self, key: str | None = None, *, start_revision: int = 0) -> AsyncDictWatch[V]:
         """The changes of all entries, or of one. Use it in `async with`, like the client's `watch`."""
@@ -201,13 +190,17 @@ class AsyncCachedDict(AsyncDict[V]):
         self._view = AsyncCachedView(client, prefix, options)
 
     async def _pair(self, key: str) -> KeyValue | None:
-        return await self._view.get(self._key(key))
+        pair = await self._view.get(self._key(key))
+        return (
+            pair if pair is None or pair.lease >= 0 or expiry.unexpired_here(self._context, [pair]) else None
+        )
 
     async def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
-        return [pair for pair in await self._view.get_prefix() if updates.is_entry(self._prefix, pair.key)]
+        pairs = [pair for pair in await self._view.get_prefix() if updates.is_entry(self._prefix, pair.key)]
+        return expiry.unexpired_here(self._context, pairs)
 
     async def _pairs_of(self, keys: Sequence[bytes]) -> list[KeyValue]:
-        return await self._view._get_many(keys)
+        return expiry.unexpired_here(self._context, await self._view._get_many(keys))
 
     async def sync(self) -> int:
         """Make the next read linearizable, as `CachedView.sync` does."""
@@ -248,19 +241,23 @@ class AsyncDictWatch(Generic[V]):
 
 
 class AsyncCounter(AsyncHandle):
-    """An integer that starts at 0. Each `add` counts exactly once, whatever is retried."""
+    """An integer that starts at 0. Each `add` counts exactly once, whatever is retried. With a `ttl`, it
+    returns to 0 so many seconds after its first addition."""
 
-    def __init__(self, client: AsyncCaller, name: str) -> None:
+    def __init__(self, client: AsyncCaller, name: str, ttl: float | None = None) -> None:
         super().__init__(client, name)
+        if ttl is not None:  # the hashes of `map` items include the arguments
+            self._arguments += (ttl,)
+        self._ttl_ms = expiry.ttl_ms(ttl)
         self.name = name
         self._prefix = steps.object_prefix("counters", name)
 
     async def add(self, amount: SupportsIndex = 1) -> int:
         """Returns the new value."""
-        return await self._run(counters.add(self._context, self._prefix, amount))
+        return await self._run(counters.add(self._context, self._prefix, amount, self._ttl_ms))
 
     async def get(self) -> int:
-        return counters.count_in(await self._run(steps.get(self._context, self._prefix + b"value")))
+        return counters.count_in(await self._run(expiry.get(self._context, self._prefix + b"value")))
 
     async def delete(self) -> None:
         await self._run(steps.delete_object(self._context, self._prefix))

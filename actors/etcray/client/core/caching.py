@@ -40,7 +40,7 @@ from etcray.client.errors import (
 from etcray.client.results import KeyValue, RangeResult
 from etcray.client.values import FROM_KEY_END, key_interval
 from etcray_storage.errors import Code
-from etcray_storage.proto import counter_pb2, rpc_pb2
+from etcray_storage.proto import counter_pb2, limiter_pb2, rpc_pb2
 from etcray_storage.protocol.limits import MIB
 
 WhenStale = Literal["read", "raise"]
@@ -263,7 +263,9 @@ def written_ranges(call: calls.Call[Any]) -> list[tuple[bytes, bytes]]:
                 return list(_written_by(rpc_pb2.TxnRequest.FromString(call.request)))
             except DecodeError:  # nested too deeply for etcray, but not for etcd
                 return [(b"", FROM_KEY_END)]
-        case "Add":
+        case "Admit":
+            return [(limiter_pb2.AdmitRequest.FromString(call.request).key, b"")]
+        case "Add" | "AddWithTtl":
             add = counter_pb2.AddRequest.FromString(call.request)
             return [(add.key, b""), (add.receipt_key, b"")]
         case "LeaseRevoke":

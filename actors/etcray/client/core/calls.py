@@ -22,7 +22,7 @@ from etcray.client.core.requests import (
 )
 from etcray.client.values import Data
 from etcray.protocol.responses import parse_response
-from etcray_storage.proto import counter_pb2, rpc_pb2
+from etcray_storage.proto import counter_pb2, limiter_pb2, rpc_pb2
 
 Result = TypeVar("Result")
 Given = TypeVar("Given")
@@ -91,17 +91,30 @@ def _only_reads(request: rpc_pb2.TxnRequest) -> bool:
     )
 
 
-def add(key: bytes, amount: int, receipt_key: bytes, sequence: bytes, lease: int) -> Call[bytes]:
-    """Returns the receipt. Only etcray has this call."""
-    request = counter_pb2.AddRequest(
-        key=key, amount=amount, receipt_key=receipt_key, sequence=sequence, lease=lease
-    )
+ADD_METHOD: Final = "/etcraypb.Counter/Add"
+ADD_WITH_TTL_METHOD: Final = "/etcraypb.Counter/AddWithTtl"
+ADMIT_METHOD: Final = "/etcraypb.Limiter/Admit"
+"""Only etcray has these calls."""
+
+
+def add(method: str, request: counter_pb2.AddRequest) -> Call[bytes]:
+    """Returns the receipt."""
     return Call(
-        "/etcraypb.Counter/Add",
+        method,
         request.SerializeToString(),
         lambda answer: counter_pb2.AddResponse.FromString(answer).receipt,
         writes=True,
     )
+
+
+def admit(request: limiter_pb2.AdmitRequest) -> Call[tuple[bytes, int]]:
+    """Returns the window before the decision, and the store's time."""
+
+    def read(data: bytes) -> tuple[bytes, int]:
+        answer = limiter_pb2.AdmitResponse.FromString(data)
+        return answer.window, answer.time_ms
+
+    return Call(ADMIT_METHOD, request.SerializeToString(), read, writes=True)
 
 
 def compact(revision: int, physical: bool) -> Call[results.CompactResult]:

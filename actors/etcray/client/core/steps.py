@@ -54,6 +54,8 @@ RECEIPT_LEASE_USE_SECONDS: Final = 60
 GRANT_PAUSE_SECONDS: Final = 0.005
 GRANT_PAUSES_MAX: Final = 200
 """A request waits this often for the lease that another request has asked for, and then asks for its own."""
+LACKING_SECONDS: Final = 60.0
+"""A store that lacks a feature is asked again after this long, because it may have been upgraded."""
 WAIT_SECONDS_MAX: Final = 60.0
 """A waiter reads again after this long: etcd may drop a delete event at the compacted revision."""
 
@@ -105,6 +107,16 @@ class SpareLease(NamedTuple):
     reused_until: float = 0.0
 
 
+@dataclass(slots=True)
+class KnownWindow:
+    """The window of a limiter's key that has refused a call; see `objects.rate_limits`."""
+
+    window: bytes
+    offset_ms: float
+    """The most by which the store's clock is ahead of `Context.clock`."""
+    recheck_at: float
+
+
 class Receipts:
     """What the clients of one store and user share within a process, so that a client that each Ray task
     receives anew takes no lease of its own."""
@@ -119,8 +131,13 @@ class Receipts:
         self.first_prefix, self.is_shared = b"", False
         """The object that first used that lease, and whether another has used it too."""
         self.is_granting = False
-        self.lacks_add_until = 0.0
-        """Until then, counters do not try the command ADD."""
+        self.lacks_until: dict[str, float] = {}
+        """For each of etcray's own features that the store lacks: when to try it again."""
+        self.deadline_leases: dict[tuple[int, int], int] = {}
+        """The leases that keys with a TTL share in such a store; see `expiry`."""
+        self.known_windows: dict[bytes, KnownWindow] = {}
+        self.turn_delay = 0.1
+        """How many seconds after their turns the waiters of limiters have lately started."""
         self.spare_leases: dict[int, SpareLease] = {}
         self.unrevoked: set[int] = set()
         """Former spares that may have a key, because the store did not answer."""
@@ -144,6 +161,13 @@ class Context:
         self.random = rng
         self.receipts = receipts or Receipts()
         self.numbers = self.receipts.numbers
+
+    def lacks(self, feature: str) -> bool:
+        lacking = self.receipts.lacks_until
+        return feature in lacking and self.clock() < lacking[feature]
+
+    def note_lack(self, feature: str) -> None:
+        self.receipts.lacks_until[feature] = self.clock() + LACKING_SECONDS
 
     def deadline(self, timeout: float | None) -> float:
         if timeout is not None and not timeout >= 0:

@@ -7,15 +7,16 @@ import os
 import random
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Self, TypeVar
 
-from etcray.client.core import calls, forks, gateways, known_writes, sharing
+from etcray.client.core import calls, expiry, forks, gateways, known_writes, sharing
 from etcray.client.core.http2 import Metadata
 from etcray.client.core.identity import Identity, LoginState, identity_of
 from etcray.client.core.retry import Attempts, EndpointRotation, parse_endpoints
 from etcray.client.core.steps import Context
 from etcray.client.core.tls import Tls, TlsOptions
-from etcray.client.errors import CallError, EtcrayError
+from etcray.client.errors import CallError, EtcrayError, NotFoundError, PreconditionError
 from etcray.client.generated.login import Login
 from etcray.client.objects.handles import receipts_of
 from etcray.client.sync.channels import Channels, Pool
@@ -94,6 +95,32 @@ class Caller:
         return Login(pool, identity)
 
     def _call(self, call: calls.Call[Result]) -> Result:
+        """A store without deadlines gets leases in place of the TTLs in a transaction; see `expiry`."""
+        context = self._objects
+        if context.lacks(expiry.FEATURE):
+            return self._send(self._with_leases(call) or call)
+        try:
+            return self._send(call)
+        except NotFoundError:
+            replaced = self._with_leases(call)
+            if replaced is None:
+                raise
+        result = self._send(replaced)
+        context.note_lack(expiry.FEATURE)
+        return result
+
+    def _with_leases(self, call: calls.Call[Result]) -> calls.Call[Result] | None:
+        request = expiry.request_with_ttls(call)
+        if request is None:
+            return None
+        for grant in expiry.replace_ttls(self._objects, request):
+            try:
+                self._send(grant.call)
+            except PreconditionError:
+                grant.is_taken = True
+        return replace(call, request=request.SerializeToString())
+
+    def _send(self, call: calls.Call[Result]) -> Result:
         method, request = call.method, call.request
         try:
             answer = self._repeat(

@@ -27,6 +27,7 @@ from etcray.client.generated.caller import Caller
 from etcray.client.generated.change_feed import Changes
 from etcray.client.generated.containers import Counter, Dict, State
 from etcray.client.generated.lease import GrantedLease, Session, find, grant
+from etcray.client.generated.limiter import Limiter
 from etcray.client.generated.lock import Election, Lock
 from etcray.client.generated.object_base import run
 from etcray.client.generated.queue import Queue
@@ -191,9 +192,15 @@ class Client(Caller):
             )
         return handle
 
-    def counter(self, name: str) -> Counter:
-        """An integer that stays exact under retries and failover."""
-        return Counter(self, name)
+    def counter(self, name: str, ttl: float | None = None) -> Counter:
+        """An integer that stays exact under retries and failover. With `ttl`, it expires so many seconds
+        after its first addition."""
+        return Counter(self, name, ttl)
+
+    def limiter(self, name: str, rate: int, per: float = 1.0) -> Limiter:
+        """A rate limiter that admits at most `rate` units in any `per` seconds, for each of any number of
+        keys."""
+        return Limiter(self, name, rate, per)
 
     def state(self, name: str, codec: Codec = "json") -> State[Any]:
         """The state of a Ray actor: `load` it in the constructor and `save` it after changes. Writes of an

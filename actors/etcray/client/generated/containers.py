@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, Self, SupportsIndex, TypeVar
 
+from etcray.client import many
 from etcray.client.compare import Condition, ModRevision
-from etcray.client.core import steps
+from etcray.client.core import expiry, steps
 from etcray.client.core.caching import CacheOptions, WhenStale
 from etcray.client.core.requests import Delete, Operation, Put
-from etcray.client.errors import NotAnsweredError, UnavailableError
 from etcray.client.generated.cached_view import CachedView
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.object_base import Handle
@@ -49,7 +49,7 @@ class Dict(Handle, Operators[V]):
         return full
 
     def _pair(self, key: str) -> KeyValue | None:
-        return self._run(steps.get(self._context, self._key(key)))
+        return self._run(expiry.get(self._context, self._key(key)))
 
     def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
         return self._run(updates.snapshot(self._context, self._prefix, keys_only=keys_only))
@@ -68,46 +68,42 @@ class Dict(Handle, Operators[V]):
         pair = self._pair(key)
         return default if pair is None else self._value(pair, key, default)
 
-    def set(self, key: str, value: V, ttl: int | None = None) -> None:
-        """With `ttl`, the entry is deleted after so many seconds; without, it loses any TTL that it had."""
-        full, data = self._key(key), codecs.encode(value, self._codec)
-        lease = self._run(updates.lease_for(self._context, full, ttl))
-        self._drop_lease(self._run(updates.overwrite(self._context, self._prefix, full, data, lease)))
+    def set(self, key: str, value: V, ttl: float | None = None) -> None:
+        """With `ttl`, the entry expires after so many seconds; without, it loses any TTL that it had."""
+        self._run(steps.once(self._context, self._prefix, [], [self.prepare_set(key, value, ttl)]))
 
     def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """The entries of any number of keys, at one revision. Missing keys are left out."""
-        if isinstance(keys, str):
-            raise TypeError(f"keys is a list of keys: pass [{keys!r}]")
-        names = {self._key(key): key for key in keys}
+        names = {
+            self._key(key): key for key in (keys if isinstance(keys, Mapping) else many.listed(keys, "keys"))
+        }
         return {names[pair.key]: self._value(pair, "", None) for pair in self._pairs_of([*names])}
 
-    def set_many(self, entries: Mapping[str, V] | Iterable[tuple[str, V]]) -> None:
-        """Write any number of entries, without a TTL. All values are encoded before the first is stored. Up
-        to 1,000 entries and 1 MiB are stored atomically; more take several transactions, in order."""
-        pairs = entries.items() if isinstance(entries, Mapping) else entries
+    def set_many(self, entries: Mapping[str, V] | Iterable[tuple[str, V]], ttl: float | None = None) -> None:
+        """As `set`, for any number of entries. All values are encoded before the first is stored. Up to 1,000
+        entries and 1 MiB are stored atomically; more take several transactions, in order."""
+        pairs = (
+            entries.items() if isinstance(entries, Mapping) else many.listed(entries, "(key, value) pairs")
+        )
         encoded = {self._key(key): codecs.encode(value, self._codec) for key, value in pairs}
-        puts = [Put(key, data) for key, data in encoded.items()]
+        lease = expiry.lease_of(ttl)
+        puts = [Put(key, data, lease=lease) for key, data in encoded.items()]
         self._run(updates.set_many(self._context, self._prefix, puts))
-
-    def _drop_lease(self, previous: KeyValue | None) -> None:
-        if previous is not None:
-            self._run(updates.drop_lease(previous.key, previous.lease))
 
     def delete(self, key: str) -> bool:
         """Returns whether the entry existed."""
-        full = self._key(key)
-        previous = self._run(updates.remove(self._context, full))
-        self._drop_lease(previous)
-        return previous is not None
+        return self._run(updates.remove(self._context, self._key(key))) is not None
 
-    def modify(self, key: str, function: Callable[[V], V], default: V = MISSING, ttl: int | None = None) -> V:
+    def modify(
+        self, key: str, function: Callable[[V], V], default: V = MISSING, ttl: float | None = None
+    ) -> V:
         """Atomically replace the value by `function(value)`, exactly once, and return the new one.
 
         `function` is called again if another writer came first, so it should have no side effects. A missing
-        entry counts as `default`, or raises KeyError. The entry keeps its TTL unless `ttl` is given."""
-        full, new = self._key(key), b""
+        entry counts as `default`, or raises KeyError. The entry keeps its deadline, unless `ttl` sets a new
+        one."""
+        full, new, lease = self._key(key), b"", expiry.lease_of(ttl)
         initial = None if default is MISSING else codecs.encode(default, self._codec)
-        lease = self._run(updates.lease_for(self._context, full, ttl))
 
         def change(pair: KeyValue | None) -> Put:
             nonlocal new
@@ -117,25 +113,18 @@ class Dict(Handle, Operators[V]):
             new = codecs.encode(function(codecs.decode(data, self._codec, full)), self._codec)
             return Put(full, new, lease=lease or (pair.lease if pair else 0))
 
-        try:
-            previous = self._run(updates.update(self._context, self._prefix, full, change))
-        except Exception as error:
-            if not isinstance(error, NotAnsweredError | UnavailableError):
-                self._run(updates.drop_lease(full, lease))
-            raise
-        if lease:
-            self._drop_lease(previous)
+        self._run(updates.update(self._context, self._prefix, full, change))
         value: V = codecs.decode(new, self._codec, full)
         return value
 
-    def setdefault(self, key: str, default: Any = None) -> Any:
-        """Atomic: concurrent callers all get the same value."""
-        full = self._key(key)
-        put = Put(full, codecs.encode(default, self._codec))
-        pair = self._run(
-            updates.update(self._context, self._prefix, full, lambda pair: None if pair else put)
-        )
-        return self._value(pair, key, default)
+    def setdefault(self, key: str, default: Any = None, ttl: float | None = None) -> Any:
+        """Atomic: concurrent callers all get the same value. `ttl` applies only if this call sets it."""
+        full, put = self._key(key), self.prepare_set(key, default, ttl)
+        if ttl is None:  # as a rule the entry exists, and a read is cheaper
+            protocol = updates.update(self._context, self._prefix, full, lambda pair: None if pair else put)
+        else:
+            protocol = updates.put_if_absent(self._context, self._prefix, full, put)
+        return self._value(self._run(protocol), key, default)
 
     def pop(self, key: str, default: Any = MISSING) -> Any:
         """Atomic: of concurrent callers, one gets the value."""
@@ -146,7 +135,7 @@ class Dict(Handle, Operators[V]):
             value = self._value(pair, key, default)  # before the delete: it may not be decodable
             return Delete(full) if pair else None
 
-        self._drop_lease(self._run(updates.update(self._context, self._prefix, full, change)))
+        self._run(updates.update(self._context, self._prefix, full, change))
         return value
 
     def contains(self, key: str) -> bool:
@@ -167,9 +156,11 @@ class Dict(Handle, Operators[V]):
     def clear(self) -> None:
         self._run(updates.clear_entries(self._context, self._prefix))
 
-    def prepare_set(self, key: str, value: V) -> Put:
-        """The write as an operation for `Message.ack`, `State.save` or a transaction."""
-        return Put(self._key(key), codecs.encode(value, self._codec))
+    def prepare_set(self, key: str, value: V, ttl: float | None = None) -> Put:
+        """The write as an operation for `Message.ack`, `State.save` or a transaction. `ttl` counts from the
+        commit."""
+        full, data = self._key(key), codecs.encode(value, self._codec)
+        return Put(full, data) if ttl is None else Put(full, data, lease=expiry.lease_of(ttl))
 
     def watch(self, key: str | None = None, *, start_revision: int = 0) -> DictWatch[V]:
         """The changes of all entries, or of one. Use it in `with`, like the client's `watch`."""
@@ -198,13 +189,17 @@ class CachedDict(Dict[V]):
         self._view = CachedView(client, prefix, options)
 
     def _pair(self, key: str) -> KeyValue | None:
-        return self._view.get(self._key(key))
+        pair = self._view.get(self._key(key))
+        return (
+            pair if pair is None or pair.lease >= 0 or expiry.unexpired_here(self._context, [pair]) else None
+        )
 
     def _pairs(self, *, keys_only: bool) -> list[KeyValue]:
-        return [pair for pair in self._view.get_prefix() if updates.is_entry(self._prefix, pair.key)]
+        pairs = [pair for pair in self._view.get_prefix() if updates.is_entry(self._prefix, pair.key)]
+        return expiry.unexpired_here(self._context, pairs)
 
     def _pairs_of(self, keys: Sequence[bytes]) -> list[KeyValue]:
-        return self._view._get_many(keys)
+        return expiry.unexpired_here(self._context, self._view._get_many(keys))
 
     def sync(self) -> int:
         """Make the next read linearizable, as `CachedView.sync` does."""
@@ -245,19 +240,23 @@ class DictWatch(Generic[V]):
 
 
 class Counter(Handle):
-    """An integer that starts at 0. Each `add` counts exactly once, whatever is retried."""
+    """An integer that starts at 0. Each `add` counts exactly once, whatever is retried. With a `ttl`, it
+    returns to 0 so many seconds after its first addition."""
 
-    def __init__(self, client: Caller, name: str) -> None:
+    def __init__(self, client: Caller, name: str, ttl: float | None = None) -> None:
         super().__init__(client, name)
+        if ttl is not None:  # the hashes of `map` items include the arguments
+            self._arguments += (ttl,)
+        self._ttl_ms = expiry.ttl_ms(ttl)
         self.name = name
         self._prefix = steps.object_prefix("counters", name)
 
     def add(self, amount: SupportsIndex = 1) -> int:
         """Returns the new value."""
-        return self._run(counters.add(self._context, self._prefix, amount))
+        return self._run(counters.add(self._context, self._prefix, amount, self._ttl_ms))
 
     def get(self) -> int:
-        return counters.count_in(self._run(steps.get(self._context, self._prefix + b"value")))
+        return counters.count_in(self._run(expiry.get(self._context, self._prefix + b"value")))
 
     def delete(self) -> None:
         self._run(steps.delete_object(self._context, self._prefix))

@@ -1,14 +1,14 @@
-"""Distributed objects for Ray programs: dictionaries, counters, semaphores, barriers, queues, actor state.
+"""Objects for Ray programs: dictionaries, counters, limiters, semaphores, barriers, queues, actor state.
 
 The manual is actors/docs/ray-programs.md. Everything is built from ranges, transactions, leases and watches,
-so it works with a real etcd, and one permission on an object's prefix covers it. Only a counter's addition
-uses another call, `etcraypb.Counter/Add`, if the server has it.
+so it works with a real etcd, and one permission on an object's prefix covers it. Counters and limiters use
+calls of etcray's own if the server has them (`extensions`), and TTLs use its deadlines (`core.expiry`).
 
 What it promises
 ----------------
 - A request whose answer is lost is sent again, and takes effect once, even if the first copy arrives late.
   Either the transaction's own comparison ensures that, or a receipt does (`steps.once`).
-- Safety rests on comparisons in the store. Clocks only order queue items and time their delays.
+- Safety rests on comparisons in the store. Clocks only order queue items, and time delays, TTLs and rates.
 - Nothing is unpickled unless the reader chose that codec.
 - No `put`, `get`, `ack` or `acquire` receives all of a queue's items or of a semaphore's waiters.
 - A request's price is fixed, so an operation uses few. tests/client/objects/test_requests.py counts them.
@@ -19,6 +19,7 @@ Protocols are pure generators of `core.steps`, which tests interleave under a se
 
     updates          dictionaries and actor state
     counters         counters, which use etcray's own command ADD where the store has it
+    rate_limits      limiters, which likewise use ADMIT
     permits, rounds  semaphores, barriers
     queue_items      the keys of a queue; queue_consumer claims items; queue_calls does everything else
     codecs, errors   values to bytes; the exceptions

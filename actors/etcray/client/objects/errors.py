@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from etcray.client.errors import EtcrayError, InvalidRequestError
+from etcray_storage.errors import Code
 
 
 class CodecError(InvalidRequestError):
@@ -15,6 +16,15 @@ class ValueTooLargeError(InvalidRequestError):
 
 class FencedError(EtcrayError):
     """The write was refused because the state or the message no longer belongs to the writer."""
+
+
+class RateLimitedError(EtcrayError, TimeoutError):
+    """A limiter has no turn for the call within its timeout."""
+
+    def __init__(self, code: Code, message: str, retry_after: float = 0.0) -> None:
+        super().__init__(code, message)
+        self.retry_after = retry_after
+        """Seconds until the call would be admitted, unless others come first."""
 
 
 class BarrierBrokenError(EtcrayError):

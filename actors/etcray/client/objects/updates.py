@@ -3,27 +3,20 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
-from etcray.client.compare import Condition, ModRevision
-from etcray.client.core import calls, steps
+from etcray.client.compare import Condition, Lease, ModRevision
+from etcray.client.core import calls, expiry, steps
 from etcray.client.core.requests import Delete, Operation, Put, Range
 from etcray.client.core.steps import RECEIPTS, Context, Pause, Steps, as_range, when
-from etcray.client.errors import (
-    AccessDeniedError,
-    CompactedError,
-    EtcrayError,
-    ExhaustedError,
-    PreconditionError,
-)
+from etcray.client.errors import CompactedError, ExhaustedError
 from etcray.client.objects.errors import CodecError, FencedError
-from etcray.client.results import KeyValue, PutResult
+from etcray.client.results import KeyValue
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code
+from etcray_storage.protocol import deadlines
 
 V = TypeVar("V")
 
@@ -56,22 +49,30 @@ def _is_unchanged(key: bytes, current: KeyValue | None) -> Condition:
 def update(
     context: Context, prefix: bytes, key: bytes, change: Callable[[KeyValue | None], Operation | None]
 ) -> Steps[KeyValue | None]:
-    """Apply `change` to the current pair exactly once, and return that pair. None changes nothing."""
-    current = yield from steps.get(context, key)
+    """Apply `change` to the current pair exactly once, and return that pair. None changes nothing. An overdue
+    pair counts as missing."""
+    stored = yield from steps.get(context, key)
     conflicts = 0
-    while (operation := change(current)) is not None:
-        if (yield from steps.once(context, prefix, [_is_unchanged(key, current)], [operation])).succeeded:
-            break
+    while True:
+        current = None if (yield from expiry.is_overdue(context, stored)) else stored
+        operation = change(current)
+        if operation is None:
+            return current
+        if (yield from steps.once(context, prefix, [_is_unchanged(key, stored)], [operation])).succeeded:
+            return current
         conflicts += 1
-        current = yield from _after_conflict(context, key, conflicts)
-    return current
+        stored = yield from _after_conflict(context, key, conflicts)
 
 
-def overwrite(context: Context, prefix: bytes, key: bytes, data: bytes, lease: int) -> Steps[KeyValue | None]:
-    """Put exactly once. Returns the previous pair, unless the answer was lost."""
-    applied = yield from steps.once(context, prefix, [], [Put(key, data, lease=lease, prev_kv=True)])
-    result = applied.responses[0] if applied.responses else None
-    return result.prev_kv if isinstance(result, PutResult) else None
+def put_if_absent(context: Context, prefix: bytes, key: bytes, put: Put) -> Steps[KeyValue | None]:
+    """Returns the pair that is there instead, if any."""
+    applied = yield from steps.once(context, prefix, [_is_unchanged(key, None)], [put], [Range(key)])
+    if applied.succeeded:
+        return None
+    pair = calls.first(as_range(applied.responses[0])) if applied.responses else None
+    if pair is not None and not (yield from expiry.is_overdue(context, pair)):
+        return pair
+    return (yield from update(context, prefix, key, lambda pair: None if pair else put))
 
 
 def remove(context: Context, key: bytes) -> Steps[KeyValue | None]:
@@ -80,8 +81,9 @@ def remove(context: Context, key: bytes) -> Steps[KeyValue | None]:
     If a resent copy finds the key changed, then either the first copy deleted it, or another writer changed
     it during this call and this deletion counts as overwritten. It is not repeated in either case."""
     current = yield from steps.get(context, key)
-    conflicts = 0
+    conflicts, is_overdue = 0, False
     while current is not None:
+        is_overdue = yield from expiry.is_overdue(context, current)
         answer, is_resent = yield from steps.commit(
             context, when(_is_unchanged(key, current)).then(Delete(key))
         )
@@ -89,30 +91,7 @@ def remove(context: Context, key: bytes) -> Steps[KeyValue | None]:
             break
         conflicts += 1
         current = yield from _after_conflict(context, key, conflicts)
-    return current
-
-
-def _lease_tag(key: bytes) -> int:
-    return zlib.crc32(key) >> 1 | 1
-
-
-def lease_for(context: Context, key: bytes, ttl: int | None) -> Steps[int]:
-    """A lease for one entry. The upper half of its id is a hash of the key, by which `drop_lease` tells it
-    from a lease that a user has attached."""
-    if ttl is None:
-        return 0
-    lease = _lease_tag(key) << 32 | context.random.getrandbits(32)
-    with suppress(PreconditionError):  # it exists: the first copy of the request has granted it
-        yield from steps.send(context, steps.repeatable(calls.grant_lease(steps.positive("ttl", ttl), lease)))
-    return lease
-
-
-def drop_lease(key: bytes, lease: int) -> Steps[None]:
-    """Revoke a lease from `lease_for` if it has no key any more. If that fails, it expires later."""
-    if lease >> 32 == _lease_tag(key):
-        with suppress(EtcrayError):
-            if not (yield calls.time_to_live(lease, True)).keys:
-                yield calls.revoke_lease(lease)
+    return None if is_overdue else current
 
 
 # --- dictionaries -----------------------------------------------------------------------------
@@ -141,27 +120,27 @@ def is_entry(prefix: bytes, key: bytes) -> bool:
 
 def clear_entries(context: Context, prefix: bytes) -> Steps[None]:
     """Delete all entries, but not the dictionary's receipts, which a retry in progress needs."""
-    keys: dict[int, bytes] = {}
-    with suppress(AccessDeniedError):  # only to find the entries' leases, which a read of keys omits
-        keys = {
-            _lease_tag(pair.key): pair.key for pair in (yield from snapshot(context, prefix, keys_only=True))
-        }
-    parts = (prefix, prefix + RECEIPTS), (prefix_end(prefix + RECEIPTS), prefix_end(prefix))
-    yield from steps.delete_once(context, prefix, [Delete(*part) for part in parts])
-    with suppress(EtcrayError):
-        for lease in (yield calls.leases()) if keys else ():
-            if lease >> 32 in keys:
-                yield from drop_lease(keys[lease >> 32], lease)
+    yield from steps.delete_once(context, prefix, [Delete(*part) for part in _around_receipts(prefix)])
+
+
+def _around_receipts(prefix: bytes) -> list[tuple[bytes, bytes]]:
+    return [(prefix, prefix + RECEIPTS), (prefix_end(prefix + RECEIPTS), prefix_end(prefix))]
 
 
 def snapshot(context: Context, prefix: bytes, *, keys_only: bool) -> Steps[list[KeyValue]]:
     """All entries at one revision."""
-    return _despite_compaction(lambda: _pages(context, prefix, keys_only))
+    found = yield from _despite_compaction(lambda: _pages(context, prefix, keys_only))
+    return (yield from expiry.unexpired(context, found))
 
 
 def get_many(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
     """Those of the keys that exist, at one revision."""
-    return _despite_compaction(lambda: _listed(context, keys))
+    found = yield from _despite_compaction(lambda: _listed(context, keys))
+    return (yield from expiry.unexpired(context, found))
+
+
+def _none_overdue(context: Context, start: bytes, end: bytes) -> Condition:
+    return Lease(start, end) > deadlines.at(expiry.now_ms(context))
 
 
 def set_many(context: Context, prefix: bytes, puts: Sequence[Put]) -> Steps[None]:
@@ -190,16 +169,23 @@ def _listed(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
 
 
 def _pages(context: Context, prefix: bytes, keys_only: bool) -> Steps[list[KeyValue]]:
+    """A read of keys omits their deadlines. So if one may have passed, the values are read too."""
+    end = prefix_end(prefix)
+    keys = Range(prefix, end, limit=PAGE_KEYS_WITHOUT_VALUES, keys_only=True)
+    values = Range(prefix, end, limit=PAGE_KEYS)
+    first = when(_none_overdue(context, prefix, end)).then(keys).otherwise(values)
+    answer, _ = yield from steps.commit(context, first if keys_only else when().then(values))
+    keys_only, page = keys_only and answer.succeeded, as_range(answer.responses[0])
     found: list[KeyValue] = []
-    start, revision = prefix, 0
     while True:
-        limit = PAGE_KEYS_WITHOUT_VALUES if keys_only else PAGE_KEYS
-        wanted = Range(start, prefix_end(prefix), limit=limit, revision=revision, keys_only=keys_only)
-        (page,) = yield from steps.read(context, wanted)
         found += (pair for pair in page if is_entry(prefix, pair.key))
         if not page.more:
             return found
-        start, revision = page.kvs[-1].key + b"\0", revision or page.revision
+        limit = PAGE_KEYS_WITHOUT_VALUES if keys_only else PAGE_KEYS
+        wanted = Range(
+            page.kvs[-1].key + b"\0", end, limit=limit, revision=answer.revision, keys_only=keys_only
+        )
+        (page,) = yield from steps.read(context, wanted)
 
 
 # --- actor state ------------------------------------------------------------------------------

@@ -1,5 +1,5 @@
 # etcray: compiled
-"""etcdserverpb.KV: reads, writes, transactions, compaction. Also etcraypb.Counter.
+"""etcdserverpb.KV: reads, writes, transactions, compaction. Also etcraypb.Counter and etcraypb.Limiter.
 
 Requests are decoded once here, to be checked; what travels on are the client's own bytes. Everything
 that must look at the store is decided by the state machine, in log order.
@@ -15,9 +15,10 @@ from etcray.gateway.grpc.unary_call import Responder, awaited
 from etcray.gateway.request_limits import LIMITS, nested_too_deeply
 from etcray.gateway.services.context import ResponseTicket, ServiceContext, check_size
 from etcray_storage.errors import EtcdError
-from etcray_storage.machine import counters, plain, validate
+from etcray_storage.machine import counters, plain, rate_limits, validate
 from etcray_storage.proto import rpc_pb2 as rpc
 from etcray_storage.proto.counter_pb2 import AddRequest
+from etcray_storage.proto.limiter_pb2 import AdmitRequest
 from etcray_storage.protocol import wire
 from etcray_storage.protocol.commands import CommandKind, ReadKind
 
@@ -43,6 +44,8 @@ class KvService:
         router.direct("/etcdserverpb.KV/Txn", self._txn)
         router.direct("/etcdserverpb.KV/Compact", self._compact)
         router.direct("/etcraypb.Counter/Add", self._add)
+        router.direct("/etcraypb.Counter/AddWithTtl", self._add_with_ttl)
+        router.direct("/etcraypb.Limiter/Admit", self._admit)
 
     def _range(self, request: bytes, answer: Responder) -> None:
         key_end = wire.plain_get(request)
@@ -84,6 +87,14 @@ class KvService:
     def _add(self, request: bytes, answer: Responder) -> None:
         counters.check(parse_message(AddRequest, request))
         self._propose(CommandKind.ADD, request, answer)
+
+    def _add_with_ttl(self, request: bytes, answer: Responder) -> None:
+        counters.check(parse_message(AddRequest, request))
+        self._propose(CommandKind.ADD_WITH_TTL, request, answer)
+
+    def _admit(self, request: bytes, answer: Responder) -> None:
+        rate_limits.check(parse_message(AdmitRequest, request))
+        self._propose(CommandKind.ADMIT, request, answer)
 
     def _compact(self, request: bytes, answer: Responder) -> None:
         parse_message(rpc.CompactionRequest, request)

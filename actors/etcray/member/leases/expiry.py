@@ -22,6 +22,9 @@ No client is told that a lease has ended before that is applied: it may take the
 the renewal of an overdue lease proposes the expiry and waits for it, and a time to live is -1 only for a
 lease that the state machine lacks.
 
+Keys with deadlines need none of these rules. The leader only looks whether one is overdue by its wall clock,
+and the entry's time decides.
+
 Lock order: `_proposing`, `Applier.state`, `_lock`; or `_proposing`, then the driver's mutex.
 """
 
@@ -39,8 +42,10 @@ from etcray.raft.errors import NotLeaderError, ProposalDroppedError
 from etcray.raft.ready import Role
 from etcray.support import timers
 from etcray.support.waiters import Steps, Wait, Waiter, other_thread
+from etcray_storage.machine.leases import EXPIRED_KEYS_MAX
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.proto.rpc_pb2 import LeaseTimeToLiveResponse
+from etcray_storage.protocol import deadlines
 from etcray_storage.protocol.commands import (
     INTERNAL_SESSION,
     Answer,
@@ -70,10 +75,15 @@ then, which may delay a put by as much."""
 LEASE_CHECKPOINTS_PER_ROUND_MAX: Final = 1_000
 """Leases in one checkpoint; there is one such entry a round."""
 
+BACKLOG_ROUND_SECONDS: Final = 0.02
+"""The pause between rounds while more keys are overdue than one entry deletes."""
+
+KEY_EXPIRY_RETRY_SECONDS: Final = 5.0
+"""Overdue keys get one entry at a time, unless that has had no effect for this long."""
 
 NO_TERM: Final = Term(0)
 
-_Command = tuple[CommandKind, LeaseExpiry | LeaseCheckpoint]
+_Command = tuple[CommandKind, LeaseExpiry | LeaseCheckpoint | None]
 
 
 class Renewed(NamedTuple):
@@ -118,6 +128,8 @@ class LeaseManager:
         self._proposing = threading.Lock()
         """Held from choosing checkpoints until proposing them: a lowered checkpoint must not enter the log
         after the full one of a later renewal."""
+        self._key_expiry = (NO_TERM, 0, 0.0)
+        """The term, `Leases.key_expiries` and the time at which EXPIRE_KEYS was last proposed."""
         self._sequences = sequences
         """Sequence numbers for session 0. They must differ between leaders, as a renewal may wait for one."""
         self.work = Work(Activity.LEASES)
@@ -241,31 +253,36 @@ class LeaseManager:
 
     def _with_remaining(self, answer: Answer) -> Answer:
         response = LeaseTimeToLiveResponse.FromString(answer.body)
-        if response.grantedTTL == 0:  # there is no such lease
+        if response.grantedTTL:
+            remaining = self._lessor.remaining_seconds(response.ID, self._clock())
+            response.TTL = 0 if remaining is None else int(remaining)
+        elif deadlines.is_deadline(response.ID):
+            left_ms = deadlines.time_ms_of(response.ID) - self._time_ms()
+            response.TTL = left_ms // 1000 if left_ms > 0 else -1
+        else:  # there is no such lease
             return answer
-        remaining = self._lessor.remaining_seconds(response.ID, self._clock())
-        response.TTL = 0 if remaining is None else int(remaining)
         return Answer(answer.revision, answer.error, response.SerializeToString())
 
     # --- expiry and checkpoints ---------------------------------------------------------------
     def _run(self) -> None:
         try:
-            while not self._closed.wait(LEASE_ROUND_SECONDS):
+            has_backlog = False
+            while not self._closed.wait(BACKLOG_ROUND_SECONDS if has_backlog else LEASE_ROUND_SECONDS):
                 self.work.begin()
-                self.do_round()
+                has_backlog = self.do_round()
                 self.work.end(LEASE_ROUND_SECONDS)
         except BaseException as e:
             self._on_failure(e)
             raise
 
-    def do_round(self) -> None:
-        """Propose the expiries and checkpoints that are due."""
+    def do_round(self) -> bool:
+        """Propose the expiries and checkpoints that are due. Returns whether many keys are overdue."""
         with self._proposing:
             with self._applier.state, self._lock:
                 if not self._leads():
                     self._lessor.demote()
                     self._term = NO_TERM
-                    return
+                    return False
                 now, term, seen_index = self._clock(), self._term, self._seen_index
                 ended = self._lessor.expired(
                     now,
@@ -274,7 +291,14 @@ class LeaseManager:
                     LEASE_EXPIRY_KEYS_PER_ROUND_MAX,
                 )
                 due = self._lessor.checkpoints_due(now, LEASE_CHECKPOINTS_PER_ROUND_MAX)
+                leases = self._applier.machine.leases
+                overdue = len(leases.overdue_keys(self._time_ms(), EXPIRED_KEYS_MAX + 1))
+                applied = term, leases.key_expiries
             commands: list[_Command] = []
+            last = self._key_expiry
+            if overdue and (applied != last[:2] or now > last[2] + KEY_EXPIRY_RETRY_SECONDS):
+                self._key_expiry = *applied, now
+                commands.append((CommandKind.EXPIRE_KEYS, None))
             if ended:
                 commands.append((CommandKind.LEASE_EXPIRE, LeaseExpiry(ended, seen_index)))
             if due:
@@ -282,6 +306,7 @@ class LeaseManager:
                 commands.append((CommandKind.LEASE_CHECKPOINT, checkpoint))
             if commands:
                 self._propose(commands, next(self._sequences), term)
+            return overdue > EXPIRED_KEYS_MAX
 
     def _propose(self, commands: Sequence[_Command], sequence: int, term: Term) -> bool:
         """False if nothing entered the log. That is harmless: the lessor reports these leases again."""
@@ -290,7 +315,7 @@ class LeaseManager:
             sequence,
             0,
             bytes(kind for kind, _ in commands),
-            [encode_lease_command(command) for _, command in commands],
+            [b"" if command is None else encode_lease_command(command) for _, command in commands],
         )
         try:
             self._driver.propose(encode_payload(Payload(self._time_ms(), [encode_batch(batch)])), term)

@@ -15,7 +15,7 @@ count is two binary searches.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from heapq import merge
+from heapq import merge, nsmallest
 from itertools import islice
 from typing import Final, final
 
@@ -25,7 +25,7 @@ from sortedcontainers import SortedList
 
 from etcray_storage.mvcc import pair as pairs
 from etcray_storage.mvcc.rows import SUPERSEDED, LoadedRows, RevisionRow
-from etcray_storage.protocol import wire
+from etcray_storage.protocol import deadlines, wire
 from etcray_storage.support.gil import EVERY, yield_gil
 
 UNBOUNDED: Final = b"\x00"
@@ -104,6 +104,8 @@ class KeyIndex:
         self._dead: SortedList = SortedList()
         self._attached: dict[int, set[bytes]] = {}
         """The living keys of each lease that has any: exactly those whose pair names it."""
+        self._deadlines: SortedList = SortedList()
+        """Those of these leases that are deadlines."""
         self._changed_mains = vec[i64]()
         self._changed: list[bytes | KeyRecord] = []
         """Parallel to `_changed_mains`: the key that was created, or the record that changed, at each
@@ -176,6 +178,15 @@ class KeyIndex:
 
     def attached_count(self, lease: int) -> int:
         return len(self._attached.get(lease, ()))
+
+    def first_attached(self, lease: int, count: int) -> list[bytes]:
+        """The first keys of `attached`."""
+        return nsmallest(count, self._attached.get(lease, ()))
+
+    def deadlines_until(self, time_ms: int) -> Iterator[int]:
+        """The deadlines that have keys, and have passed at this time, in order."""
+        found: Iterator[int] = self._deadlines.irange(maximum=deadlines.at(time_ms))
+        return found
 
     def leases(self) -> list[int]:
         """The leases that have keys, in order."""
@@ -430,13 +441,21 @@ class KeyIndex:
         return position >= 0 and record.history[position] == row.main << 1 | row.tombstone
 
     def _attach(self, key: bytes, lease: int) -> None:
-        self._attached.setdefault(lease, set()).add(key)
+        keys = self._attached.get(lease)
+        if keys is not None:
+            keys.add(key)
+            return
+        self._attached[lease] = {key}
+        if lease < 0 and deadlines.is_deadline(lease):
+            self._deadlines.add(lease)
 
     def _detach(self, key: bytes, lease: int) -> None:
         keys = self._attached[lease]
         keys.remove(key)
         if not keys:
             del self._attached[lease]
+            if lease < 0 and deadlines.is_deadline(lease):
+                self._deadlines.remove(lease)
 
     def _supersede(self, record: KeyRecord, previous: bytes, main: i64) -> None:
         before = pairs.mod_revision(previous)

@@ -1,0 +1,39 @@
+# Made from aio/limiter.py by .build/blocking_client.py: edit that, and run this.
+"""The rate limiter for threads."""
+
+from __future__ import annotations
+
+from typing import SupportsIndex
+
+from etcray.client.core import steps
+from etcray.client.generated.caller import Caller
+from etcray.client.generated.object_base import Handle
+from etcray.client.objects import rate_limits
+from etcray.client.objects.rate_limits import Admission, Limit
+
+
+class Limiter(Handle):
+    """Admits at most `rate` units in any `per` seconds, for all processes together. Each `key`, such as a
+    tenant, has that limit for itself. A call uses `cost` units."""
+
+    def __init__(self, client: Caller, name: str, rate: int, per: float) -> None:
+        super().__init__(client, name, rate, per)
+        self.name = name
+        self._limit = Limit(steps.object_prefix("limiters", name), rate, per)
+
+    def acquire(self, key: str = "", *, cost: SupportsIndex = 1, timeout: float | None = None) -> None:
+        """Wait for the call's turn. Raises RateLimitedError as soon as it is known that the turn is more
+        than `timeout` seconds away."""
+        self._run(rate_limits.acquire(self._context, self._limit, key, cost, timeout))
+
+    def try_acquire(self, key: str = "", *, cost: SupportsIndex = 1) -> Admission:
+        """Ask without waiting. A refused call uses no units, and learns when to retry."""
+        return self._run(rate_limits.try_acquire(self._context, self._limit, key, cost))
+
+    def reset(self, key: str = "") -> None:
+        """Forget the calls of one key. Other processes may go on refusing it for a second."""
+        self._run(rate_limits.reset(self._context, self._limit, key))
+
+    def delete(self) -> None:
+        """Forget the calls of all keys."""
+        self._run(rate_limits.reset(self._context, self._limit, None))

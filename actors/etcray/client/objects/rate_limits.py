@@ -1,0 +1,183 @@
+# etcray: pure
+"""The protocol of a rate limiter: one ADMIT command, or a compare-and-swap where the store has none.
+
+The algorithm is `etcray_storage.protocol.sliding_window`. This module adds two rules.
+
+A process remembers the window that has refused it, and refuses further calls by itself until that window has
+room. Others can only have filled it further. So a flood of refused calls stays out of the store's log.
+
+A waiting caller starts some time after its turn, because the answer has to travel. So it asks for *slack*,
+which keeps its units occupied that much longer, and asks again if it is even later, as after a failover. The
+bound then holds for the moments at which `acquire` returns.
+"""
+
+from __future__ import annotations
+
+import math
+import operator
+from dataclasses import dataclass
+from typing import Final, SupportsIndex
+
+from etcray.client.core import calls, expiry
+from etcray.client.core.requests import Delete, Put
+from etcray.client.core.steps import Context, KnownWindow, Pause, Steps, delete_once
+from etcray.client.errors import UnavailableError
+from etcray.client.objects import extensions, updates
+from etcray.client.objects.errors import CodecError, RateLimitedError
+from etcray.client.results import KeyValue
+from etcray_storage.errors import Code
+from etcray_storage.proto.limiter_pb2 import AdmitRequest
+from etcray_storage.protocol import deadlines, sliding_window
+from etcray_storage.protocol.sliding_window import (
+    LINE_MS_MAX,
+    PERIOD_MS_MAX,
+    RATE_MAX,
+    SLACK_MS_MAX,
+    Decision,
+)
+
+PERIOD_MS_MIN: Final = 10
+RECHECK_SECONDS: Final = 1.0
+"""A process asks the store this often about a key that it refuses, because the key may have been reset."""
+KNOWN_WINDOWS_MAX: Final = 10_000
+SLACK_PART_OF_PERIOD: Final = 32
+DELAY_DECAY: Final = 0.8
+LATE_TURNS_MAX: Final = 10
+LINE_SPREAD_SECONDS: Final = 2.0
+"""Callers that find the line full come back within this time after it has room."""
+
+
+@dataclass(frozen=True, slots=True)
+class Admission:
+    """The answer of a limiter. It is true if the call is admitted."""
+
+    allowed: bool
+    retry_after: float
+    """Seconds until the call would be admitted, unless others come first; 0 if it is admitted."""
+    remaining: int
+    """The units that are still free."""
+
+    def __bool__(self) -> bool:
+        return self.allowed
+
+
+class Limit:
+    """The checked arguments of a limiter."""
+
+    def __init__(self, prefix: bytes, rate: SupportsIndex, per: float) -> None:
+        self.prefix = prefix
+        if not hasattr(rate, "__index__") or not 1 <= operator.index(rate) <= RATE_MAX:
+            advice = "for less than one call a second, give a longer period, as in rate=1, per=10"
+            raise ValueError(f"rate must be an integer from 1 to {RATE_MAX:.0e}, not {rate!r}; {advice}")
+        self.rate, self.period_ms = operator.index(rate), expiry.ttl_ms(per, "per")
+        if not PERIOD_MS_MIN <= self.period_ms <= PERIOD_MS_MAX:
+            raise ValueError(f"per must be from {PERIOD_MS_MIN / 1000} to 1e8 seconds, not {per!r}")
+
+    def key_of(self, key: str) -> bytes:
+        if not isinstance(key, str):
+            raise TypeError(f"a key of a limiter is a str, not {type(key).__name__}; give a cost as cost=")
+        return self.prefix + b"keys/" + key.encode()
+
+    def request(self, key: str, cost: SupportsIndex) -> AdmitRequest:
+        if not hasattr(cost, "__index__") or operator.index(cost) < 1:
+            raise ValueError(f"cost must be an integer of at least 1, not {cost!r}")
+        units = operator.index(cost)
+        if units > self.rate:
+            raise ValueError(f"a cost of {units} can never be admitted at a rate of {self.rate}")
+        return AdmitRequest(key=self.key_of(key), rate=self.rate, period_ms=self.period_ms, cost=units)
+
+
+def try_acquire(context: Context, limit: Limit, key: str, cost: SupportsIndex) -> Steps[Admission]:
+    decision = yield from _decide(context, limit, limit.request(key, cost))
+    return Admission(bool(decision.window), decision.wait_ms / 1000, decision.remaining)
+
+
+def acquire(
+    context: Context, limit: Limit, key: str, cost: SupportsIndex, timeout: float | None
+) -> Steps[None]:
+    request, deadline, shared = limit.request(key, cost), context.deadline(timeout), context.receipts
+    late_turns = 0
+    while late_turns < LATE_TURNS_MAX:
+        asked_at = context.clock()
+        slack_ms = max(limit.period_ms / SLACK_PART_OF_PERIOD, 2_000 * shared.turn_delay)
+        request.slack_ms = min(math.ceil(slack_ms), SLACK_MS_MAX)
+        request.patience_ms = int(min(max(0.0, deadline - asked_at) * 1000, deadlines.TIME_MS_MAX))
+        decision = yield from _decide(context, limit, request)
+        wait = decision.wait_ms / 1000
+        if decision.window:
+            if wait:
+                yield Pause(wait)
+            delay = context.clock() - asked_at - wait
+            shared.turn_delay = max(delay, shared.turn_delay * DELAY_DECAY)
+            if delay * 1000 + 1 <= request.slack_ms:  # the store's clock has whole milliseconds
+                return
+            late_turns += 1
+        elif decision.wait_ms > request.patience_ms:
+            message = f"{request.key.decode()} has no turn within the timeout: retry after {wait:.3f} s"
+            raise RateLimitedError(Code.RESOURCE_EXHAUSTED, message, wait)
+        else:
+            yield Pause(
+                (decision.line_ms - LINE_MS_MAX) / 1000 + context.random.uniform(0, LINE_SPREAD_SECONDS)
+            )
+    message = f"{request.key.decode()}: this process learned of its turn too late, {late_turns} times"
+    raise UnavailableError(Code.UNAVAILABLE, message)
+
+
+def reset(context: Context, limit: Limit, key: str | None) -> Steps[None]:
+    """Forget the calls of one key, or of all."""
+    delete = Delete(limit.key_of(""), prefix=True) if key is None else Delete(limit.key_of(key))
+    yield from delete_once(context, limit.prefix, [delete])
+    context.receipts.known_windows.clear()
+
+
+def _decide(context: Context, limit: Limit, request: AdmitRequest) -> Steps[Decision]:
+    windows, asked_at = context.receipts.known_windows, context.clock()
+    known = windows.get(request.key)
+    is_recheck = known is not None and asked_at >= known.recheck_at
+    if known is not None and is_recheck:
+        known.recheck_at = asked_at + RECHECK_SECONDS  # concurrent callers do not ask too
+    elif known is not None:
+        decision = sliding_window.decide(known.window, request, int(asked_at * 1000 + known.offset_ms) + 1)
+        if not decision.window:
+            yield Pause(0.0)  # a task that polls must not block its event loop
+            return decision
+        known.window = decision.window  # concurrent callers do not ask for the same units
+    window, time_ms = yield from _ask(context, limit, request)
+    decision = sliding_window.decide(_checked(request.key, window), request, time_ms)
+    if not decision.window:
+        if len(windows) >= KNOWN_WINDOWS_MAX:
+            windows.clear()
+        windows[request.key] = KnownWindow(
+            window, time_ms - asked_at * 1000, context.clock() + RECHECK_SECONDS
+        )
+    elif is_recheck:
+        windows.pop(request.key, None)
+    return decision
+
+
+def _ask(context: Context, limit: Limit, request: AdmitRequest) -> Steps[tuple[bytes, int]]:
+    """Let the store decide. Returns the window before the decision, and its time."""
+    if not context.lacks(calls.ADMIT_METHOD):
+        answer, _ = yield from extensions.attempt(context, calls.admit(request))
+        if answer is not None:
+            return answer
+    window, time_ms = b"", 0
+
+    def change(pair: KeyValue | None) -> Put | None:
+        nonlocal window, time_ms
+        window = _checked(request.key, pair.value if pair else b"")
+        # For a caller whose clock is behind, no time passes. It must not turn back the time of the others.
+        time_ms = max(expiry.now_ms(context), sliding_window.admitted_at_ms(window))
+        decision = sliding_window.decide(window, request, time_ms)
+        ttl_ms = decision.idle_at_ms - expiry.now_ms(context) + expiry.SHARED_MS_MAX
+        return Put(request.key, decision.window, lease=deadlines.of_ttl(ttl_ms)) if decision.window else None
+
+    yield from updates.update(context, limit.prefix, request.key, change)
+    return window, time_ms
+
+
+def _checked(key: bytes, window: bytes) -> bytes:
+    if not sliding_window.is_window(window):
+        message = f"{key.decode()} holds {window[:40]!r}, which no limiter has written: call reset()"
+        raise CodecError(Code.INVALID_ARGUMENT, message)
+    return window
