@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, TypeVar
 from etcray.client.core.steps import VALUE_BYTES_MAX, is_receipt
 from etcray.client.errors import EtcrayError, PreconditionError
 from etcray.client.values import FROM_KEY_END, prefix_end
+from etcray.support.older_pickles import loads_older_pickles
 from etcray_storage.errors import Code
 from etcray_storage.lineage import IMPORT_MARKER
 from etcray_storage.protocol import deadlines
@@ -67,6 +68,7 @@ class RestoreIncompleteError(EtcrayError):
         """The keys that still differ."""
 
 
+@loads_older_pickles()
 @dataclass(frozen=True, slots=True)
 class RestoreWrite:
     """A put or a delete that a restore makes."""
