@@ -4,12 +4,13 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from etcray.client import AccessDeniedError, Client, CodecError, InvalidRequestError
+from etcray.client import AccessDeniedError, Client, CodecError, EtcrayError, InvalidRequestError
 from etcray.client.core import calls, http2, steps
 from etcray.client.objects import counters
 from etcray.testing import LocalServer
 from etcray_storage.errors import Code
 from etcray_storage.proto.counter_pb2 import AddRequest
+from etcray_storage.proto.limiter_pb2 import AdmitRequest
 from tests.client.objects.interleaving import World
 
 KEY = "/etcray/counters/c/value"
@@ -133,3 +134,14 @@ def test_any_type_of_integer_can_be_added(local):
     assert local.counter("c").add(Int64()) == 3
     with pytest.raises(TypeError, match="not float"):
         local.counter("c").add(1.5)
+
+
+def test_a_read_only_copy_refuses_every_command_of_a_counter_or_a_limiter(local, gateway, monkeypatch):
+    monkeypatch.setattr(gateway.server.dispatcher, "is_read_only", True)
+    addition = AddRequest(key=KEY.encode(), amount=1, receipt_key=b"receipt", sequence=b"1", ttl_ms=60_000)
+    admission = AdmitRequest(key=b"window", rate=1, period_ms=60_000, cost=1)
+    additions = [calls.add(method, addition) for method in (calls.ADD_METHOD, calls.ADD_WITH_TTL_METHOD)]
+    for call in (*additions, calls.admit(admission)):
+        with pytest.raises(EtcrayError, match="read-only copy"):
+            local._call(call)
+    assert not local.get_prefix("")

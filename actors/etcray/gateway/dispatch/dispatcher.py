@@ -62,6 +62,8 @@ _WRITES: Final = frozenset(
         CommandKind.DELETE_RANGE,
         CommandKind.TXN,
         CommandKind.ADD,
+        CommandKind.ADD_WITH_TTL,
+        CommandKind.ADMIT,
         CommandKind.LEASE_GRANT,
         CommandKind.LEASE_REVOKE,
     )
