@@ -19,6 +19,7 @@ from etcray.config.settings import changed, encode_changes, settings_of
 from etcray.errors import OptionsError
 from etcray.protocol.spec import ClusterSpec, compose_members, decode_spec, encode_spec
 from etcray.support.quantities import with_fields
+from etcray_storage.protocol import versions
 from tests.config.test_configuration import options as options_of_up
 from tests.config.test_option_table import start
 
@@ -41,6 +42,7 @@ BY_NAME = {
     "auth-token": ("simple", "jwt,sign-method=HS256,priv-key=/key"),
     "backup-dir": ("/backups", "/other"),
     "cipher-suites": ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",),
+    "cluster-version": (str(versions.FLOOR), str(versions.NEWEST)),
 }
 STORED = [row for row in OPTIONS.values() if row.stored and row.name != "nodes"]
 TLS = {row.name for row in STORED if row.path[0] == "client_tls"}
@@ -147,7 +149,7 @@ def test_an_omitted_option_changes_no_stored_setting(monkeypatch: pytest.MonkeyP
             for options in plain:
                 assert settings_of(merged(stored, options, DIRECTORY)) == before, (name, value)
             tested |= {name} if before.get(name) != usual.get(name) else set()
-    assert {row.name for row in STORED} - tested <= {"cluster-version"}, "it has only one valid value"
+    assert {row.name for row in STORED} - tested <= {"cluster-version"}, "a new cluster has the highest"
 
 
 def test_config_show_prints_what_up_stores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -188,10 +188,19 @@ def test_config_set_refuses(word, message, tmp_path):
 
 def test_the_cluster_version_only_rises(tmp_path):
     spec = start(tmp_path)
-    later = msgspec.structs.replace(spec, upkeep=Upkeep(cluster_version=versions.NEWEST + 1))
-    for version, message in ((versions.NEWEST, "cannot be lowered"), (99, "must be .*, not 99$")):
+    for version, message in ((versions.FLOOR, "cannot be lowered"), (99, "must be .*, not 99$")):
         with pytest.raises(OptionsError, match=message):
-            changed(later, parse_settings([f"cluster-version={version}"]))
+            changed(spec, parse_settings([f"cluster-version={version}"]))
+
+
+def test_an_earlier_cluster_version_is_held_until_the_newest_is_set(tmp_path):
+    held = start(tmp_path, options(f"--cluster-version={versions.FLOOR}"))
+    assert (held.upkeep.cluster_version, held.upkeep.is_version_held) == (versions.FLOOR, True)
+    assert not list(notes(held, LaunchOptions()))
+    raised = changed(held, parse_settings([f"cluster-version={versions.NEWEST}"]))
+    assert (raised.upkeep.cluster_version, raised.upkeep.is_version_held) == (versions.NEWEST, False)
+    (warning,) = notes(changed(held, parse_settings(["hold-cluster-version=false"])), LaunchOptions())
+    assert "rises from 10 to 11 once all actors run this release. That ends" in warning
 
 
 def test_a_cluster_version_below_the_floor_is_refused_with_the_remedy(tmp_path):

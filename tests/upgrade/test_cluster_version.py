@@ -36,8 +36,7 @@ def test_the_first_version_has_exactly_the_commands_of_the_release():
 
 @pytest.mark.slow
 def test_above_the_floor_the_version_rises_only_when_every_member_supports_it(tmp_path, monkeypatch):
-    old_names, envelope, floor = {"m3"}, Fence.envelope, versions.NEWEST - 1
-    monkeypatch.setattr(versions, "FLOOR", floor)
+    old_names, envelope, floor = {"m3"}, Fence.envelope, versions.FLOOR
 
     def as_its_release_would(fence, *arguments, **options):
         made = envelope(fence, *arguments, **options)
@@ -62,14 +61,15 @@ def test_above_the_floor_the_version_rises_only_when_every_member_supports_it(tm
         assert versions_of(cluster) == {versions.NEWEST}
 
 
-def test_a_quorum_raises_an_old_cluster_to_the_floor(tmp_path):
+@pytest.mark.parametrize("wanted", [versions.FLOOR, versions.NEWEST])
+def test_a_quorum_raises_an_old_cluster_to_the_floor(tmp_path, wanted):
     with LocalCluster(tmp_path, upkeep=Upkeep(cluster_version=7)) as cluster:
         cluster.stop(next(one for one in cluster.board.members if one != cluster.leader().spec.id))
         leader = cluster.leader()
         leader._require_open().duties.versions.supported = lambda _peers, _now: versions.FIRST
         leader.set_overrides(
             msgspec.structs.replace(
-                cluster.spec.overrides, cluster_version=versions.FLOOR, is_version_held=True
+                cluster.spec.overrides, cluster_version=wanted, is_version_held=wanted < versions.NEWEST
             )
         )
         cluster.wait_for_version(versions.FLOOR)
@@ -180,8 +180,7 @@ def test_of_two_copies_with_the_same_hints_that_with_the_newer_settings_is_loade
     assert state_file.load(tmp_path, spec.name).settings_version == 1
 
 
-def test_a_new_cluster_does_not_wait_for_a_founder_that_is_down(tmp_path, monkeypatch):
-    monkeypatch.setattr(versions, "FLOOR", versions.NEWEST - 1)
+def test_a_new_cluster_does_not_wait_for_a_founder_that_is_down(tmp_path):
     with LocalCluster(tmp_path, upkeep=FIRST) as cluster:
         spec = msgspec.structs.replace(cluster.spec, founding_version=versions.NEWEST)
     with LocalCluster(tmp_path, spec=spec, upkeep=FIRST) as cluster:

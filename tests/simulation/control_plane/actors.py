@@ -477,10 +477,9 @@ class Member(Actor):
             self.leader = 0
             return
         wanted = self.upkeep.cluster_version
-        is_supported = wanted <= max(versions.FLOOR, self.cluster.founding_version) or len(
-            followers
-        ) + 1 == len(self.members.all)
-        if wanted > self.last.version and is_supported:
+        if len(followers) + 1 < len(self.members.all):
+            wanted = min(wanted, max(versions.FLOOR, self.cluster.founding_version))
+        if wanted > self.last.version:
             self._commit(followers, version=wanted)
         if not self.world.has_clients and all(one.log is self.log for one in followers):
             return

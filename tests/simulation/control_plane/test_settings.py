@@ -168,6 +168,7 @@ def test_an_old_cluster_with_a_dead_member_rises_to_the_floor_serves_and_heals(v
     assert (status.serving, status.cluster_version, status.is_version_held) == (True, versions.FLOOR, is_held)
     assert dead.id in last(scenario).members.membership.voters
     scenario.heal()
+    assert last(scenario).version == (versions.FLOOR if is_held else versions.NEWEST)
     assert dead.id in last(scenario).members.removed
     assert (ask(scenario, history_redact=["/s/"]).refusal, redacted(scenario)) == ("", [b"/s/"])
 
