@@ -1,4 +1,5 @@
-"""A cluster of the released version is upgraded by `etcray restart` while clients write, and rolled back.
+"""A cluster of the released version is upgraded by `etcray restart` while clients write. With its cluster
+version held, it is rolled back, and upgraded again.
 
 One of an older release is refused, and stopped for the upgrade."""
 
@@ -26,10 +27,11 @@ import pytest
 import etcray
 import etcray_storage
 from etcray import Client
+from etcray.client.core import calls
 from etcray.runtime import run_file, state_file
 from etcray.support.release import VERSION
 from etcray_bench import failures
-from etcray_storage.protocol import versions
+from etcray_storage.protocol import deadlines, versions
 from tests.upgrade.releases import OLDER, RELEASED, RELEASED_VERSION, declare_version
 from tests.waiting import until_next_tick, wait_for
 
@@ -160,6 +162,39 @@ class Load(threading.Thread):
             kv.compact(revision - 100)
 
 
+class Expiring:
+    """A TTL entry, a TTL counter and a limiter, which keep their keys from one use to the next."""
+
+    def __init__(self):
+        self._uses = 0
+        self._deadline = None
+
+    def use(self, kv):
+        """Returns whether the entry got a real lease, as it does where the store has no deadlines."""
+        self._uses += 1
+        cache = kv.dict("/cache/")
+        assert cache.get("entry", 0) == self._uses - 1
+        cache.set("entry", self._uses, ttl=3_600)
+        assert cache.setdefault("first", self._uses, ttl=3_600) == 1
+
+        assert kv.counter("hits", ttl=3_600).add() == self._uses
+        deadline = kv.get("/etcray/counters/hits/value").lease
+        self._deadline = self._deadline or deadline
+        assert deadline == self._deadline
+        assert deadlines.is_deadline(deadline)
+
+        limiter = kv.limiter("api", rate=100, per=3_600)
+        admission = limiter.try_acquire("light")
+        assert (admission.allowed, admission.remaining) == (True, 100 - self._uses)
+        assert limiter.try_acquire("heavy", cost=100).allowed == (self._uses == 1)
+
+        cache.set("brief", True, ttl=0.5)
+        wait_for(lambda: kv.get("/cache/brief") is None, "the deletion of an overdue entry")
+        lease = kv.get("/cache/entry").lease
+        assert deadlines.is_deadline(lease)
+        return kv._call(calls.time_to_live(lease, False)).granted_ttl > 0
+
+
 def pause_in_a_replacement(machine, status):
     """Stops the supervisor once it has added the learner that replaces a follower without a disk."""
     lost = next(one for one in status["members"] if one["id"] != status["leader"])
@@ -233,6 +268,22 @@ def upgrade_beside_a_program(machine):
     assert results == {part: [1, 2, 3, 4] for part in ("function", "model", "drain", "consumers")}
 
 
+def end_the_hold(machine, expiring):
+    """One client has seen the store lack the new commands, and the other has not."""
+    status = machine.status()
+    assert (status["cluster_version"], status["is_version_held"]) == (versions.FLOOR, True)
+    # Clients with the same timeout would share what they know of the store.
+    with Client(status["endpoints"], timeout=60) as earlier, Client(status["endpoints"], timeout=61) as later:
+        assert expiring.use(earlier)
+        machine.etcray("config", "set", f"cluster-version={versions.NEWEST}")
+        wait_for(lambda: machine.status()["cluster_version"] == versions.NEWEST, "the new cluster version")
+        for _ in range(2):
+            assert not expiring.use(later)
+            expiring.use(earlier)
+    status = machine.status()
+    assert (status["is_version_held"], status["alarms"]) == (False, [])
+
+
 def wait_for_the_launcher(version):
     def has_it():
         record = run_file.read("rolling")
@@ -258,6 +309,7 @@ def kill_the_raylet_and_wait():
 
 @pytest.mark.timeout(900)
 def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_load(tmp_path):
+    expiring = Expiring()
     machine, released = Installation(tmp_path), check_out(tmp_path / "released", RELEASED)
     machine.install(*released, version=RELEASED_VERSION)
     up = "up", "--detach", f"--data-dir={tmp_path}/data", "--listen=127.0.0.1:0", "--gateways=2"
@@ -271,6 +323,9 @@ def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_
             actors = (*after["members"], *after["gateways"], after["history"])
             assert {(one["restarts"], one["version"]) for one in actors} == {(1, VERSION)}
             assert "/a/,/b/" in machine.etcray("config", "set", "history-redact=/b/")
+            assert (after["cluster_version"], after["supported_version"]) == (versions.FLOOR, versions.NEWEST)
+            with Client(after["endpoints"], timeout=60) as kv:
+                assert expiring.use(kv)
 
         kill_the_raylet_and_wait()
 
@@ -283,6 +338,12 @@ def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_
         assert (spec.client_api.max_txn_ops, spec.history.audit_bytes) == (77, 16 << 20)
         with Client(endpoints, timeout=60) as kv:
             assert kv.get("counter").version == load.rounds > 10
+            assert expiring.use(kv)
+
+        with Load(endpoints, load.rounds):
+            machine.install_this_version()
+            machine.etcray("restart")
+            end_the_hold(machine, expiring)
     finally:
         machine.etcray("down")
 
