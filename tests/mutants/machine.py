@@ -115,8 +115,8 @@ MUTANTS = (
             Edit(
                 "plain_apply.execute_txn",
                 "    for operation in operations:\n"
-                "        if operation.lease and operation.lease not in leases:\n"
-                "            raise error_by_number(errors.LEASE_NOT_FOUND.number)\n",
+                "        if operation.lease:\n"
+                "            operation.lease = leases.to_store(operation.lease)\n",
                 "",
             ),
         ),
