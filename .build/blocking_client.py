@@ -17,7 +17,16 @@ from typing import Final
 CLIENT: Final = Path(__file__).parents[1] / "actors" / "etcray" / "client"
 SOURCES: Final = (
     *("client", "auth", "caller", "change_feed", "lease", "lock", "login"),
-    *("object_base", "queue", "synchronization", "containers", "limiter", "cached_view", "restore"),
+    *(
+        "object_base",
+        "batching",
+        "queue",
+        "synchronization",
+        "containers",
+        "limiter",
+        "cached_view",
+        "restore",
+    ),
 )
 """Modules of `client.aio`. Each becomes the module of the same name in `client.generated`."""
 
@@ -32,7 +41,7 @@ WORDS: Final = (
     # Python's
     (r"\basync (?=def|with|for)", ""),
     (r"\bawait ", ""),
-    (r"\bAwaitable\[(\w+)\]", r"\1"),
+    (r"\bAwaitable\[(\w+(?:\[\w+\])?)\]", r"\1"),
     (r"\bAsyncGenerator\[([\w.\[\]]+), None\]", r"Generator[\1, None, None]"),
     (r"\b__a(?=enter|exit|iter|next)", "__"),
     (r"\bStopAsyncIteration\b", "StopIteration"),
@@ -40,7 +49,7 @@ WORDS: Final = (
     (r"\basyncio\b", "threading"),
     # Ours
     (r"\bAsync(?=[A-Z])", ""),
-    (r"\baio(?=\.(channels|keep_alive|watch)\b)", "sync"),
+    (r"\baio(?=\.(background|channels|keep_alive|watch)\b)", "sync"),
     (r"\baio\b", "generated"),
     (r"\brun_in_thread\b", "run"),
     (r"\bwait_async\b", "wait"),

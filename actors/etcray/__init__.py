@@ -27,6 +27,7 @@ Packages
     history       a Ray actor with a copy of the revisions, which runs SQL
     addons        optional: the PostgreSQL port, the console, and following or migrating another etcd
     maps          optional: `Cluster.map`: Ray tasks that resume after a crash
+    serve         optional: Ray Serve's task API on a queue, and an autoscaling policy
     client, cli   the Python client and the `etcray` command; `sql` converts query results for both
     testing       a store in a test's own process, and its pytest fixture
     health        the conditions that every status shows
@@ -59,10 +60,10 @@ from typing import TYPE_CHECKING, Any
 from etcray import own_release
 
 if TYPE_CHECKING:
-    from etcray.client import AsyncClient, Client
+    from etcray.client import AsyncClient, AsyncWorker, Client, Worker
     from etcray.cluster import Cluster
 
-__all__ = ["AsyncClient", "Client", "Cluster"]
+__all__ = ["AsyncClient", "AsyncWorker", "Client", "Cluster", "Worker"]
 
 own_release.keep()
 
@@ -72,7 +73,7 @@ def __getattr__(name: str) -> Any:
         from etcray.cluster import Cluster
 
         return Cluster
-    if name in ("Client", "AsyncClient"):
+    if name in ("Client", "AsyncClient", "Worker", "AsyncWorker"):
         import etcray.client
 
         return getattr(etcray.client, name)

@@ -26,6 +26,7 @@ Packages
     aio         the asyncio client
     generated   the blocking client, which `.build/blocking_client.py` generates from `aio`
     sync        its hand-written parts: sockets and threads
+    workers     runs a function for the items of a queue, with either client
 
 Modules
 -------
@@ -96,10 +97,15 @@ from etcray.client.objects.errors import (
     BarrierBrokenError,
     CodecError,
     FencedError,
+    ItemCancelledError,
+    ItemFailedError,
+    ItemNotFoundError,
     RateLimitedError,
+    ResultTimeoutError,
     ValueTooLargeError,
 )
 from etcray.client.objects.queue_items import DeadLetter, QueueStats
+from etcray.client.objects.queue_status import ItemStatus
 from etcray.client.objects.rate_limits import Admission
 from etcray.client.objects.updates import DictChange
 from etcray.client.restoring import RestoreConflictError, RestoreIncompleteError, RestoreWrite
@@ -117,6 +123,8 @@ from etcray.client.results import (
 from etcray.client.sql import SqlResult
 from etcray.client.sync.watch import Watch
 from etcray.client.users import AuthStatus, Permission, Role, User
+from etcray.client.workers.blocking import Worker
+from etcray.client.workers.worker import AsyncWorker
 
 __all__ = [
     "AccessDeniedError",
@@ -143,6 +151,7 @@ __all__ = [
     "AsyncState",
     "AsyncTxn",
     "AsyncWatch",
+    "AsyncWorker",
     "Auth",
     "AuthStatus",
     "Barrier",
@@ -174,6 +183,10 @@ __all__ = [
     "HistoryChangedError",
     "HistoryGapError",
     "InvalidRequestError",
+    "ItemCancelledError",
+    "ItemFailedError",
+    "ItemNotFoundError",
+    "ItemStatus",
     "KeyValue",
     "Lease",
     "LeaseLostError",
@@ -202,6 +215,7 @@ __all__ = [
     "RestoreIncompleteError",
     "RestorePlan",
     "RestoreWrite",
+    "ResultTimeoutError",
     "Role",
     "Semaphore",
     "Session",
@@ -223,4 +237,5 @@ __all__ = [
     "WatchCancelledError",
     "WatchEvent",
     "WatchOptions",
+    "Worker",
 ]

@@ -25,3 +25,11 @@ def local(gateway) -> Iterator[Client]:
     with Client(gateway.address) as client:
         client.delete("", prefix=True)
         yield client
+
+
+@pytest.fixture
+def timed(local_server) -> Iterator[Client]:
+    """As `local`, for what needs a store with a real clock."""
+    with Client(local_server.endpoint) as client:
+        client.delete("", prefix=True)
+        yield client

@@ -14,7 +14,7 @@ from etcray.client.core.loans import Loan
 from etcray.client.core.steps import WAIT_SECONDS_MAX, Pause
 from etcray.client.objects import counters, permits, queue_calls, updates
 from etcray.client.objects.queue_consumer import Consumer
-from etcray.client.objects.queue_items import Layout, id_in, item_in, new_item, stamp, unpacked
+from etcray.client.objects.queue_items import Layout, item_in, name_in, new_item, stamp, unpacked
 from etcray.client.objects.rounds import Participant
 from etcray.maps import MapError, records
 from tests.client.objects.interleaving import World, retrying
@@ -251,7 +251,7 @@ def test_each_item_of_a_queue_is_committed_once(kv, seed):
                     world.expire(holder.lease)
                     yield Pause(context.random.choice([0, 2]))  # long enough for a redelivery, or not
                 elif fate < 0.25:
-                    writes = [Put(*layout.after_failure(one.key, one.item, "no", None)) for one in some]
+                    writes = [layout.after_failure(name_in(one.key), one.item, "no", None)[0] for one in some]
                 with suppress(FencedError):
                     if fate < 0.92:
                         assert (yield from queue_calls.settle(context, layout, some, writes, []))
@@ -260,15 +260,15 @@ def test_each_item_of_a_queue_is_committed_once(kv, seed):
                     holder.forget(one.key, is_settled=fate < 0.92)
 
     def check():
-        numbers = [int(id_in(key)) for key in world.state if key.startswith(b"/done/")]
+        numbers = [int(name_in(key)) for key in world.state if key.startswith(b"/done/")]
         for key, pair in world.state.items():
             if key.startswith((layout.ready, layout.scheduled, layout.active)):
                 numbers += [int(bytes(item.value)) for _, item in unpacked(key, item_in(pair))]
         assert len(numbers) == len(set(numbers))
         assert known <= set(numbers)
         known.update(numbers)
-        ready = {id_in(key) for key in world.state if key.startswith(layout.ready) and b"+" in key}
-        assert ready == {id_in(key) for key in world.state if key.startswith(layout.packs)}
+        ready = {name_in(key) for key in world.state if key.startswith(layout.ready) and b"+" in key}
+        assert ready == {name_in(key) for key in world.state if key.startswith(layout.packs)}
 
     def kill_sometimes():
         if victims and world.random.random() < 0.01 and (victim := victims.pop()) in world.processes:

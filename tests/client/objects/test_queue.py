@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import pickle
@@ -17,7 +16,6 @@ from typer.testing import CliRunner
 
 from etcray.cli.main import app
 from etcray.client import (
-    AsyncClient,
     Client,
     CodecError,
     ExhaustedError,
@@ -146,7 +144,7 @@ def test_a_dead_consumers_items_return_and_its_late_writes_are_refused(kv):
         with pytest.raises(FencedError):
             first.ack(Put("/out", "zombie"))
     assert kv.get("/out") is None
-    assert [message.attempt for message in zombie.get_many(len(held))] == [3, 3]
+    assert [message.attempt for message in zombie.get_many(len(held))] == [2, 2]
 
 
 def test_an_item_that_kills_its_consumers_does_not_take_its_batch_along(local):
@@ -154,7 +152,8 @@ def test_an_item_that_kills_its_consumers_does_not_take_its_batch_along(local):
     queue.put_many(["a", "poison", "b"])
     while messages := queue.get_many(timeout=0):
         if any(message.value == "poison" for message in messages):
-            queue.close()
+            kill_consumers(local, "q")
+            queue = local.queue("q", max_attempts=3)
         else:
             done += [message.value for message in messages if message.ack()]
     assert done == ["a", "b"]
@@ -208,41 +207,13 @@ def test_a_forgotten_message_or_handle_lets_its_lease_run_out(local):
     wait_for(lambda: not len(local._renewer.schedule))
 
 
-def test_a_cancelled_claim_lets_its_lease_run_out_and_tasks_share_a_handle(gateway, local):
-    async def use():
-        async with AsyncClient(gateway.address) as kv, kv.queue("q") as queue:
-            await queue.put_many(range(40))
-            await (await queue.get()).ack()
-            lease = queue._consumer._holder.lease
-            getting = asyncio.create_task(queue.get())
-            while not queue._consumer._holder.outstanding:
-                assert not getting.done()
-                await asyncio.sleep(0)
-            getting.cancel()
-            await asyncio.wait([getting])
-            assert lease.is_abandoned
-            await lease.revoke()
-            queue._consumer.rewind()
-            seen = []
-
-            async def consume():
-                while message := await queue.get(timeout=0):
-                    async with message:
-                        seen.append(message.value)
-
-            await asyncio.gather(*(consume() for _ in range(4)))
-            assert sorted(seen) == list(range(1, 40))
-
-    asyncio.run(use())
-
-
 @pytest.mark.slow
 def test_the_largest_values_pass_through_every_state(kv):
     queue, values = kv.queue("q", "pickle", max_attempts=2), [os.urandom(2**20 - 100) for _ in range(3)]
     queue.put_many(values)
     held = [queue.get_many() for _ in values]
     queue.close()
-    for _ in held:
+    for _ in held * 2:
         queue.get().nack("é" * 10_000)
     assert queue.retry_dead() == 3
     assert [queue.get().value for _ in values] == values

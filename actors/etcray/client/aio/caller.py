@@ -6,9 +6,10 @@ import asyncio
 import os
 import random
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import replace
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar
+from weakref import WeakValueDictionary
 
 from etcray.client.aio.channels import AsyncChannels, AsyncPool
 from etcray.client.aio.keep_alive import AsyncLeaseRenewer
@@ -74,6 +75,8 @@ class AsyncCaller:
         self._channels = self._shared_channels()
         self._tls = self._channels.pool.tls
         self._jitter = random.Random()
+        self._batchers: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
+        """Those that calls are using; see `batching`."""
         identity = self._identity
         user = identity and (identity.user or identity.metadata())
         receipts = receipts_of(

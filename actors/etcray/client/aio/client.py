@@ -35,7 +35,7 @@ from etcray.client.core.retry import parse_endpoints
 from etcray.client.core.watching import WatchOptions
 from etcray.client.local_sql import Directory, LocalCopy
 from etcray.client.objects.codecs import Codec
-from etcray.client.objects.queue_items import QUEUES
+from etcray.client.objects.queue_items import QUEUES, RESULT_TTL
 from etcray.client.sql import Parameters, SqlCall, SqlResult
 from etcray.client.values import Data, key_interval
 from etcray.client.watchers import WatchersCall
@@ -234,11 +234,14 @@ class AsyncClient(AsyncCaller):
         max_attempts: int = 5,
         retry_delay: float = 0,
         keep_revisions: int | None = None,
+        result_ttl: float | None = RESULT_TTL,
     ) -> AsyncQueue[Any]:
         """A durable work queue. A dead consumer's messages return after `ttl` seconds, and rejected ones
         after `retry_delay`; an item that fails `max_attempts` times becomes a dead letter. With
-        `keep_revisions`, consumers compact the whole store, keeping at least so many revisions."""
-        return AsyncQueue(self, name, codec, ttl, max_attempts, retry_delay, keep_revisions)
+        `keep_revisions`, consumers compact the whole store, keeping at least so many revisions. The
+        status and result of an item that this handle finishes are kept for `result_ttl`
+        seconds; None is for ever."""
+        return AsyncQueue(self, name, codec, ttl, max_attempts, retry_delay, keep_revisions, result_ttl)
 
     async def queues(self) -> list[str]:
         """The names of all queues that have items or consumers, or were written to in the last minutes."""

@@ -6,9 +6,10 @@ from __future__ import annotations
 import os
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import replace
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar
+from weakref import WeakValueDictionary
 
 from etcray.client.core import calls, expiry, forks, gateways, known_writes, sharing
 from etcray.client.core.http2 import Metadata
@@ -74,6 +75,8 @@ class Caller:
         self._channels = self._shared_channels()
         self._tls = self._channels.pool.tls
         self._jitter = random.Random()
+        self._batchers: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
+        """Those that calls are using; see `batching`."""
         identity = self._identity
         user = identity and (identity.user or identity.metadata())
         receipts = receipts_of(

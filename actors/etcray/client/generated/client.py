@@ -35,7 +35,7 @@ from etcray.client.generated.restore import RestorePlan, When, plan_restore
 from etcray.client.generated.synchronization import Barrier, Semaphore
 from etcray.client.local_sql import Directory, LocalCopy
 from etcray.client.objects.codecs import Codec
-from etcray.client.objects.queue_items import QUEUES
+from etcray.client.objects.queue_items import QUEUES, RESULT_TTL
 from etcray.client.sql import Parameters, SqlCall, SqlResult
 from etcray.client.sync.watch import Watch
 from etcray.client.values import Data, key_interval
@@ -226,11 +226,14 @@ class Client(Caller):
         max_attempts: int = 5,
         retry_delay: float = 0,
         keep_revisions: int | None = None,
+        result_ttl: float | None = RESULT_TTL,
     ) -> Queue[Any]:
         """A durable work queue. A dead consumer's messages return after `ttl` seconds, and rejected ones
         after `retry_delay`; an item that fails `max_attempts` times becomes a dead letter. With
-        `keep_revisions`, consumers compact the whole store, keeping at least so many revisions."""
-        return Queue(self, name, codec, ttl, max_attempts, retry_delay, keep_revisions)
+        `keep_revisions`, consumers compact the whole store, keeping at least so many revisions. The
+        status and result of an item that this handle finishes are kept for `result_ttl`
+        seconds; None is for ever."""
+        return Queue(self, name, codec, ttl, max_attempts, retry_delay, keep_revisions, result_ttl)
 
     def queues(self) -> list[str]:
         """The names of all queues that have items or consumers, or were written to in the last minutes."""

@@ -4,7 +4,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
-from typing import Any, Generic, Self, TypeVar
+from functools import partial
+from typing import Any, Final, Generic, Self, TypeVar
+
+from msgspec.structs import replace
 
 from etcray.client.compare import Condition
 from etcray.client.core import steps
@@ -12,14 +15,33 @@ from etcray.client.core.leases import logger
 from etcray.client.core.requests import Operation, Put
 from etcray.client.core.steps import BATCH_ITEMS_MAX
 from etcray.client.errors import EtcrayError
+from etcray.client.generated import batching
 from etcray.client.generated.caller import Caller
 from etcray.client.generated.lease import leave_block
 from etcray.client.generated.object_base import Handle
 from etcray.client.many import listed
-from etcray.client.objects import codecs, queue_calls, queue_items
+from etcray.client.objects import codecs, queue_batches, queue_calls, queue_items, queue_status
 from etcray.client.objects.codecs import Codec
-from etcray.client.objects.queue_consumer import Consumer, Holder
-from etcray.client.objects.queue_items import DeadLetter, Delivery, Item, Layout, QueueStats, delay_ns
+from etcray.client.objects.errors import FencedError
+from etcray.client.objects.handles import MISSING
+from etcray.client.objects.queue_batches import Write
+from etcray.client.objects.queue_consumer import Consumer, Demand, Holder
+from etcray.client.objects.queue_items import (
+    FAILED_ACK,
+    RESULT_TTL,
+    DeadLetter,
+    Delivery,
+    Item,
+    Layout,
+    QueueStats,
+    delay_ns,
+    text_of,
+)
+from etcray.client.objects.queue_status import ItemStatus
+from etcray.client.sync.background import run_to_end
+
+INTERRUPTIONS_MAX: Final = 20
+"""Further interruptions of an item's `with` block count as failures: the cause may be a timeout."""
 
 V = TypeVar("V")
 
@@ -28,7 +50,8 @@ class Queue(Handle, Generic[V]):
     """A durable work queue. An item is delivered until it is acknowledged, or has used up its attempts.
 
     A handle holds its messages under a lease. If the lease expires, the messages return to the queue;
-    `close`, or the end of `with`, returns them at once."""
+    `close`, or the end of `with`, returns them at once. Concurrent calls of `put`, `get` and `ack`
+    share requests."""
 
     def __init__(
         self,
@@ -39,10 +62,13 @@ class Queue(Handle, Generic[V]):
         max_attempts: int,
         retry_delay: float,
         keep_revisions: int | None,
+        result_ttl: float | None = RESULT_TTL,
     ) -> None:
         super().__init__(client, name, codec, ttl, max_attempts, retry_delay, keep_revisions)
+        if result_ttl != RESULT_TTL:  # the hashes of `map` items include the arguments
+            self._arguments += (result_ttl,)
         self.name = name
-        self._layout = Layout(steps.object_prefix("queues", name))
+        self._layout = Layout(steps.object_prefix("queues", name), result_ttl)
         self._codec = codecs.checked(codec)
         self._retry_delay_ns = delay_ns(retry_delay)
         self._newest_ns = 0
@@ -65,9 +91,22 @@ class Queue(Handle, Generic[V]):
         named = [(queue_items.stamp(at) + suffix, item) for at, item in enumerate(items, first + wait_ns)]
         return named, first + wait_ns if wait_ns else None
 
-    def put(self, value: V, delay: float = 0) -> str:
-        """Add an item, exactly once, and return its id. It is not delivered for `delay` seconds."""
-        return (self.put_many([value], delay))[0]
+    def put(self, value: V, delay: float = 0, *, id: str | None = None, priority: int = 0) -> str:
+        """Add an item, exactly once, and return its id. It is not delivered for `delay` seconds. Items with a
+        higher `priority`, from 0 to 9, are delivered first. If the queue knows the `id`, nothing is added."""
+        layout = self._layout
+        ((plain, item),), due = self._new_items([value], delay)
+        name = queue_items.named(plain, id, priority)
+        puts = [Put(layout.waiting_key(name, due), queue_items.encode_item(item)), *layout.unfinished(name)]
+        guard = None if id is None else layout.record_key(name)
+        batching.write(
+            self._client,
+            layout,
+            queue_batches.put_all,
+            Write(puts, guard),
+            partial(queue_calls.put_one, self._context, layout, guard, puts),
+        )
+        return name.decode() if id is None else id
 
     def put_many(self, values: Iterable[V], delay: float = 0) -> list[str]:
         """All values are encoded before the first is stored. Up to 100 items and 1 MiB are stored
@@ -108,30 +147,60 @@ class Queue(Handle, Generic[V]):
         for a transaction, which takes about 120."""
         return [*self._puts_if_new(values, delay, key)]
 
+    # --- single items -----------------------------------------------------------------------------
+
+    def status(self, id: str) -> ItemStatus:
+        """Whether the item is waiting, running, done, failed, cancelled or unknown."""
+        return self._run(queue_status.status(self._context, self._layout, self._codec, id))
+
+    def result(self, id: str, timeout: float | None = None) -> Any:
+        """Wait until the item is done, and return its result. Raises ItemFailedError, ItemCancelledError,
+        ItemNotFoundError, and ResultTimeoutError after `timeout` seconds."""
+        return self._run(queue_status.result(self._context, self._layout, self._codec, id, timeout))
+
+    def cancel(self, id: str) -> bool:
+        """Remove a waiting or running item, so that it never commits. Returns whether it is now cancelled,
+        which it is not if it was done, had failed, or is unknown."""
+        return self._run(queue_status.cancel(self._context, self._layout, id))
+
     # --- consumers --------------------------------------------------------------------------------
 
     def get(self, timeout: float | None = None) -> Message[V] | None:
         """The next message, or None if there is none for `timeout` seconds."""
-        messages = self.get_many(1, timeout)
-        return messages[0] if messages else None
+        self._context.deadline(timeout)
+        return batching.get(self._client, self._consumer, self._claim, self._give_back, timeout)
 
     def get_many(self, limit: int = BATCH_ITEMS_MAX, timeout: float | None = None) -> list[Message[V]]:
         """From 1 to `limit` (at most 100) messages as soon as there are any; none after `timeout` seconds."""
         if steps.positive("limit", limit) > BATCH_ITEMS_MAX:
             raise ValueError(f"limit must be at most {BATCH_ITEMS_MAX}, the size of a transaction: {limit}")
-        holder, deliveries = self._run(self._consumer.get(self._context, limit, timeout))
-        return [Message(self, delivery, holder) for delivery in deliveries]
+        return self._claim(Demand(lambda: limit), timeout)
 
     def drain(self) -> Generator[Message[V], None, None]:
         """Yield messages until every item is acknowledged or dead. If other consumers hold the last items,
         this waits, because those items return if their consumers die. Call `ack` or `nack` on each message
         before you take the next."""
-        while True:
-            holder, deliveries = self._run(self._consumer.get(self._context, 1, None, drains=True))
-            if not deliveries:
-                return
+        while messages := self._claim(Demand(lambda: 1), None, drains=True):
             # No variable may keep it: a message that is dropped unsettled has to return to the queue.
-            yield Message(self, deliveries[0], holder)
+            yield messages.pop()
+
+    def _claim(self, demand: Demand, timeout: float | None, drains: bool = False) -> list[Message[V]]:
+        def claim() -> list[Message[V]]:
+            holder, deliveries = self._run(self._consumer.get(self._context, demand, timeout, drains=drains))
+            return [Message(self, delivery, holder) for delivery in deliveries]
+
+        return run_to_end(claim, demand.withdraw, self._give_back)
+
+    def _give_back(self, messages: Sequence[Message[V]]) -> None:
+        """Release messages whose callers are gone."""
+        puts = [put for one in messages for put in self._layout.after_release(one._name, one._delivery.item)]
+        try:
+            if messages:
+                self._settle(messages, puts, ())
+                self._consumer.rewind()
+        except EtcrayError as error:
+            if not isinstance(error, FencedError):  # `close` may have been faster
+                logger.warning("items return to the queue %r only when a lease expires: %s", self.name, error)
 
     def ack_many(
         self, messages: Sequence[Message[V]], *operations: Operation, compare: Sequence[Condition] = ()
@@ -144,22 +213,47 @@ class Queue(Handle, Generic[V]):
             raise ValueError(f"one transaction acknowledges at most {BATCH_ITEMS_MAX} messages")
         if any(message._queue.name != self.name for message in messages):
             raise ValueError(f"a message is from another queue than {self.name!r}")
+        items = {message._name: message._delivery.item for message in messages}
+        records = [
+            put for name, item in items.items() for put in self._layout.after_success(name, item, None)
+        ]
+        return self._settle(messages, [*records, *operations], compare)
+
+    def _settle(
+        self,
+        messages: Sequence[Message[V]],
+        operations: Sequence[Operation],
+        compare: Sequence[Condition],
+    ) -> bool:
+        """Delete the messages' keys, and apply the operations."""
         deliveries = [message._delivery for message in messages]
-        is_done = self._run(queue_calls.settle(self._context, self._layout, deliveries, operations, compare))
+        alone = partial(queue_calls.settle, self._context, self._layout, deliveries, operations, compare)
+        if len(messages) != 1 or compare or not queue_batches.can_share(operations):
+            is_done = self._run(alone())
+        else:
+            write = Write(operations, deliveries[0].key, deliveries[0])
+            try:
+                is_done = batching.write(self._client, self._layout, queue_batches.settle_all, write, alone)
+            except FencedError:
+                messages[0]._forget()
+                raise
         if is_done:
             for message in messages:
-                message._settled()
-        return is_done
+                message._is_settled = True
+                message._forget()
+        return bool(is_done)
 
     def close(self) -> None:
-        """Return this handle's unacknowledged messages to the queue. The handle can be used again."""
+        """Return this handle's unacknowledged messages to the queue, without using up an attempt. The handle
+        can be used again."""
         self._run(self._consumer.close(self._context))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        leave_block(self.close, None, error)
+        closing = self._consumer.close(self._context, has_failed=isinstance(error, Exception))
+        leave_block(lambda: self._run(closing), None, error)
 
     # --- administration ---------------------------------------------------------------------------
 
@@ -182,12 +276,17 @@ class Queue(Handle, Generic[V]):
         return moved
 
     def delete_dead(self, ids: Sequence[str] | None = None) -> None:
-        """Delete these dead letters, or all."""
+        """Delete these dead letters, or all. That frees their ids."""
         self._run(queue_calls.delete_dead(self._context, self._layout, ids))
 
     def clear_seen(self) -> None:
         """Forget which items `put_new` has added, including those that are still in the queue."""
         self._run(queue_calls.clear_seen(self._context, self._layout))
+
+    def forget(self, value: V, *, key: Callable[[V], object] | None = None) -> bool:
+        """Let `put_new` add this value again. Returns whether the queue had remembered it."""
+        identity = value if key is None else key(value)
+        return self._run(queue_calls.forget(self._context, self._layout, identity))
 
     def delete(self) -> None:
         """Delete the queue with all its items, including those that are being worked on."""
@@ -196,7 +295,7 @@ class Queue(Handle, Generic[V]):
 
 class Message(Generic[V]):
     """One delivery of an item. `with` acknowledges it, or calls `nack` if the block raises or an
-    `ack` inside it has failed.
+    `ack` inside it has failed. An interrupt or a cancellation of the block releases it.
 
     If a message is garbage-collected before `ack` or `nack`, its item returns to the queue. That does not
     happen once the message has been pickled, as for a Ray task. The copy can then call `ack` or `nack`, as
@@ -206,18 +305,25 @@ class Message(Generic[V]):
         self._holder = holder
         self._queue = queue
         self._delivery = delivery
-        self._is_settled = self._is_copied = self._was_tried = False
+        self._is_settled = self._is_copied = self._was_tried = self._is_cancelled = False
+        self._name = queue_items.name_in(delivery.key)
         self._decoded: list[V] = []
 
     @property
     def id(self) -> str:
         """The same for every delivery of the item."""
-        return queue_items.id_in(self._delivery.key).decode(errors="replace")
+        return queue_items.id_of(self._name)
 
     @property
     def attempt(self) -> int:
-        """1 for the first delivery."""
+        """1 for the first delivery, and one more after each failure."""
         return self._delivery.item.attempts
+
+    @property
+    def is_cancelled(self) -> bool:
+        """A `Worker` sets this when the function should stop, because its result will be refused: the item
+        was cancelled, has exceeded its time limit, or has returned to the queue."""
+        return self._is_cancelled
 
     @property
     def value(self) -> V:
@@ -226,24 +332,40 @@ class Message(Generic[V]):
             self._decoded.append(self._delivery.item.decoded(self._queue._codec, self._delivery.key))
         return self._decoded[0]
 
-    def ack(self, *operations: Operation, compare: Sequence[Condition] = ()) -> bool:
-        """Delete the item and apply `operations` in one transaction, so they commit exactly once per item.
+    def ack(self, *operations: Operation, compare: Sequence[Condition] = (), result: Any = MISSING) -> bool:
+        """Delete the item, store its `result` and apply `operations` in one transaction, so they commit
+        exactly once per item.
 
         Returns False, and changes nothing, if a condition in `compare` does not hold. Raises FencedError if
-        the message is already settled or has returned to the queue."""
-        return self._queue.ack_many([self], *operations, compare=compare)
+        the message is already settled, was cancelled or has returned to the queue."""
+        queue, self._was_tried = self._queue, True
+        encoded = None if result is MISSING else queue_items.new_item(result, queue._codec)
+        record = queue._layout.after_success(self._name, self._delivery.item, encoded)
+        return queue._settle([self], [*record, *operations], compare)
 
     def nack(self, error: str = "", delay: float | None = None) -> None:
         """Return the item to the queue after `delay` seconds (default: the queue's `retry_delay`), or make
         it a dead letter if this was its last attempt. Raises FencedError as `ack` does."""
-        queue, delivery, self._was_tried = self._queue, self._delivery, True
-        wait_ns = queue._retry_delay_ns if delay is None else delay_ns(delay)
-        due = queue._context.wall_ns() + wait_ns if wait_ns else None
-        self.ack(Put(*queue._layout.after_failure(delivery.key, delivery.item, str(error), due)))
-        queue._consumer.rewind()
+        queue, self._was_tried = self._queue, True
+        due = self._due(queue._retry_delay_ns if delay is None else delay_ns(delay))
+        self._return(queue._layout.after_failure(self._name, self._delivery.item, str(error), due))
 
-    def _settled(self) -> None:
-        self._is_settled = True
+    def release(self, delay: float = 0) -> None:
+        """Return the item to the queue after `delay` seconds, without using up an attempt. Raises FencedError
+        as `ack` does."""
+        self._was_tried = True
+        due = self._due(delay_ns(delay))
+        self._return(self._queue._layout.after_release(self._name, self._delivery.item, due))
+
+    def _due(self, wait_ns: int) -> int | None:
+        return self._queue._context.wall_ns() + wait_ns if wait_ns else None
+
+    def _return(self, operations: Sequence[Operation]) -> None:
+        self._queue._settle([self], operations, ())
+        self._queue._consumer.rewind()
+
+    def _forget(self) -> None:
+        """The item is no longer this delivery's."""
         if self._holder is not None:
             self._holder.forget(self._delivery.key, is_settled=True)
 
@@ -254,16 +376,20 @@ class Message(Generic[V]):
         if self._is_settled:
             return
         if error is None:
-            # A plain acknowledgement after a failed one would drop the item without its writes.
-            (self.nack("its ack or nack did not take effect") if self._was_tried else self.ack())
+            (self.nack(FAILED_ACK) if self._was_tried else self.ack())
             return
+        item = self._delivery.item
         try:
-            self.nack(f"{type(error).__name__}: {error}")
+            if isinstance(error, Exception) or item.interruptions >= INTERRUPTIONS_MAX:
+                self.nack(text_of(error))
+            else:
+                item = replace(item, interruptions=item.interruptions + 1)
+                self._return(self._queue._layout.after_release(self._name, item))
         except EtcrayError as failure:
             logger.warning("message %s was not returned to its queue yet: %s", self.id, failure)
 
     def __del__(self) -> None:
-        if self._holder is not None and not self._is_settled:
+        if self._holder is not None and self._delivery.key in self._holder.outstanding:
             self._holder.forget(self._delivery.key, is_settled=self._is_copied)
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -22,6 +22,8 @@ Protocols are pure generators of `core.steps`, which tests interleave under a se
     rate_limits      limiters, which likewise use ADMIT
     permits, rounds  semaphores, barriers
     queue_items      the keys of a queue; queue_consumer claims items; queue_calls does everything else
+    queue_status     the status, result and cancellation of one item
+    queue_batches    puts and acknowledgements of concurrent callers in one transaction
     codecs, errors   values to bytes; the exceptions
     pickling         pickles whose instances keep their class
 
@@ -30,6 +32,5 @@ the blocking client.
 
 What it leaves out
 ------------------
-Priorities, bounded queues, and a time limit for a consumer that is alive but stuck. A server with
-`--max-txn-ops` below etcd's default of 128 refuses full batches.
+Bounded queues. A server with `--max-txn-ops` below etcd's default of 128 refuses full batches.
 """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcray.client.errors import EtcrayError, InvalidRequestError
+from etcray.client.errors import EtcrayError, InvalidRequestError, NotFoundError
 from etcray_storage.errors import Code
 
 
@@ -29,3 +29,19 @@ class RateLimitedError(EtcrayError, TimeoutError):
 
 class BarrierBrokenError(EtcrayError):
     """A participant died, failed or timed out. Every `wait` raises this until the barrier is `reset`."""
+
+
+class ItemNotFoundError(NotFoundError):
+    """A queue does not know the id: it was never put, its record has expired, or it left none."""
+
+
+class ItemFailedError(EtcrayError):
+    """An item has failed on its last attempt. The message has its last error."""
+
+
+class ItemCancelledError(EtcrayError):
+    """An item was cancelled, so it has no result."""
+
+
+class ResultTimeoutError(EtcrayError, TimeoutError):
+    """An item was not finished within the timeout. It stays in its queue."""

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from etcray.client.compare import Condition, CreateRevision
 from etcray.client.core import steps
-from etcray.client.core.requests import Delete, Operation, Put, Range, TxnParts
+from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
 from etcray.client.core.steps import (
     BATCH_ITEMS_MAX,
     Context,
@@ -24,7 +24,7 @@ from etcray.client.core.steps import (
     when,
 )
 from etcray.client.many import listed
-from etcray.client.objects import codecs
+from etcray.client.objects import codecs, updates
 from etcray.client.objects.errors import FencedError
 from etcray.client.objects.queue_items import (
     CONSUMER_GONE,
@@ -36,12 +36,18 @@ from etcray.client.objects.queue_items import (
     Layout,
     QueueStats,
     count_in,
+    due_ns_of,
     encode_item,
-    id_in,
+    escaped,
+    has_id,
+    id_of,
     item_in,
+    level_of,
+    name_in,
     packed,
+    record_in,
     replacing,
-    time_in,
+    stamp,
     unpacked,
 )
 from etcray.client.results import KeyValue, OperationResult, PutResult, TxnResult
@@ -69,6 +75,14 @@ def put(
     for batch in steps.batches(entries, lambda puts: sum(put.message.ByteSize() for put in puts)):
         puts = [put for entry in batch for put in entry]
         yield from steps.once(context, layout.prefix, [], steps.grouped(puts, 0))
+
+
+def put_one(context: Context, layout: Layout, guard: bytes | None, puts: Sequence[Operation]) -> Steps[None]:
+    """Write nothing if the record at the key `guard` exists."""
+    if guard is None:
+        yield from steps.once(context, layout.prefix, [], puts)
+    else:
+        yield from updates.put_if_absent(context, layout.prefix, guard, Nested(TxnParts().then(*puts)))
 
 
 def puts_if_new(
@@ -105,6 +119,10 @@ def clear_seen(context: Context, layout: Layout) -> Steps[None]:
     yield from steps.commit(context, TxnParts().then(Delete(layout.seen, prefix=True)))
 
 
+def forget(context: Context, layout: Layout, identity: object) -> Steps[bool]:
+    return (yield from updates.remove(context, layout.seen_key(identity))) is not None
+
+
 def split_ready(context: Context, layout: Layout, pair: KeyValue, item: Item, size: int) -> Steps[None]:
     """Split a ready pack into packs of `size` items."""
     items = list(unpacked(pair.key, item))
@@ -113,10 +131,10 @@ def split_ready(context: Context, layout: Layout, pair: KeyValue, item: Item, si
     yield from steps.commit(context, TxnParts().then(splitting))
 
 
-def _split_active(context: Context, pair: KeyValue | None) -> Steps[None]:
+def split_active(context: Context, pair: KeyValue | None) -> Steps[None]:
     """Split an active pack into single items."""
     if pair is not None and (item := item_in(pair)) is not None:
-        folder = pair.key.removesuffix(id_in(pair.key))
+        folder = pair.key.removesuffix(name_in(pair.key))
         puts = (Put(folder + name, encode_item(one)) for name, one in unpacked(pair.key, item))
         yield from steps.commit(context, TxnParts().then(replacing(pair, *puts)))
 
@@ -130,7 +148,7 @@ def _keys_of(context: Context, deliveries: Sequence[Delivery]) -> Steps[list[byt
         pack = one.pack
         if pack is not None and not pack.is_split and counts[pack.key] < count_in(pack.key):
             if pack.key not in split:
-                yield from _split_active(context, (yield from steps.get(context, pack.key)))
+                yield from split_active(context, (yield from steps.get(context, pack.key)))
                 split.add(pack.key)
             pack.is_split = True
         keys[one.key if pack is None or pack.is_split else pack.key] = None
@@ -167,28 +185,28 @@ def settle(
             if one.key in gone:
                 raise FencedError(
                     Code.FAILED_PRECONDITION,
-                    f"message {id_in(one.key).decode()} was already settled, or returned to the queue "
-                    "because the consumer's lease expired; nothing was written",
+                    f"message {id_of(name_in(one.key))} was already settled, was cancelled, or returned to "
+                    "the queue because the consumer's lease expired; nothing was written",
                 )
             if one.pack is not None and one.pack.key in gone:
                 one.pack.is_split = True  # perhaps by another process: try the items' own keys
 
 
 def move_all(
-    context: Context, pairs: Iterable[KeyValue], target: Callable[[KeyValue], tuple[bytes, bytes]]
+    context: Context, pairs: Iterable[KeyValue], target: Callable[[KeyValue], Sequence[Operation]]
 ) -> Steps[int]:
-    """Move each pair to its `target`, and return how many were moved. After a lost response, the count
+    """Replace each pair by its `target`, and return how many were moved. After a lost response, the count
     includes pairs that other clients moved."""
     moved = 0
     for batch in steps.batches(pairs, lambda pair: 3 * len(pair.key) + len(pair.value)):
-        moves = TxnParts().then(*(replacing(pair, Put(*target(pair))) for pair in batch))
+        moves = TxnParts().then(*(replacing(pair, *target(pair)) for pair in batch))
         answer, is_resent = yield from steps.commit(context, moves)
         moved += sum(is_resent or as_txn(response).succeeded for response in answer.responses)
     return moved
 
 
 def _move_prefix(
-    context: Context, prefix: bytes, target: Callable[[KeyValue], tuple[bytes, bytes]]
+    context: Context, prefix: bytes, target: Callable[[KeyValue], Sequence[Operation]]
 ) -> Steps[int]:
     """Move the items under `prefix` as `target` says, in one pass in key order."""
     start, moved = prefix, 0
@@ -203,25 +221,37 @@ def _move_prefix(
 def recover(context: Context, layout: Layout) -> Steps[None]:
     """Take back the items of dead consumers, which can claim no more."""
 
-    def target(pair: KeyValue) -> tuple[bytes, bytes]:
+    def target(pair: KeyValue) -> list[Put]:
         item = item_in(pair)
         if item is None:
-            return layout.dead + id_in(pair.key), pair.value
-        return layout.after_failure(pair.key, item, CONSUMER_GONE, None)
+            return [Put(layout.dead + name_in(pair.key), pair.value)]
+        return layout.after_failure(name_in(pair.key), item, CONSUMER_GONE, None)
 
     owners, consumers = yield from steps.read(
         context, Range(layout.owners, prefix=True), Range(layout.consumers, prefix=True)
     )
-    for name in sorted({id_in(pair.key) for pair in owners} - {id_in(pair.key) for pair in consumers}):
+    for name in sorted({name_in(pair.key) for pair in owners} - {name_in(pair.key) for pair in consumers}):
         held = layout.active + name + b"/"
         while (
             page := (yield from steps.read(context, Range(held, prefix=True, limit=BATCH_ITEMS_MAX)))[0]
         ).kvs:
             packs = [pair for pair in page if count_in(pair.key) > 1 and item_in(pair)]
             for pair in packs:
-                yield from _split_active(context, pair)
+                yield from split_active(context, pair)
             yield from move_all(context, (pair for pair in page if pair not in packs), target)
         yield from steps.commit(context, TxnParts().then(Delete(layout.owners + name)))
+
+
+def release_all(context: Context, layout: Layout, name: bytes) -> Steps[None]:
+    """Return the items of the consumer with this name, without counting their attempts."""
+
+    def target(pair: KeyValue) -> list[Put]:
+        item = item_in(pair)
+        if item is None:
+            return [Put(layout.dead + name_in(pair.key), pair.value)]
+        return layout.after_release(name_in(pair.key), item)
+
+    yield from _move_prefix(context, layout.active + name + b"/", target)
 
 
 def sign_off(context: Context, layout: Layout, name: bytes) -> Steps[None]:
@@ -233,30 +263,53 @@ def sign_off(context: Context, layout: Layout, name: bytes) -> Steps[None]:
         yield from recover(context, layout)
 
 
-def _id_batches(ids: Sequence[str]) -> Iterable[list[str]]:
-    return steps.batches(dict.fromkeys(listed(ids, "ids")), len)
+def _dead_with_ids(context: Context, layout: Layout, ids: list[str]) -> Steps[list[KeyValue]]:
+    names = [one.encode() for one in ids]
+    records = yield from steps.read(context, *(Range(layout.records + escaped(one)) for one in ids))
+    names = [
+        record_in(one.kvs[0]).name.encode() if one.kvs else name
+        for name, one in zip(names, records, strict=True)
+    ]
+    found = yield from steps.read(context, *(Range(layout.dead + name) for name in names))
+    return [pair for one in found for pair in one]
 
 
-def retry_dead(context: Context, layout: Layout, ids: Sequence[str] | None) -> Steps[int]:
-    def target(pair: KeyValue) -> tuple[bytes, bytes]:
-        item = item_in(pair)
-        return layout.ready + id_in(pair.key), encode_item(replace(item, attempts=0)) if item else pair.value
-
+def _move_dead(
+    context: Context,
+    layout: Layout,
+    ids: Sequence[str] | None,
+    target: Callable[[KeyValue], Sequence[Operation]],
+) -> Steps[int]:
     if ids is None:
         return (yield from _move_prefix(context, layout.dead, target))
     moved = 0
-    for batch in _id_batches(ids):
-        found = yield from steps.read(context, *(Range(layout.dead + one.encode()) for one in batch))
-        moved += yield from move_all(context, (pair for one in found for pair in one), target)
+    for batch in steps.batches(dict.fromkeys(listed(ids, "ids")), len):
+        moved += yield from move_all(context, (yield from _dead_with_ids(context, layout, batch)), target)
     return moved
 
 
+def retry_dead(context: Context, layout: Layout, ids: Sequence[str] | None) -> Steps[int]:
+    def target(pair: KeyValue) -> list[Put]:
+        name, item = name_in(pair.key), item_in(pair)
+        value = encode_item(replace(item, attempts=0, interruptions=0)) if item else pair.value
+        return [Put(layout.ready + name, value), *layout.unfinished(name)]
+
+    return _move_dead(context, layout, ids, target)
+
+
 def delete_dead(context: Context, layout: Layout, ids: Sequence[str] | None) -> Steps[None]:
+    """A dead letter with an id takes its record along, which frees the id."""
+
+    def target(pair: KeyValue) -> list[Delete]:
+        name = name_in(pair.key)
+        return [Delete(layout.record_key(name))] if has_id(name) else []
+
     if ids is None:
-        yield from steps.commit(context, TxnParts().then(Delete(layout.dead, prefix=True)))
-        return
-    for batch in _id_batches(ids):
-        yield from steps.commit(context, TxnParts().then(*(Delete(layout.dead + i.encode()) for i in batch)))
+        has_no_records = when(CreateRevision(layout.records, prefix=True) == 0)
+        answer, _ = yield from steps.commit(context, has_no_records.then(Delete(layout.dead, prefix=True)))
+        if answer.succeeded:
+            return
+    yield from _move_dead(context, layout, ids, target)
 
 
 def dead_letters(
@@ -266,28 +319,30 @@ def dead_letters(
     letters = []
     for pair in found:
         item = item_in(pair) or Item(error="the value of this key is not a queue item")
-        name = id_in(pair.key).decode(errors="replace")
-        letters.append(DeadLetter(name, item.attempts, item.error, item, codec))
+        letters.append(DeadLetter(id_of(name_in(pair.key)), item.attempts, item.error, item, codec))
     return letters
 
 
 def stats(context: Context, layout: Layout, name: str) -> Steps[QueueStats]:
-    ready, packs, active, first, *counts = yield from steps.read(
+    now_ns = context.wall_ns()
+    ready, usual, due, packs, active, first, *counts = yield from steps.read(
         context,
         Range(layout.ready, prefix=True, limit=1, keys_only=True),
+        Range(layout.ready + level_of(stamp(now_ns)), prefix_end(layout.ready), limit=1, keys_only=True),
+        Range(layout.scheduled, layout.scheduled + stamp(now_ns + 1), limit=1, keys_only=True),
         Range(layout.packs, prefix=True, keys_only=True),
         Range(layout.active, prefix=True, keys_only=True),
         Range(layout.active, prefix=True, limit=1, sort="mod"),
         *(Range(p, prefix=True, count_only=True) for p in (layout.scheduled, layout.dead, layout.consumers)),
     )
-    delayed, dead, consumers = (found.count for found in counts)
-    now = context.wall_ns() / SECOND_NS
-    oldest = max(0.0, now - time_in(ready.kvs[0].key, layout.ready) / SECOND_NS) if ready.kvs else None
+    scheduled, dead, consumers = (found.count for found in counts)
+    since = [due_ns_of(name_in(pair.key)) for pair in (*ready, *usual, *due)]
+    oldest = max(0.0, (now_ns - min(since)) / SECOND_NS) if since else None
     slowest = item_in(first.kvs[0]) if first.kvs else None
-    longest = max(0.0, now - slowest.since) if slowest else None
-    waiting = ready.count + sum(count_in(pair.key) - 1 for pair in packs)
+    longest = max(0.0, now_ns / SECOND_NS - slowest.since) if slowest else None
+    waiting = ready.count + due.count + sum(count_in(pair.key) - 1 for pair in packs)
     delivered = sum(count_in(pair.key) for pair in active)
-    return QueueStats(name, waiting, delayed, delivered, dead, consumers, oldest, longest)
+    return QueueStats(name, waiting, scheduled - due.count, delivered, dead, consumers, oldest, longest)
 
 
 def join(context: Context, layout: Layout, timeout: float | None) -> Steps[bool]:

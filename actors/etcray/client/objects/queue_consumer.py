@@ -6,12 +6,14 @@ costs one round trip per `get`. Consumers that collide spread out over the head 
 substitutes in case their first choice is gone. Once a second each consumer also moves due items to `ready/`
 and takes back those of dead consumers: a queue has no process of its own.
 
+A claim takes items of one priority, and fails if an item of a higher one is ready.
+
 Threads may share a `Consumer` without a lock: its cursor and candidates are hints that the store checks.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -29,6 +31,7 @@ from etcray.client.core.steps import (
     VALUE_BYTES_MAX,
     Context,
     Keep,
+    Pause,
     SpareLease,
     Steps,
     Wait,
@@ -47,8 +50,9 @@ from etcray.client.objects.queue_items import (
     count_in,
     delay_ns,
     encode_item,
-    id_in,
     item_in,
+    level_of,
+    name_in,
     stamp,
     time_in,
     unpacked,
@@ -67,6 +71,9 @@ PAGE_KEYS_MAX: Final = 400
 """Colliding consumers choose among at most SPREAD_MAX batches, and among at most this many keys."""
 FRESH_SECONDS: Final = 0.25
 """A failed claim counts as contention only if its candidates were read less than this long ago."""
+CLAIM_PAUSE_SECONDS: Final = 0.005
+CLAIM_PAUSES_MAX: Final = 400
+"""`close` waits this often for claims that are on their way, to release their items too."""
 WINDOW_KEYS: Final = 2_048
 """etcd visits every key of a range to count them, whatever the limit. So the range of a long queue is
 narrowed to about this many."""
@@ -83,6 +90,8 @@ class Holder:
         self.name = b"%x" % lease.id
         self.is_retired = False
         self.outstanding: set[object] = set()
+        self.claims: set[bytes] = set()
+        """The claims that have no answer yet."""
 
     def forget(self, token: object, *, is_settled: bool) -> None:
         """Stop tracking a delivery. An unsettled item returns only when the lease ends, so the lease then
@@ -92,6 +101,24 @@ class Holder:
             self.is_retired = True
         if self.is_retired and not self.outstanding:
             self.lease.is_abandoned = True
+
+
+@dataclass(slots=True)
+class Demand:
+    """What the callers of one `get` want. It can change while that runs."""
+
+    limit: Callable[[], int]
+    """0 ends the `get`."""
+    is_single: bool = False
+    """Each item will be settled by itself, so a pack is of no use."""
+    before_wait: Callable[[], None] = lambda: None
+    is_waiting: bool = False
+    """The queue is empty, and no request is on its way."""
+
+    def withdraw(self) -> bool:
+        """Want nothing more. Returns whether the `get` can be cut short without leaving a claim behind."""
+        self.limit = lambda: 0
+        return self.is_waiting
 
 
 _Claim = tuple[KeyValue, Item]
@@ -146,47 +173,79 @@ class Consumer:
         self._maintain_at = 0.0
 
     def get(
-        self, context: Context, limit: int, timeout: float | None, *, drains: bool = False
+        self, context: Context, wanted: int | Demand, timeout: float | None, *, drains: bool = False
     ) -> Steps[tuple[Holder | None, list[Delivery]]]:
-        """Claim up to `limit` items. The caller must later pass each delivery's key to `Holder.forget`.
+        """Claim up to `wanted` items. The caller must later pass each delivery's key to `Holder.forget`.
         If it `drains`, this also returns when every item is finished."""
+        demand = wanted if isinstance(wanted, Demand) else Demand(lambda: wanted)
         layout, deadline = self._layout, context.deadline(timeout)
         yield from self._compact(context)
         candidates, self._candidates = self._candidates, ()
-        if sum(count_in(pair.key) for pair in candidates) < limit or context.clock() >= self._maintain_at:
+        enough = 1 if demand.is_single else demand.limit()
+        if sum(count_in(pair.key) for pair in candidates) < enough or context.clock() >= self._maintain_at:
             candidates = ()
-        while True:
+        while limit := demand.limit():
             if not candidates:
                 head = yield from self._read_head(context, limit)
                 candidates = head.page.kvs
             if not candidates:
                 if context.clock() >= deadline:
-                    return None, []
+                    break
                 if drains and not head.active_keys and (yield from queue_calls.join(context, layout, 0)):
-                    return None, []
-                events = yield Wait(
-                    layout.active if drains else layout.ready,
-                    prefix_end(layout.scheduled),
-                    head.page.revision,
-                    max(0.0, min(deadline, head.wake_at) - context.clock()),
-                    partial(head.wakes_drainer, layout) if drains else lambda event: not event.is_delete,
-                )
-                candidates = [e.kv for e in events if e.key.startswith(layout.ready) and not e.is_delete]
-                self._read_at = context.clock()
+                    break
+                candidates = yield from self._wait(context, demand, head, deadline, drains)
                 if not candidates:
                     self.rewind()
                     continue
             holder = yield from self._usable_holder(context)
-            claims = yield from self._claimable(context, candidates, limit)
+            if not (limit := demand.limit()):
+                break
+            level = level_of(name_in(candidates[0].key))
+            candidates = [*takewhile(lambda pair: level_of(name_in(pair.key)) == level, candidates)]  # noqa: B023
+            claims = yield from self._claimable(context, candidates, limit, 1 if demand.is_single else limit)
             if claims and limit == 1:
                 claims += self._substitutes(context, candidates, claims[0][0])
             if claims and (deliveries := (yield from self._claim(context, holder, claims, limit))):
                 return holder, deliveries
             candidates, self._candidates = self._candidates, ()
+        return None, []
 
-    def close(self, context: Context) -> Steps[None]:
+    def _wait(
+        self, context: Context, demand: Demand, head: _Head, deadline: float, drains: bool
+    ) -> Steps[list[KeyValue]]:
+        """Returns the items that have become ready, in their order."""
+        layout = self._layout
+        demand.is_waiting = True
+        try:
+            demand.before_wait()
+            if not demand.limit():
+                return []
+            events = yield Wait(
+                layout.active if drains else layout.ready,
+                prefix_end(layout.scheduled),
+                head.page.revision,
+                max(0.0, min(deadline, head.wake_at) - context.clock()),
+                partial(head.wakes_drainer, layout) if drains else lambda event: not event.is_delete,
+            )
+        finally:
+            demand.is_waiting = False
+        self._read_at = context.clock()
+        arrived = {e.key: e.kv for e in events if e.key.startswith(layout.ready) and not e.is_delete}
+        return [arrived[key] for key in sorted(arrived)]
+
+    def close(self, context: Context, *, has_failed: bool = False) -> Steps[None]:
+        """Unless the consumer `has_failed`, the attempts of its items do not count."""
         holder, self._holder = self._holder, None
         if holder is not None and not holder.lease.is_inherited:
+            try:
+                for _ in range(CLAIM_PAUSES_MAX):
+                    if not holder.claims:
+                        break
+                    yield Pause(CLAIM_PAUSE_SECONDS)
+                if not has_failed and (holder.outstanding or holder.is_retired or holder.has_copies):
+                    yield from queue_calls.release_all(context, self._layout, holder.name)
+            finally:
+                holder.lease.is_abandoned = True
             yield from steps.revoke(context, holder.lease)
             yield from queue_calls.sign_off(context, self._layout, holder.name)
         self.rewind()
@@ -245,7 +304,7 @@ class Consumer:
             if has_work and not has_maintained:
                 has_maintained = True
                 yield from queue_calls.move_all(
-                    context, due, lambda pair: (layout.ready + id_in(pair.key), pair.value)
+                    context, due, lambda pair: [Put(layout.ready + name_in(pair.key), pair.value)]
                 )
                 if owners.count > consumers.count:
                     yield from queue_calls.recover(context, layout)
@@ -278,6 +337,9 @@ class Consumer:
                 yield from steps.once(context, layout.prefix, [], keys)
             # Another thread or task may have registered one in the meantime.
             self._holder = chosen = self._current_holder(context) or holder
+            if chosen is not holder:
+                yield from steps.revoke(context, lease)
+                yield from queue_calls.sign_off(context, layout, holder.name)
             return chosen
         finally:
             if self._holder is not holder:
@@ -309,16 +371,19 @@ class Consumer:
         batch = context.random.choice(choices)
         return next(steps.batches(batch, lambda pair: 3 * len(pair.key) + len(pair.value)), [])
 
-    def _claimable(self, context: Context, candidates: Sequence[KeyValue], limit: int) -> Steps[list[_Claim]]:
+    def _claimable(
+        self, context: Context, candidates: Sequence[KeyValue], limit: int, pack_max: int
+    ) -> Steps[list[_Claim]]:
         layout = self._layout
         claims: list[_Claim] = []
         for pair in self._choose(context, candidates, limit) or candidates[:1]:
             item = item_in(pair)
             if item is None:
-                dead_letter = layout.leave_ready(pair, Put(layout.dead + id_in(pair.key), pair.value))
+                dead_letter = layout.leave_ready(pair, Put(layout.dead + name_in(pair.key), pair.value))
                 yield from steps.commit(context, TxnParts().then(dead_letter))
-            elif len(item.items) > limit:
-                yield from queue_calls.split_ready(context, layout, pair, item, limit)
+            elif len(item.items) > pack_max:
+                yield from queue_calls.split_ready(context, layout, pair, item, pack_max)
+                self._low = min(self._low, pair.key.rpartition(b"+")[0])  # its first item sorts before it
             else:
                 claimed = self._claimed(context, item)
                 # An item that kills its consumer must not use up the last attempt of its whole batch.
@@ -348,19 +413,23 @@ class Consumer:
         """With a `limit` of 1, only the first claim that is possible takes effect."""
         layout = self._layout
         mine = layout.active + b"%s/%d/" % (holder.name, next(context.numbers))
-        keys = [mine + id_in(pair.key) for pair, _ in claims]
+        keys = [mine + name_in(pair.key) for pair, _ in claims]
         is_fresh = context.clock() - self._read_at < FRESH_SECONDS
         is_known = False
         holder.outstanding.add(mine)
+        holder.claims.add(mine)
         try:
             moves = [
                 layout.leave_ready(pair, Put(key, encode_item(item)))
                 for key, (pair, item) in zip(keys, claims, strict=True)
             ]
             moves = [steps.first_of(moves)] if limit == 1 else moves
-            is_alive = CreateRevision(layout.consumers + holder.name) > 0
-            applied = yield from steps.once(context, layout.prefix, [is_alive], [*moves, self._head(limit)])
-            if not applied.succeeded:  # the lease has expired; `finally` retires it
+            own, level = layout.consumers + holder.name, level_of(name_in(claims[0][0].key))
+            conditions = [CreateRevision(own) > 0, CreateRevision(layout.ready, layout.ready + level) == 0]
+            applied = yield from steps.once(context, layout.prefix, conditions, [*moves, self._head(limit)])
+            if not applied.succeeded:  # `finally` retires a lease that has expired
+                is_known = (yield from steps.get(context, own)) is not None
+                self._low, self._candidates = layout.ready, ()
                 return []
             if applied.responses is None:
                 found = yield from steps.read(context, *(Range(key, keys_only=True) for key in keys))
@@ -379,6 +448,7 @@ class Consumer:
             holder.outstanding.update(delivery.key for delivery in deliveries)
             is_known = True
         finally:
+            holder.claims.discard(mine)
             holder.forget(mine, is_settled=is_known)
         has_collided = is_fresh and not all(won[:limit])
         self._spread = min(self._spread * 2, SPREAD_MAX) if has_collided else max(self._spread * 0.8, 1.0)

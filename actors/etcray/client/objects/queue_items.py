@@ -1,18 +1,24 @@
 # etcray: pure
 """How a queue is stored. An item is one key, which moves between four prefixes:
 
-    ready/ID               waiting; an ID starts with the producer's time in ns, so key order is FIFO
-    scheduled/DUE/ID       delayed until DUE
-    active/LEASE/CLAIM/ID  delivered to the consumer with that lease; CLAIM makes the key unique to a delivery
-    dead/ID                failed on its last attempt
+    ready/NAME               waiting, in the order of the names
+    scheduled/DUE/NAME       delayed until DUE
+    active/LEASE/CLAIM/NAME  delivered to the consumer with that lease; CLAIM is unique to a delivery
+    dead/NAME                failed on its last attempt
 
-    consumers/LEASE        on the consumer's lease
-    owners/LEASE           the same without a lease: what is left of a dead consumer until its items are back
-    seen/1/DIGEST          an item that `put_new` has added; 1 is the format of the digest
+    consumers/LEASE          on the consumer's lease
+    owners/LEASE             the same without a lease: it outlives a dead consumer until its items are back
+    seen/1/DIGEST            an item that `put_new` has added; 1 is the format of the digest
+    tasks/1/ID               the `Record` of an item, format 1
+    throttle/                the limiter of workers with a rate
 
-Servers pay per key, so items that are put together share one: a *pack* `ID+COUNT` below `ready/` or `active/`
-holds COUNT items with consecutive IDs. A consumer that needs only some splits it first. Each ready pack has
-an empty key `packs/ID+COUNT`, so that counting items does not list the queue.
+A name is `[0LEVEL-]TIME-RANDOM[~ID]`. LEVEL is 9 minus the priority, and TIME the producer's, in ns. An item
+without an id of the user's has its name as its id. Id and priority are in the name because every consumer
+keeps that, also one that knows neither.
+
+Servers pay per key, so items put together share one: a *pack* `NAME+COUNT` below `ready/` or `active/`
+holds COUNT items with consecutive names. A consumer that needs only some splits it first. Each ready pack has
+an empty key `packs/NAME+COUNT`, so that counting items does not list the queue.
 
 Every move compares the item's mod revision, so of two competing moves one wins, and a late copy does nothing.
 """
@@ -21,25 +27,39 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, Literal
+from urllib.parse import unquote
 
 import msgspec
 from msgspec.structs import replace
 
 from etcray.client.compare import ModRevision
+from etcray.client.core import expiry
 from etcray.client.core.requests import Delete, Nested, Operation, Put
 from etcray.client.core.steps import when
 from etcray.client.objects import codecs
 from etcray.client.objects.errors import CodecError
 from etcray.client.results import KeyValue
+from etcray_storage.errors import Code
+from etcray_storage.protocol import deadlines
 
 QUEUES: Final = b"/etcray/queues/"
 PACK_BYTES_MAX: Final = 64 * 1024
 ERROR_CHARACTERS_MAX: Final = 2_000
 CONSUMER_GONE: Final = "the consumer stopped without acknowledging"
+FAILED_ACK: Final = "its ack or nack did not take effect"
+"""A plain acknowledgement after a failed one would drop the item without its writes, so this is a failure."""
 SECOND_NS: Final = 1_000_000_000
+PRIORITY_MAX: Final = 9
+ID_BYTES_MAX: Final = 256
+RESULT_TTL: Final = 86_400.0
+FAILURE_TTLS: Final = 7
+"""A failed item with an id is kept this many times as long as a result."""
+_NAME: Final = re.compile(rb"(0[0-8]-)?[0-9]{19}-[0-9a-f]+")
+_USUAL_LEVEL: Final = b"09"
 _TIME_DIGITS: Final = 19
 _DIGEST_DIGITS: Final = 32
 
@@ -52,13 +72,15 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
     items: tuple[Item, ...] = ()
     """The items of a pack. The fields below then apply to all of them."""
     attempts: int = 0
-    """The number of deliveries so far."""
+    """The number of deliveries so far, without those that were released."""
     is_last: bool = False
     """Whether a failure of the current delivery makes the item a dead letter."""
     since: float = 0.0
     """The time of the current delivery, on the consumer's clock."""
     error: str = ""
     """Why the previous attempt failed."""
+    interruptions: int = 0
+    """How often a `with` block was interrupted, and has released it."""
 
     @property
     def size(self) -> int:
@@ -71,8 +93,30 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
         return codecs.decode(self.pickle or bytes(self.value), codec, key)
 
 
+class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What is known about an id. The put of an item with an id writes one, and so does the end of such an
+    item or of any with a result. Until it has a `state`, the item's key tells its status."""
+
+    name: str
+    state: Literal["", "done", "failed", "cancelled"] = ""
+    attempts: int = 0
+    error: str = ""
+    result: Item | None = None
+
+
 encode_item: Final = msgspec.json.Encoder().encode
 _decode_item: Final = msgspec.json.Decoder(Item).decode
+
+
+_decode_record: Final = msgspec.json.Decoder(Record).decode
+
+
+def record_in(pair: KeyValue) -> Record:
+    try:
+        return _decode_record(pair.value)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        message = f"{pair.key_text} holds {pair.value[:40]!r}, which no queue has written: delete the key"
+        raise CodecError(Code.INVALID_ARGUMENT, message) from None
 
 
 def _item_from(data: bytes) -> Item:
@@ -94,8 +138,60 @@ def item_in(pair: KeyValue) -> Item | None:
     return item if is_whole and (item.items or item.size) else None
 
 
-def id_in(key: bytes) -> bytes:
+def name_in(key: bytes) -> bytes:
     return key.rpartition(b"/")[2]
+
+
+def named(plain: bytes, item_id: str | None, priority: int) -> bytes:
+    """The name `plain` with an id and a priority."""
+    if isinstance(priority, bool) or not isinstance(priority, int) or not 0 <= priority <= PRIORITY_MAX:
+        raise ValueError(f"priority must be an integer from 0 to {PRIORITY_MAX}, not {priority!r}")
+    name = b"0%d-%b" % (PRIORITY_MAX - priority, plain) if priority else plain
+    return name if item_id is None else name + b"~" + escaped(item_id)
+
+
+def escaped(item_id: str) -> bytes:
+    if not isinstance(item_id, str):
+        raise TypeError(f"an id is a str, not {type(item_id).__name__}")
+    if not 0 < len(item_id.encode()) <= ID_BYTES_MAX:
+        raise ValueError(f"an id must have 1 to {ID_BYTES_MAX} bytes, not {len(item_id.encode())}")
+    return item_id.replace("%", "%25").replace("/", "%2F").replace("+", "%2B").encode()
+
+
+def has_id(name: bytes) -> bool:
+    return b"~" in name and _NAME.fullmatch(name.partition(b"~")[0]) is not None
+
+
+def is_name(text: bytes) -> bool:
+    """Whether this can be the name of an item without an id."""
+    return _NAME.fullmatch(text) is not None
+
+
+def id_of(name: bytes) -> str:
+    if has_id(name):
+        return unquote(name.partition(b"~")[2].decode(errors="replace"))
+    return name.decode(errors="replace")
+
+
+def level_of(name: bytes) -> bytes:
+    """The names of higher priorities sort before this. A foreign name that sorts early is its own level."""
+    if name >= _USUAL_LEVEL:
+        return _USUAL_LEVEL
+    return name[:3] if name[:1] == b"0" and name[2:3] == b"-" else name
+
+
+def due_ns_of(name: bytes) -> int:
+    """When the item was put, plus its delay."""
+    return time_in(name.removeprefix(level_of(name)), b"")
+
+
+def holds(key: bytes, name: bytes) -> bool:
+    """Whether the key is that of the named item, or of its pack."""
+    own, count = name_in(key), count_in(key)
+    if count == 1:
+        return own == name
+    is_near = 0 <= time_in(name, b"") - time_in(own, b"") < count
+    return is_near and own[_TIME_DIGITS:].rpartition(b"+")[0] == name[_TIME_DIGITS:]
 
 
 def count_in(key: bytes) -> int:
@@ -113,7 +209,7 @@ def packed(entries: Sequence[tuple[bytes, Item]]) -> tuple[bytes, Item]:
 
 def unpacked(key: bytes, item: Item) -> Iterator[tuple[bytes, Item]]:
     """The id and the value of each item at this key."""
-    name = id_in(key)
+    name = name_in(key)
     if not item.items:
         yield name, item
     first, suffix = time_in(name, b""), name[_TIME_DIGITS:].rpartition(b"+")[0]
@@ -137,13 +233,21 @@ def delay_ns(seconds: float) -> int:
     return int(seconds * SECOND_NS)
 
 
+def text_of(error: BaseException) -> str:
+    """Errors are stored as text, because an exception may not unpickle."""
+    return f"{type(error).__name__}: {error}"
+
+
 def replacing(pair: KeyValue, *operations: Operation) -> Nested:
     return Nested(when(ModRevision(pair.key) == pair.mod_revision).then(Delete(pair.key), *operations))
 
 
 class Layout:
-    def __init__(self, prefix: bytes) -> None:
+    def __init__(self, prefix: bytes, result_ttl: float | None = RESULT_TTL) -> None:
         self.prefix = prefix
+        ttl_ms = expiry.ttl_ms(result_ttl, "result_ttl")
+        self._result_lease = deadlines.of_ttl(ttl_ms) if ttl_ms else 0
+        self._failure_lease = deadlines.of_ttl(ttl_ms * FAILURE_TTLS) if ttl_ms else 0
         self.ready = prefix + b"ready/"
         self.scheduled = prefix + b"scheduled/"
         self.packs = prefix + b"packs/"
@@ -152,6 +256,10 @@ class Layout:
         self.consumers = prefix + b"consumers/"
         self.owners = prefix + b"owners/"
         self.seen = prefix + b"seen/"
+        self.records = prefix + b"tasks/1/"
+        self.throttle = prefix + b"throttle/"
+        self.on_last_failure: Callable[[bytes, Item, str], list[Put]] = lambda name, item, error: []
+        """Further puts for the transaction that makes a dead letter."""
 
     def seen_key(self, identity: Any) -> bytes:
         """Equal for values with the same JSON, whatever the order of their keys. Pickles of equal values can
@@ -170,17 +278,50 @@ class Layout:
 
     def leave_ready(self, pair: KeyValue, *operations: Operation) -> Nested:
         if count_in(pair.key) > 1:
-            return replacing(pair, Delete(self.packs + id_in(pair.key)), *operations)
+            return replacing(pair, Delete(self.packs + name_in(pair.key)), *operations)
         return replacing(pair, *operations)
 
-    def waiting_key(self, item_id: bytes, due_ns: int | None) -> bytes:
-        return self.ready + item_id if due_ns is None else self.scheduled + stamp(due_ns) + b"/" + item_id
+    def waiting_key(self, name: bytes, due_ns: int | None) -> bytes:
+        return self.ready + name if due_ns is None else self.scheduled + stamp(due_ns) + b"/" + name
 
-    def after_failure(self, key: bytes, item: Item, error: str, due_ns: int | None) -> tuple[bytes, bytes]:
-        """The next key and value of an active item."""
+    def record_key(self, name: bytes) -> bytes:
+        return self.records + (name.partition(b"~")[2] if has_id(name) else name)
+
+    def put_record(self, name: bytes, record: Record) -> Put:
+        lease = (
+            0 if not record.state else self._failure_lease if record.state == "failed" else self._result_lease
+        )
+        return Put(self.record_key(name), encode_item(record), lease=lease)
+
+    def unfinished(self, name: bytes) -> list[Put]:
+        """The record of an item that begins its attempts, if it has an id."""
+        return [self.put_record(name, Record(name.decode()))] if has_id(name) else []
+
+    def after_success(self, name: bytes, item: Item, result: Item | None) -> list[Put]:
+        """What takes the place of an active item's key. So do the results of the next two methods."""
+        if result is None and not has_id(name):
+            return []
+        record = Record(name.decode(errors="replace"), "done", item.attempts, item.error, result)
+        return [self.put_record(name, record)]
+
+    def after_failure(self, name: bytes, item: Item, error: str, due_ns: int | None) -> list[Put]:
         text = error[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
         value = encode_item(replace(item, error=text, is_last=False, since=0.0))
-        return self.dead + id_in(key) if item.is_last else self.waiting_key(id_in(key), due_ns), value
+        if not item.is_last:
+            return [Put(self.waiting_key(name, due_ns), value)]
+        further = self.on_last_failure(name, item, text)
+        if not has_id(name):
+            return [Put(self.dead + name, value), *further]
+        record = Record(name.decode(), "failed", item.attempts, text)
+        dead = Put(self.dead + name, value, lease=self._failure_lease)
+        return [dead, self.put_record(name, record), *further]
+
+    def after_release(self, name: bytes, item: Item, due_ns: int | None = None) -> list[Put]:
+        """The attempt does not count."""
+        item = replace(item, attempts=max(0, item.attempts - 1), is_last=False, since=0.0)
+        if due_ns is None:
+            return self.put_ready(name, item)
+        return [Put(self.waiting_key(name, due_ns), encode_item(item))]
 
 
 @dataclass(slots=True)
@@ -204,6 +345,7 @@ class QueueStats:
 
     name: str
     ready: int
+    """Includes delayed items that are due."""
     delayed: int
     active: int
     """Delivered, and not yet acknowledged."""

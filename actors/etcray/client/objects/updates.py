@@ -64,7 +64,7 @@ def update(
         stored = yield from _after_conflict(context, key, conflicts)
 
 
-def put_if_absent(context: Context, prefix: bytes, key: bytes, put: Put) -> Steps[KeyValue | None]:
+def put_if_absent(context: Context, prefix: bytes, key: bytes, put: Operation) -> Steps[KeyValue | None]:
     """Returns the pair that is there instead, if any."""
     applied = yield from steps.once(context, prefix, [_is_unchanged(key, None)], [put], [Range(key)])
     if applied.succeeded:

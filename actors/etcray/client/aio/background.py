@@ -1,0 +1,86 @@
+"""Work that must not end with the task that asked for it. `sync.background` is the same for threads."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Hashable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
+
+_tasks: Final[set[asyncio.Task[Any]]] = set()
+"""An event loop keeps only weak references to its tasks."""
+
+
+def scope() -> Hashable:
+    """Callers in the same scope can wait for each other."""
+    return asyncio.get_running_loop()
+
+
+def spawn(work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
+    task = asyncio.create_task(work())
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
+    return task
+
+
+async def run_to_end(
+    work: Callable[[], Coroutine[Any, Any, T]],
+    can_stop: Callable[[], bool],
+    undo: Callable[[T], Coroutine[Any, Any, None]],
+) -> T:
+    """If the caller is cancelled, `work` goes on unless it `can_stop`, and its result is passed to `undo`."""
+    task = spawn(work)
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        if task.done() or not can_stop():
+            spawn(partial(_undo_later, task, undo))
+        else:
+            task.cancel()
+        raise
+    try:
+        return task.result()
+    finally:
+        del task  # its exception refers to this frame
+
+
+async def _undo_later(task: asyncio.Task[T], undo: Callable[[T], Coroutine[Any, Any, None]]) -> None:
+    with suppress(Exception):  # nobody is left to tell
+        await undo(await task)
+
+
+class AsyncSignal:
+    """Wakes one waiter, once."""
+
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    async def wait(self, timeout: float | None = None) -> None:
+        if timeout is None:
+            await self._event.wait()
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await self._event.wait()
+
+
+class AsyncRunner:
+    """Runs one `work` at a time. That must return only when it has found nothing to do."""
+
+    def __init__(self) -> None:
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if self._task is None or self._task.done():
+            self._task = spawn(work)
+
+    def cancel(self) -> None:
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()

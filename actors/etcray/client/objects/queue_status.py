@@ -1,0 +1,237 @@
+# etcray: pure
+"""The status, the result and the cancellation of one item.
+
+A claim writes no record. So an unfinished item is looked for among the queue's keys, at one revision, and
+its status is right whichever consumer has moved it. A cancellation deletes the item's key, and thereby
+fences a running consumer as the loss of its lease would.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final, Literal, NamedTuple
+
+from etcray.client.compare import ModRevision
+from etcray.client.core import calls, expiry, steps
+from etcray.client.core.requests import Range, TxnParts
+from etcray.client.core.steps import BATCH_ITEMS_MAX, Context, Steps, Wait, when
+from etcray.client.errors import AccessDeniedError, CompactedError, ExhaustedError
+from etcray.client.objects import codecs, queue_calls
+from etcray.client.objects.errors import (
+    ItemCancelledError,
+    ItemFailedError,
+    ItemNotFoundError,
+    ResultTimeoutError,
+)
+from etcray.client.objects.queue_items import (
+    SECOND_NS,
+    Item,
+    Layout,
+    Record,
+    count_in,
+    due_ns_of,
+    escaped,
+    holds,
+    is_name,
+    item_in,
+    name_in,
+    record_in,
+    replacing,
+    stamp,
+)
+from etcray.client.results import KeyValue
+from etcray.client.values import prefix_end
+from etcray_storage.errors import Code
+
+State = Literal["waiting", "running", "done", "failed", "cancelled", "unknown"]
+
+PAGE_KEYS: Final = 10_000
+LOOKS_MAX: Final = 1_000
+"""The most times that one call starts again, because the item has moved or a revision was compacted."""
+POLL_SECONDS_FIRST: Final = 0.5
+POLL_SECONDS_MAX: Final = 5.0
+"""A waiter looks for the item this often, for the ends that write no record."""
+
+
+@dataclass(frozen=True, slots=True)
+class ItemStatus:
+    """The state of one item, at one revision."""
+
+    id: str
+    state: State
+    """One of waiting, running, done, failed, cancelled and unknown."""
+    attempts: int
+    """The attempts that have begun, without those that were released."""
+    error: str
+    """Why the last failed attempt failed; empty if none has."""
+    due_at: float | None
+    """When the item was put, plus its delay, in seconds since 1970; None if it is unknown."""
+    _result: Item | None = field(default=None, repr=False)
+    _codec: codecs.Codec = field(default="json", repr=False)
+
+    @property
+    def result(self) -> Any:
+        """None unless the item is done, and has a result."""
+        return None if self._result is None else self._result.decoded(self._codec, self.id.encode())
+
+
+class _Found(NamedTuple):
+    revision: int
+    name: bytes = b""
+    stored: KeyValue | None = None
+    """The pair of the record."""
+    pair: KeyValue | None = None
+    """The pair of the item, or of its pack."""
+
+
+def _read_record(context: Context, layout: Layout, item_id: str) -> Steps[_Found]:
+    found = yield from steps.send(context, calls.range(layout.records + escaped(item_id), None, {}))
+    stored = calls.first(found)
+    if stored is None or (yield from expiry.is_overdue(context, stored)):
+        return _Found(found.revision, item_id.encode() if is_name(item_id.encode()) else b"")
+    return _Found(found.revision, record_in(stored).name.encode(), stored)
+
+
+def _find(context: Context, layout: Layout, item_id: str) -> Steps[_Found]:
+    for _ in range(LOOKS_MAX):
+        found = yield from _read_record(context, layout, item_id)
+        if not found.name or (found.stored and record_in(found.stored).state in ("done", "cancelled")):
+            return found
+        with suppress(CompactedError):
+            return found._replace(pair=(yield from _item_pair(context, layout, found.name, found.revision)))
+    raise _too_busy(item_id)
+
+
+def _item_pair(context: Context, layout: Layout, name: bytes, revision: int) -> Steps[KeyValue | None]:
+    due = due_ns_of(name)
+    packs = layout.packs + stamp(max(0, due - BATCH_ITEMS_MAX)), layout.packs + stamp(due + 1)
+    *own, packed, active = yield from steps.read(
+        context,
+        *(Range(key, revision=revision) for key in (layout.ready + name, layout.dead + name)),
+        Range(layout.waiting_key(name, due), revision=revision),
+        Range(*packs, keys_only=True, revision=revision),
+        Range(layout.active, prefix=True, keys_only=True, revision=revision),
+    )
+    for one in own:
+        if one.kvs:
+            return one.kvs[0]
+    keys = [*(layout.ready + name_in(pair.key) for pair in packed), *(pair.key for pair in active)]
+    start: bytes | None = layout.scheduled
+    while not (key := next((key for key in keys if holds(key, name)), None)):
+        if start is None:
+            return None
+        wanted = Range(
+            start, prefix_end(layout.scheduled), limit=PAGE_KEYS, keys_only=True, revision=revision
+        )
+        (page,) = yield from steps.read(context, wanted)
+        keys, start = [pair.key for pair in page], page.kvs[-1].key + b"\0" if page.more else None
+    return calls.first((yield from steps.read(context, Range(key, revision=revision)))[0])
+
+
+def _settled_find(context: Context, layout: Layout, item_id: str) -> Steps[_Found]:
+    """Does what the item's consumer has left undone, if this user may: there may be no other consumer."""
+    found = yield from _find(context, layout, item_id)
+    with suppress(AccessDeniedError, ExhaustedError):
+        if found.pair is not None and found.pair.key.startswith(layout.active):
+            holder = found.pair.key[len(layout.active) :].partition(b"/")[0]
+            if (yield from steps.get(context, layout.consumers + holder)) is None:
+                yield from queue_calls.recover(context, layout)
+                return (yield from _find(context, layout, item_id))
+        elif found.pair is None and found.stored is not None and not record_in(found.stored).state:
+            # Its consumer does not know records. Without an end, this one would never expire.
+            done = layout.put_record(found.name, Record(found.name.decode(), "done"))
+            yield from steps.commit(
+                context, when(ModRevision(found.stored.key) == found.stored.mod_revision).then(done)
+            )
+    return found
+
+
+def _status_of(layout: Layout, codec: codecs.Codec, item_id: str, found: _Found) -> ItemStatus:
+    due_at = due_ns_of(found.name) / SECOND_NS
+    if found.pair is not None:
+        key, item = found.pair.key, item_in(found.pair) or Item(error="the value of its key is not an item")
+        state: State = (
+            "running"
+            if key.startswith(layout.active)
+            else "failed"
+            if key.startswith(layout.dead)
+            else "waiting"
+        )
+        return ItemStatus(item_id, state, item.attempts, item.error, due_at)
+    if found.stored is None:
+        return ItemStatus(item_id, "unknown", 0, "", None)
+    record = record_in(found.stored)
+    return ItemStatus(
+        item_id, record.state or "done", record.attempts, record.error, due_at, record.result, codec
+    )
+
+
+def status(context: Context, layout: Layout, codec: codecs.Codec, item_id: str) -> Steps[ItemStatus]:
+    return _status_of(layout, codec, item_id, (yield from _settled_find(context, layout, item_id)))
+
+
+def result(
+    context: Context, layout: Layout, codec: codecs.Codec, item_id: str, timeout: float | None
+) -> Steps[Any]:
+    """The usual wait is one read and one watch of the record."""
+    deadline, pause = context.deadline(timeout), POLL_SECONDS_FIRST
+    found = yield from _read_record(context, layout, item_id)
+    is_unfinished = (
+        found.stored is not None and not record_in(found.stored).state and context.clock() < deadline
+    )
+    while True:
+        if is_unfinished:
+            seconds, pause = min(pause, deadline - context.clock()), min(2 * pause, POLL_SECONDS_MAX)
+            events = yield Wait(layout.records + escaped(item_id), None, found.revision, max(0.0, seconds))
+            found = found._replace(
+                stored=events[0].kv if events and not events[0].is_delete else None, pair=None
+            )
+        if found.stored is None or record_in(found.stored).state not in ("done", "cancelled"):
+            found = yield from _settled_find(context, layout, item_id)
+        now = _status_of(layout, codec, item_id, found)
+        is_unfinished = now.state in ("waiting", "running")
+        if not is_unfinished or context.clock() >= deadline:
+            return _result_of(now)
+
+
+def _result_of(now: ItemStatus) -> Any:
+    what = f"item {now.id!r}"
+    match now.state:
+        case "done":
+            return now.result
+        case "failed":
+            raise ItemFailedError(Code.ABORTED, f"{what} has failed on attempt {now.attempts}: {now.error}")
+        case "cancelled":
+            raise ItemCancelledError(Code.CANCELED, f"{what} was cancelled")
+        case "unknown":
+            reasons = "it was never put, or its record has expired"
+            if is_name(now.id.encode()):
+                reasons += ", or it was put without id= and acknowledged without result="
+            raise ItemNotFoundError(Code.NOT_FOUND, f"{what} is unknown: {reasons}")
+    raise ResultTimeoutError(Code.DEADLINE_EXCEEDED, f"{what} is still {now.state}")
+
+
+def cancel(context: Context, layout: Layout, item_id: str) -> Steps[bool]:
+    for _ in range(LOOKS_MAX):
+        _, name, stored, pair = yield from _find(context, layout, item_id)
+        if pair is None or pair.key.startswith(layout.dead):
+            return stored is not None and record_in(stored).state == "cancelled"
+        item = item_in(pair)
+        if item is None or count_in(pair.key) == 1:
+            item = item or Item()
+            record = layout.put_record(name, Record(name.decode(), "cancelled", item.attempts, item.error))
+            answer, _ = yield from steps.commit(context, TxnParts().then(replacing(pair, record)))
+            if steps.as_txn(answer.responses[0]).succeeded:
+                return True
+        elif pair.key.startswith(layout.ready):
+            yield from queue_calls.split_ready(context, layout, pair, item, 1)
+        else:
+            yield from queue_calls.split_active(context, pair)
+    raise _too_busy(item_id)
+
+
+def _too_busy(item_id: str) -> ExhaustedError:
+    return ExhaustedError(
+        Code.RESOURCE_EXHAUSTED, f"item {item_id!r} has moved {LOOKS_MAX} times during the call"
+    )

@@ -1,0 +1,103 @@
+"""One call of a worker's function, and the report of its failure."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+from collections.abc import Callable
+from functools import partial
+from queue import SimpleQueue
+from typing import Any, NamedTuple
+
+from etcray.client.aio.loops import call_in
+from etcray.client.core.leases import logger
+from etcray.client.core.threads import start_thread
+from etcray.client.objects.errors import FencedError
+
+
+class Outcome(NamedTuple):
+    result: Any = None
+    error: BaseException | None = None
+
+
+def is_async(function: Any) -> bool:
+    target = function.func if isinstance(function, partial) else function
+    return inspect.iscoroutinefunction(target) or inspect.iscoroutinefunction(type(target).__call__)
+
+
+def report(item_id: str, attempt: int, error: BaseException) -> None:
+    kind = "was taken over" if isinstance(error, FencedError) else "failed"
+    logger.error("attempt %d of %s %s:", attempt, item_id, kind, exc_info=error)
+
+
+def _resolve(future: asyncio.Future[Outcome], outcome: Outcome) -> None:
+    if not future.done():
+        future.set_result(outcome)
+
+
+class SlotThread:
+    """Runs the plain calls of one slot. Unlike an executor's thread, it does not keep the process alive."""
+
+    def __init__(self) -> None:
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        """Holds at most one call, and the end."""
+        self._is_started = False
+
+    def submit(self, function: Callable[[], Any]) -> asyncio.Future[Outcome]:
+        loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+        future: asyncio.Future[Outcome] = loop.create_future()
+
+        def call() -> None:
+            try:
+                outcome = Outcome(context.run(function))
+            except BaseException as error:
+                outcome = Outcome(error=error)
+            call_in(loop, partial(_resolve, future, outcome))
+
+        self._calls.put(call)
+        if not self._is_started:
+            self._is_started = True
+            start_thread(self._serve, "etcray-worker")
+        return future
+
+    def close(self) -> None:
+        """The thread ends after its present call."""
+        self._calls.put(None)
+
+    def _serve(self) -> None:
+        while (call := self._calls.get()) is not None:
+            call()
+            del call
+
+
+class Call:
+    """A call that has begun. `task` ends when the function has, with its outcome."""
+
+    def __init__(self, function: Callable[[Any], Any], message: Any, thread: SlotThread | None) -> None:
+        self.message = message
+        self.began = asyncio.get_running_loop().time()
+        self._is_in_thread = False
+        self.task = asyncio.create_task(self._run(function, thread))
+
+    def stop(self) -> None:
+        """Tell the function that its result will be refused."""
+        if not self.message._is_cancelled:
+            self.message._is_cancelled = True
+            if not self._is_in_thread:
+                self.task.cancel()
+
+    def outcome(self) -> Outcome:
+        return Outcome(error=asyncio.CancelledError()) if self.task.cancelled() else self.task.result()
+
+    async def _run(self, function: Callable[[Any], Any], thread: SlotThread | None) -> Outcome:
+        try:
+            if thread is None:
+                return Outcome(await function(self.message))
+            self._is_in_thread = True
+            outcome = await thread.submit(partial(function, self.message))
+            self._is_in_thread = False
+            # A lambda, or the wrapper of a decorator, may return the coroutine of an async function.
+            return Outcome(await outcome.result) if inspect.iscoroutine(outcome.result) else outcome
+        except (Exception, SystemExit) as error:
+            return Outcome(error=error)

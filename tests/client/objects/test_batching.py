@@ -1,0 +1,132 @@
+"""Concurrent calls of a queue share requests, and no caller notices."""
+
+import asyncio
+import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from etcray.client import AsyncClient, Client, FencedError, NotFoundError, Put, Version
+from tests.waiting import wait_for
+
+
+def run(kv, program):
+    async def main():
+        async with AsyncClient(kv.endpoints) as client, client.queue("q", ttl=600) as queue:
+            await program(queue)
+
+    asyncio.run(main())
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    methods = []
+    for kind in (Client, AsyncClient):
+        real = kind._call
+        monkeypatch.setattr(
+            kind, "_call", lambda one, call, real=real: methods.append(call) or real(one, call)
+        )
+    return methods
+
+
+def test_tasks_share_their_puts_gets_and_acks(kv, sent):
+    async def program(queue):
+        await queue.put(-1)
+        await (await queue.get()).ack()
+        sent.clear()
+        await asyncio.gather(*(queue._client.queue("q").put(n, id=str(n)) for n in range(60)))
+        assert len(sent) == 2
+        messages = await asyncio.gather(*(queue.get() for _ in range(60)))
+        assert len(sent) < 20
+        sent.clear()
+        await asyncio.gather(*(message.ack(result=message.value) for message in messages))
+        assert len(sent) == 2
+        assert [await queue.result(str(n)) for n in range(60)] == list(range(60))
+
+    run(kv, program)
+
+
+def test_threads_share_them_too(kv, sent):
+    def produce_and_consume(first):
+        together.wait()
+        for number in range(first, first + 10):
+            queue.put(number)
+        return [message.value for _ in range(10) if (message := queue.get(30)).ack()]
+
+    together = threading.Barrier(16)
+    with kv.queue("q", ttl=600) as queue, ThreadPoolExecutor(16) as pool:
+        values = [value for some in pool.map(produce_and_consume, range(0, 160, 10)) for value in some]
+        assert list(pool.map(queue.get, [0, 0.05] * 8)) == [None] * 16
+    assert sorted(values) == list(range(160))
+    assert sum(call.writes for call in sent) < 3 * 160
+
+
+def test_each_caller_of_a_batch_gets_the_answer_that_it_would_get_alone(kv):
+    async def program(queue):
+        await asyncio.gather(*(queue.put(n, id=str(n % 8)) for n in range(12)))
+        messages = await queue.get_many()
+        assert len(messages) == 8 == (await queue.stats()).unfinished
+        await queue.cancel(messages[1].id)
+        first = [Version("/first") == 0]
+        outcomes = await asyncio.gather(
+            *(messages[n].ack(Put("/same", str(n))) for n in range(4)),
+            messages[4].ack(Put("/leased", "", lease=12345)),
+            *(messages[5].ack(Put(f"/twice/{n}", "")) for n in range(2)),
+            *(messages[n].ack(Put("/first", ""), compare=first) for n in (6, 7)),
+            return_exceptions=True,
+        )
+        kinds = [one if isinstance(one, bool) else type(one) for one in outcomes]
+        assert kinds[:5] == [True, FencedError, True, True, NotFoundError]
+        assert (set(kinds[5:7]), set(kinds[7:])) == ({True, FencedError}, {True, False})
+
+    run(kv, program)
+    assert (kv.get("/same").version, kv.get_prefix("/twice/").count) == (3, 1)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_cancelled_calls_lose_no_item_and_use_no_attempt(kv, seed):
+    rng = random.Random(seed)
+
+    async def cancel_soon(call):
+        task = asyncio.create_task(call)
+        for _ in range(rng.randrange(40)):
+            await asyncio.sleep(0)
+        task.cancel()
+        await asyncio.wait([task])
+        return None if task.cancelled() else task.result()
+
+    async def consume(queue, is_patient):
+        while len(done) < 40:
+            call = queue.get(0.05) if is_patient else rng.choice([queue.get, lambda: queue.get_many(3)])()
+            got = await (call if is_patient else cancel_soon(call))
+            for message in got if isinstance(got, list) else filter(None, [got]):
+                await message.ack()
+                done.append((message.value, message.attempt))
+            await asyncio.sleep(0.01 * is_patient)
+
+    async def program(queue):
+        noise = (cancel_soon(queue._client.queue("other").put(n)) for n in range(10))
+        puts = (queue.put(n) for n in range(40))
+        await asyncio.gather(*puts, *noise, *(consume(queue, n == 0) for n in range(5)))
+
+    done = []
+    run(kv, program)
+    assert sorted(done) == [(number, 1) for number in range(40)]
+
+
+def test_waiting_tasks_share_a_watch_that_ends_with_the_last(kv):
+    async def program(queue):
+        watches = queue._client._watches.loops.current().hub
+        patient = [asyncio.create_task(queue.get()) for _ in range(8)]
+        assert await queue.get(0.1) is None
+        await queue.put_many(range(3))
+        while sum(task.done() for task in patient) < 3:
+            await asyncio.sleep(0.01)
+        for task in patient:
+            task.cancel()
+        while not watches.is_idle:
+            await asyncio.sleep(0.01)
+
+    run(kv, program)
+    wait_for(lambda: kv.queue("q").stats().ready == 3)
