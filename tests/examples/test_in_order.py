@@ -108,6 +108,30 @@ def test_ray_programs(machine):
     assert "not an image" not in machine.run("etcray queue stats thumbnails")
 
 
+ITEMS_WITH_EVERY_OUTCOME = """
+with kv.queue("reports", max_attempts=2) as queue:
+    packed = queue.put_many(range(5))
+    first, second, third = queue.get_many(3)
+    first.ack()
+    second.nack("once")
+    queue.get().nack("twice")
+    queue.cancel(packed[3])
+    rows = kv.sql({query!r}).fetchall()
+outcomes = {{id: (wait is not None, attempts, outcome) for id, wait, attempts, outcome in rows}}
+assert len(rows) == 7 and outcomes["today"] == (True, 1, "done"), rows
+assert [outcomes[id] for id in packed] == [
+    (True, 1, "done"), (True, 2, "failed"), (True, 1, "running"), (False, 0, "cancelled"), (False, 0, "waiting")
+], rows
+"""
+
+
+def test_background_tasks(machine):
+    program = example("tasks.md", "def count_words") + example("tasks.md", "def render")
+    machine.python(program + ITEMS_WITH_EVERY_OUTCOME.format(query=example("tasks.md", "AS outcome")))
+    printed = machine.run(example("tasks.md", "etcray queue show"))
+    assert re.search(r"(?s)state +done.*result +2\n.*not cancelled", printed)
+
+
 def test_http_api(machine):
     assert '"value":"aGVsbG8="' in machine.run(example("http-api.md", "/v3/kv/put"))
     assert "hello" in machine.run(example("http-api.md", "/sql"))

@@ -57,6 +57,9 @@ ERRORS_OF_OTHER_LIBRARIES = {
     '"type[Account]" has no attribute "remote"',
     'Non-overlapping equality check (left operand type: "list[Any]", right operand type: "int")',
     '"type[Translator]" has no attribute "bind"',
+    '"type[Indexer]" has no attribute "bind"',
+    '"type[Api]" has no attribute "bind"',
+    '"type[Summaries]" has no attribute "bind"',
     # duckdb.sql returns None only for a statement without a result.
     'Item "None" of "DuckDBPyRelation | None" has no attribute "fetchall"',
 }
