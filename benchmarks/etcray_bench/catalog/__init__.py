@@ -12,6 +12,7 @@ because `lab` depends on the reports, and the reports look up an experiment's pl
     parts                the cost of an fsync, a log append and an apply
     versus_etcd          comparisons with etcd, with versus_etcd_watch and versus_etcd_history
     versus_redis         the rate limiter and a cache beside Redis; versus_redis_calls: its workload
+    versus_celery        background tasks beside Celery; versus_celery_tasks: its submitters and workers
     history_costs        lag, rebuild time and query cost of the history; changes: its test data
     query_costs          the cost of one query: by the history's size, of Kubernetes objects, by protocol
     ten_questions        the manual's ten questions beside plain DuckDB

@@ -25,6 +25,7 @@ MODULES: Final = (
     "versus_etcd_watch",
     "versus_etcd_history",
     "versus_redis",
+    "versus_celery",
     "history_costs",
     "query_costs",
     "ten_questions",

@@ -65,6 +65,13 @@ def _redis_for(point: PointValues, settings: Settings) -> Iterator[tuple[str, in
         yield server.url, server.process_id, conditions
 
 
+def revoke_leases(system: System) -> None:
+    """A lease that is left, such as that of the receipts, would force a new cluster."""
+    with system.client() as client:
+        for lease in client.leases():
+            GrantedLease(client, lease, 0, 0.0).revoke()
+
+
 class VersusRedis(Experiment):
     """A point of Redis has the same cluster as the others. It stays idle, as etcd does beside etcray."""
 
@@ -98,9 +105,7 @@ class VersusRedis(Experiment):
 
     def clean_up(self, system: System, point: PointValues) -> None:
         if point["store"] == ETCRAY and point["operation"] != REFUSED:
-            with system.client() as client:
-                for lease in client.leases():  # the receipts' lease would force a new cluster
-                    GrantedLease(client, lease, 0, 0.0).revoke()
+            revoke_leases(system)
             super().clean_up(system, point)
 
 

@@ -29,6 +29,10 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "versus-etcd-watch": {"watchers": (5,), "writers": (1,)},
     "versus-etcd": {"load": ("put-1", "watch-1", "watch-create-10")},
     "versus-redis": {"operation": ("admitted", "refused", "write", "read", "cached-read"), "clients": (4,)},
+    "versus-celery": {
+        "runner": ("celery-prefork", "celery-solo", "celery-threads", "etcray"),
+        "clients": (4,),
+    },
     "idle-watchers": {"watchers": (200,), "system": ("etcd",)},
     "performance": {"row": ("get-1", "watch", "silent-leader"), "cluster": ("etcd", "ray-1")},
     "history": {"history": (True,), "clients": (4,)},
