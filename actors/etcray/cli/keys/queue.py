@@ -1,8 +1,10 @@
-"""queue ls, stats and retry: the queues that Python programs create with `Client.queue`."""
+"""queue ls, stats, retry, show and cancel: the queues that Python programs create with `Client.queue`."""
 
 from __future__ import annotations
 
+import json
 from dataclasses import asdict
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -12,12 +14,13 @@ from etcray.cli.option_classes import Commands
 from etcray.errors import CommandFailedError, OptionsError
 
 if TYPE_CHECKING:
-    from etcray.client import Client, Queue, QueueStats
+    from etcray.client import Client, ItemStatus, Queue, QueueStats
 
 QueueName = Annotated[str, typer.Argument(metavar="NAME", help="Name of the queue.", show_default=False)]
+ItemId = Annotated[str, typer.Argument(metavar="ID", help="The id that `put` returned.", show_default=False)]
 
 app = Commands()
-queue_app = Commands(help="Inspect work queues, and retry their dead letters.", no_args_is_help=True)
+queue_app = Commands(help="Inspect work queues, cancel items, and retry dead letters.", no_args_is_help=True)
 app.add_typer(queue_app, name="queue")
 
 
@@ -101,3 +104,50 @@ def retry(
             "`etcray queue stats` lists them"
         )
     at.answer({"name": name, "retried": count}, [f"retried {count} dead letter{'' if count == 1 else 's'}"])
+
+
+def _status(queue: Queue[object], item_id: str) -> ItemStatus:
+    """Of a known item."""
+    try:
+        found = queue.status(item_id)
+    except ValueError as error:
+        raise OptionsError(str(error)) from error
+    if found.state == "unknown":
+        raise CommandFailedError(
+            f"queue {queue.name!r} has no item {item_id!r}: it was never put, or has ended and has no record"
+        )
+    return found
+
+
+@queue_app.command()
+def show(name: QueueName, item_id: ItemId, *, at: ClientOptions) -> None:
+    """Show one item's state, attempts, last error and result. A pickled result is not shown."""
+    from etcray.cli.output import columns
+    from etcray.client import CodecError
+
+    with client_of(at) as client:
+        found = _status(_queue(client, name), item_id)
+    try:
+        result, is_pickled = found.result, False
+    except CodecError:
+        result, is_pickled = None, True
+    due_at = datetime.fromtimestamp(found.due_at or 0, UTC).isoformat(timespec="milliseconds")
+    rows = [["id", found.id], ["state", found.state], ["attempts", str(found.attempts)], ["due at", due_at]]
+    if found.error:
+        rows.append(["last error", " ".join(found.error.split())])
+    if found.state == "done":
+        rows.append(["result", "(a pickle)" if is_pickled else json.dumps(result, ensure_ascii=False)])
+    fields = {"id": found.id, "state": found.state, "attempts": found.attempts, "error": found.error}
+    at.answer({**fields, "due_at": due_at, "result": result, "is_result_pickled": is_pickled}, columns(rows))
+
+
+@queue_app.command()
+def cancel(name: QueueName, item_id: ItemId, *, at: ClientOptions) -> None:
+    """Cancel a waiting or running item. Fails if the item is done, has failed, or is unknown."""
+    with client_of(at) as client:
+        queue = _queue(client, name)
+        _status(queue, item_id)
+        if not queue.cancel(item_id):
+            state = _status(queue, item_id).state
+            raise CommandFailedError(f"item {item_id!r} was not cancelled: its state is {state}")
+    at.answer({"id": item_id, "state": "cancelled"}, [f"cancelled {item_id}"])
