@@ -120,7 +120,8 @@ with kv.queue("reports", max_attempts=2) as queue:
 outcomes = {{id: (wait is not None, attempts, outcome) for id, wait, attempts, outcome in rows}}
 assert len(rows) == 7 and outcomes["today"] == (True, 1, "done"), rows
 assert [outcomes[id] for id in packed] == [
-    (True, 1, "done"), (True, 2, "failed"), (True, 1, "running"), (False, 0, "cancelled"), (False, 0, "waiting")
+    (True, 1, "done"), (True, 2, "failed"), (True, 1, "running"),
+    (False, 0, "cancelled"), (False, 0, "waiting")
 ], rows
 """
 

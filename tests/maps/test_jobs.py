@@ -271,7 +271,26 @@ def test_a_message_is_not_acknowledged_for_a_coroutine_or_generator(local, hidde
     queue.put("item")
     with pytest.raises(MapError, match="does not run it"):
         draining.Handler(queue, lambda message: hidden(message), lambda: None)(None)
-    assert queue.stats().ready == 1
+    assert queue.get().attempt == 1
+
+
+def test_a_drain_that_finds_other_code_uses_no_attempt(local):
+    def verify():
+        raise MapError("another version")
+
+    queue = local.queue("q", max_attempts=1)
+    queue.put("item")
+    with pytest.raises(MapError, match="another version"):
+        draining.Handler(queue, print, verify)(None)
+    assert queue.get(timeout=0).attempt == 1
+
+
+@pytest.mark.parametrize(
+    "options", [{"count": 0}, {"concurrency": 0}, {"per": 60}, {"ray_options": {"lifetime": "detached"}}]
+)
+def test_wrong_options_of_workers_are_refused_before_any_starts(jobs, local, options):
+    with pytest.raises(ValueError, match=next(iter(options))):
+        jobs.start_workers(print, local.queue("q"), **options)
 
 
 def test_a_model_that_needs_an_argument_is_not_created_for_each_item(jobs):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import re
 import runpy
@@ -10,6 +11,7 @@ import signal
 import subprocess
 import sys
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from importlib.util import find_spec
 from pathlib import Path
@@ -26,6 +28,7 @@ from etcray.support.processes import wait_until_gone
 from etcray_bench.etcd import free_ports
 from etcray_bench.programs import kills, maps, queues, waiters
 from tests.maps import values
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
@@ -345,6 +348,59 @@ def test_a_queue_is_drained_although_a_worker_dies(cluster):
             assert cluster.drain(work, queue, max_tasks=1).unfinished == 0
         assert lengths == {"a": 1, "kills once": 10, "later": 5}
         assert [letter.value for letter in queue.dead_letters()] == [7]
+        queue.delete()
+
+
+def test_workers_are_replaced_and_stop_without_using_attempts(cluster, tmp_path, caplog):
+    broken = tmp_path / "broken"
+
+    class Model:
+        def __init__(self):
+            if broken.exists():
+                raise OSError("no weights")
+            self.loop = asyncio.get_running_loop()
+
+        async def __call__(self, message):
+            if message.value == "kills once" and message.attempt == 1:
+                broken.touch()
+                os._exit(1)
+            await asyncio.sleep(600 if message.value == "slow" else 0)
+            return self.loop is asyncio.get_running_loop()
+
+    with cluster.client() as kv, ThreadPoolExecutor(1) as pool:
+        queue = kv.queue("served", ttl=5)
+        killer = queue.put("kills once")
+        with cluster.start_workers(Model, queue, grace=0.1, ray_options={"num_cpus": 0}) as workers:
+            waiting = pool.submit(workers.wait)
+            wait_for(lambda: "OSError: no weights" in caplog.text)
+            broken.unlink()
+            assert queue.result(killer, timeout=120) is True
+            slow = queue.put("slow")
+            wait_for(lambda: queue.status(slow).state == "running")
+        waiting.result(60)
+        assert (queue.status(slow).state, queue.status(slow).attempts) == ("waiting", 0)
+        queue.delete()
+
+
+def test_workers_report_a_failed_start_and_outlive_their_object(cluster):
+    class Broken:
+        def __init__(self):
+            raise OSError("no weights")
+
+        def __call__(self, message): ...
+
+    with cluster.client() as kv:
+        queue, options = kv.queue("kept"), {"ray_options": {"num_cpus": 0}}
+        with pytest.raises(MapError, match="no weights") as failure:
+            cluster.start_workers(Broken, queue, **options)
+        assert isinstance(failure.value.__cause__, OSError)
+
+        kept = weakref.ref(cluster.start_workers(lambda message: -message.value, queue, **options))
+        gc.collect()
+        assert queue.result(queue.put(3), timeout=60) == -3
+        ray.kill(kept()._actors[0])
+        with pytest.raises(MapError, match="cannot restart"):
+            kept().wait()
         queue.delete()
 
 

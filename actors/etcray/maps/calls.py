@@ -21,9 +21,10 @@ from typing import (
 )
 
 if TYPE_CHECKING:
-    from etcray.client import Client, Queue, QueueStats
+    from etcray.client import AsyncQueue, Client, Queue, QueueStats
     from etcray.maps.errors import MapError
     from etcray.maps.options import Options
+    from etcray.maps.running.workers import Workers
     from etcray.maps.workers.pool import RayAccess
 
 Item = TypeVar("Item")
@@ -429,3 +430,43 @@ class Programs:
         if max_tasks is not None:
             steps.positive("max_tasks", max_tasks)
         return draining.drain(self._ray_access(ray_options or {}), queue, function, max_tasks)
+
+    def start_workers(
+        self,
+        function: Callable[..., Any],
+        queue: Queue[Any] | AsyncQueue[Any],
+        *,
+        count: int = 1,
+        concurrency: int = 1,
+        time_limit: float | None = None,
+        rate: int | None = None,
+        per: float = 1.0,
+        grace: float = 10.0,
+        ray_options: Mapping[str, Any] | None = None,
+    ) -> Workers:
+        """Run `count` Ray actors, each with a `Worker` that calls `function(message)` and stores the result.
+        An actor that dies, or whose worker fails, is replaced. Returns when all have loaded the function,
+        and raises MapError if one cannot.
+
+        `function` may be plain or async, or a class of which each actor makes one instance. `ray_options` are
+        the actors' options; each has one CPU by default. The other options are those of `Worker`."""
+        from etcray.client import AsyncWorker
+        from etcray.client.core import steps
+        from etcray.maps.options import check_function
+        from etcray.maps.running.workers import Workers
+
+        check_function(function, ray_options or {})
+        if refused := {"name", "lifetime", "get_if_exists"} & set(ray_options or {}):
+            raise ValueError(f"ray_options cannot set {min(refused)}: the workers belong to this process")
+        steps.positive("count", count)
+        options: dict[str, Any] = {
+            "concurrency": concurrency,
+            "time_limit": time_limit,
+            "rate": rate,
+            "per": per,
+            "grace": grace,
+        }
+        AsyncWorker(queue, print, **options)  # checks them
+        workers = Workers(self._ray_access(ray_options or {}), queue.name, grace)
+        workers._start(function, queue, count, options)
+        return workers

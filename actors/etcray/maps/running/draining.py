@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 import time
-import traceback
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final, cast
 
-from etcray.client import Client, FencedError, Message, Queue, QueueStats
+from etcray.client import Client, Message, Queue, QueueStats
+from etcray.client.workers.calls import report
 from etcray.maps.errors import MapError, warn
 from etcray.maps.options import DEFERRED
 from etcray.maps.workers.pool import Lost, Pool, RayAccess
@@ -40,23 +39,27 @@ class Handler:
         deadline = time.monotonic() + TASK_SECONDS
         with self._queue as queue:
             while time.monotonic() < deadline and (message := queue.get(timeout=GET_SECONDS)):
-                self._verify()
                 try:
-                    with message:
-                        _check_finished(self._function(message))
-                except _NotRunError:
-                    raise MapError(DEFERRED) from None
-                except Exception as error:  # the block has returned the item to the queue
-                    kind = "was taken over" if isinstance(error, FencedError) else "failed"
-                    sys.stderr.write(
-                        f"attempt {message.attempt} of {message.id} {kind}:\n{traceback.format_exc()}"
-                    )
+                    self._handle(message)
+                except MapError:  # the run is at fault, not the item
+                    queue.close()
+                    raise
                 del message
         return True
 
+    def _handle(self, message: Message[Any]) -> None:
+        self._verify()
+        try:
+            with message:
+                _check_finished(self._function(message))
+        except _NotRunError:
+            raise MapError(DEFERRED) from None
+        except Exception as error:  # the block has returned the item to the queue
+            report(message.id, message.attempt, error)
 
-class _NotRunError(Exception):
-    """Leaves `with message:`, so that the item returns to the queue."""
+
+class _NotRunError(BaseException):
+    """Leaves `with message:` as an interrupt does, so that the item is released."""
 
 
 def _check_finished(result: object) -> None:

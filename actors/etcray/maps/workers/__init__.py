@@ -2,6 +2,7 @@
 
 pool       Ray tasks or actors
 actor      their entry points
+host       the actor that keeps a queue's worker running
 task       computes some items, and commits or returns their results
 calling    makes one call, plain or async, within its time limit
 pacing     the rule that spaces the calls of a job with a rate (pure)

@@ -7,7 +7,6 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Any, Final
@@ -74,7 +73,7 @@ def _execute(program: Program, work: Any) -> Any:
         _evict()
         values = imported.Values() if program.values is None else ray.get(program.values)
         were_outdated = sources.drop_outdated() or _drop_changed(program, values)
-        _loaded[program.run_id] = _Loaded(_load(program, values), time.monotonic())
+        _loaded[program.run_id] = _Loaded(load(program, values), time.monotonic())
         if were_outdated:  # Ray has unpickled `work` with the old modules
             return None
     loaded = _loaded[program.run_id]
@@ -103,7 +102,9 @@ def _drop_changed(program: Program, values: imported.Values) -> bool:
     return True
 
 
-def _load(program: Program, values: imported.Values) -> Callable[[Any], Any]:
+def load(program: Program, values: imported.Values) -> Any:
+    """The handler of the program's function."""
+
     def verify() -> None:
         sources.verify(manifest)
         values.verify()
@@ -111,10 +112,7 @@ def _load(program: Program, values: imported.Values) -> Callable[[Any], Any]:
     manifest = ray.get(program.manifest)
     function, make_handler = ray.get(program.parts)
     verify()
-    handler: Callable[[Any], Any] = make_handler(
-        function() if is_worker_class(function) else function, verify
-    )
-    return handler
+    return make_handler(function() if is_worker_class(function) else function, verify)
 
 
 class Worker:

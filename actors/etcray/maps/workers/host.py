@@ -1,0 +1,85 @@
+"""The actor of `Cluster.start_workers`. If its worker fails, it exits, so that Ray restarts it."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import threading
+import time
+import traceback
+from concurrent.futures import Future
+from typing import Any, Final
+
+import ray
+
+from etcray.client import AsyncQueue, AsyncWorker, Queue
+from etcray.client.core.leases import logger
+from etcray.client.core.threads import start_thread
+from etcray.maps.errors import MapError
+from etcray.maps.identity import imported
+from etcray.maps.workers import actor, causes
+
+RESTART_PAUSE_SECONDS: Final = 3.0
+"""Slows down a failure that repeats, and lets the driver ask for its reason."""
+
+
+def new_worker(queue: Any, options: dict[str, Any], function: Any, _verify: object) -> AsyncWorker:
+    return AsyncWorker(queue, function, **options)
+
+
+class WorkerHost:
+    """The first process waits for `begin`, so that no item can crash it before `loaded` has answered."""
+
+    def __init__(self, program: actor.Program, queue: Queue[Any] | AsyncQueue[Any]) -> None:
+        self._is_restarted = ray.get_runtime_context().was_current_actor_reconstructed
+        self._loaded, self._begun, self._ended = threading.Event(), threading.Event(), threading.Event()
+        self._stopping: Future[None] = Future()
+        self._failure: actor.Stopped | None = None
+        if self._is_restarted:
+            self._begun.set()
+        start_thread(lambda: self._serve(program, queue), "etcray-worker-loop")
+
+    def loaded(self) -> actor.Stopped | None:
+        self._loaded.wait()
+        return self._failure
+
+    def begin(self) -> None:
+        self._begun.set()
+
+    def failure(self) -> actor.Stopped | None:
+        return self._failure
+
+    def stop(self) -> None:
+        if not self._stopping.done():  # Ray may repeat the call
+            self._stopping.set_result(None)
+        self._begun.set()
+        self._ended.wait()
+
+    def _serve(self, program: actor.Program, queue: Queue[Any] | AsyncQueue[Any]) -> None:
+        try:  # The loop is not closed: that would wait for a function that ignores its cancellation.
+            asyncio.new_event_loop().run_until_complete(self._work(program, queue))
+        except BaseException as error:
+            text = f"a worker of the queue {queue.name!r} failed:\n{traceback.format_exc()}"
+            self._failure = actor.Stopped(MapError(text), causes.pack(error))
+            logger.error("%s", text)
+        self._loaded.set()
+        self._ended.set()
+        self._begun.wait()
+        time.sleep(RESTART_PAUSE_SECONDS)
+        if not self._stopping.done():
+            os._exit(1)
+
+    async def _work(self, program: actor.Program, queue: Queue[Any] | AsyncQueue[Any]) -> None:
+        """A class is created on the worker's loop, so that it can keep a client that belongs to that loop."""
+        worker: AsyncWorker = actor.load(program, imported.Values())
+        if not self._is_restarted and inspect.isawaitable(answer := queue.stats()):  # tests the access
+            await answer
+        self._loaded.set()
+        await asyncio.to_thread(self._begun.wait)
+        if not self._stopping.done():
+            running = asyncio.create_task(worker.run())
+            await asyncio.wait(
+                [running, asyncio.wrap_future(self._stopping)], return_when=asyncio.FIRST_COMPLETED
+            )
+            await asyncio.gather(running, worker.stop())
