@@ -16,6 +16,8 @@ EXPECTED: Final = (
     "3.4 cannot only count",
     "3.4's watch has no --progress-notify",
     "this release cannot bump revisions",
+    # Cases for a newer Ray than the oldest that etcray supports.
+    "Serve before 2.55 has no",
 )
 """How the reasons of the skips begin that CI does not avoid."""
 

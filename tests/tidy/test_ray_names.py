@@ -12,7 +12,13 @@ import ray
 from tests.tidy.test_structure import PRODUCT, name_of
 
 HOME = "actors/etcray/runtime/ray_private.py"
-PUBLIC_MODULES = ("exceptions", "runtime_context", "util.metrics", "util.scheduling_strategies")
+PUBLIC_MODULES = (
+    "exceptions",
+    "runtime_context",
+    "serve.schema",
+    "util.metrics",
+    "util.scheduling_strategies",
+)
 EXPORTED = {*ray.__all__, *(f"util.{name}" for name in ray.util.__all__)}
 PUBLIC = {"__version__", *(name for name in EXPORTED if not name.startswith("_"))}
 

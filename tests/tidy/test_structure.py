@@ -133,7 +133,7 @@ def test_duckdb_is_imported_only_by_the_engines() -> None:
 
 
 def test_ray_is_imported_only_by_shells() -> None:
-    shells = {"actor.py", "cluster.py", "launch.py", "ray.py"}
+    shells = {"actor.py", "cluster.py", "launch.py", "ray.py", "adapter.py"}
     shells |= {"autoscaler.py", "ray_connection.py", "ray_deaths.py", "ray_runtime.py", "ray_settings.py"}
     assert not importers([path for path in PRODUCT if path.name not in shells], {"ray"})
 
@@ -197,7 +197,7 @@ def imports_between_packages(imports: Mapping[str, Set[str]]) -> dict[str, set[s
 
 
 ADDONS = ("etcray.addons", "etcray_storage.addons")
-OPTIONAL = (*ADDONS, "etcray.maps")
+OPTIONAL = (*ADDONS, "etcray.maps", "etcray.serve")
 ENTRY_POINTS = ("etcray.gateway.actor", "etcray.history.actor", "etcray_storage.query_worker")
 """They hand the add-ons in. They cannot move to a higher layer, because their names are released."""
 
@@ -238,7 +238,7 @@ def test_a_package_cycle_is_found_although_its_modules_have_none() -> None:
 
 LAYERS = (
     "cli testing",
-    "addons",
+    "addons serve",
     "cluster",
     "operations",
     "launching maps",

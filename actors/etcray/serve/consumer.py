@@ -1,0 +1,142 @@
+"""The worker of one replica."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from etcray.client.aio.loops import running_loop
+from etcray.client.aio.queue import AsyncMessage
+from etcray.client.core.leases import logger
+from etcray.client.core.requests import Put
+from etcray.client.generated.queue import Message, Queue
+from etcray.client.objects.errors import FencedError
+from etcray.client.objects.queue_items import delay_ns, text_of
+from etcray.client.workers.blocking import Worker
+from etcray.client.workers.calls import Outcome
+from etcray.client.workers.worker import AsyncWorker
+from etcray.serve import tasks
+
+UNKNOWN_PAUSE_SECONDS: Final = 5.0
+"""A task without a handler in this replica is offered to the replicas again after this long."""
+
+
+class _Declined(NamedTuple):
+    """Takes the place of a result, if the handler has not run to its end. Without a reason, the task is
+    released."""
+
+    reason: str = ""
+    is_unknown: bool = False
+
+
+class _TaskWorker(AsyncWorker):
+    unknown_task_wait: float
+
+    def _start(self) -> asyncio.Task[None]:
+        work = super()._start()
+        self._queue._layout.on_last_failure = self._given._layout.on_last_failure
+        return work
+
+    async def _settle(self, message: AsyncMessage[Any], outcome: Outcome | None) -> None:
+        if outcome is not None and isinstance(outcome.result, _Declined):
+            with suppress(FencedError):
+                await self._despite_outages(partial(message._return, self._after(message, outcome.result)))
+            outcome = None
+        await super()._settle(message, outcome)
+
+    def _after(self, message: AsyncMessage[Any], declined: _Declined) -> list[Put]:
+        """The item counts the returns of an unknown task, so time in a backlog is not part of its wait."""
+        layout, name, item = self._queue._layout, message._name, message._delivery.item
+        if not declined.reason:
+            return layout.after_release(name, item)
+        left = self.unknown_task_wait - item.interruptions * UNKNOWN_PAUSE_SECONDS
+        if declined.is_unknown and left > 0:
+            if not item.interruptions:
+                logger.warning("task %s waits for another replica: %s", message.id, declined.reason)
+            due = message._due(delay_ns(min(left, UNKNOWN_PAUSE_SECONDS)))
+            return layout.after_release(name, replace(item, interruptions=item.interruptions + 1), due)
+        logger.error("task %s cannot be processed: %s", message.id, declined.reason)
+        last = replace(item, is_last=True, interruptions=0)
+        return layout.after_failure(name, last, tasks.UNPROCESSABLE + declined.reason, None)
+
+
+class Consumer(Worker):
+    """Has its own thread and event loop, so it can stop while the replica's loop waits for that. Coroutine
+    handlers run on the replica's loop, to which their locks, sessions and batches belong."""
+
+    def __init__(
+        self,
+        queue: Queue[Any],
+        handlers: Mapping[str, Callable[..., Any]],
+        unknown_task_wait: float,
+        **options: Any,
+    ) -> None:
+        if not unknown_task_wait >= 0:
+            raise ValueError(f"unknown_task_wait must be at least 0 seconds, not {unknown_task_wait!r}")
+        super().__init__(queue, self._call)
+        self._worker = worker = _TaskWorker(queue, self._call, **options)
+        worker.unknown_task_wait = unknown_task_wait
+        self._handlers = handlers
+
+    def start(self) -> None:
+        if self.state == "running":
+            raise RuntimeError("this consumer is running already")
+        self._replica_loop = running_loop()
+        self._loop_is_blocked: Future[None] = Future()
+        self._blocked: asyncio.Future[None] | None = None
+        """The same, for the worker's loop."""
+        self._start()
+
+    def stop_within(self, grace: float) -> None:
+        """Coroutine handlers cannot go on while this blocks their loop: their tasks are released at once."""
+        if self.state == "running":
+            self._worker._grace = grace
+            self._ask_to_stop()
+            if self._replica_loop is not None and self._replica_loop is running_loop():
+                self._loop_is_blocked.set_result(None)
+            self.stop()
+
+    @property
+    def state(self) -> str:
+        if self._ended is None:
+            return "not started"
+        if not self._ended.done():
+            return "running"
+        error = self._ended.exception()
+        return "stopped" if error is None else f"dead: {text_of(error)}"
+
+    def _call(self, message: Message[Any]) -> Any:
+        """Runs in a slot's thread. The worker awaits a coroutine that this returns."""
+        try:
+            name, args, kwargs = tasks.parts_of(message.value)
+        except Exception as error:
+            return _Declined(text_of(error))
+        if (handler := self._handlers.get(name)) is None:
+            return _Declined(f"no handler is named {name!r}", is_unknown=True)
+        result = handler(*args, **kwargs)
+        if asyncio.iscoroutine(result) and self._replica_loop is not None:
+            return self._on_loop(result, self._replica_loop)
+        return result
+
+    async def _on_loop(self, call: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> Any:
+        self._blocked = self._blocked or asyncio.wrap_future(self._loop_is_blocked)
+        ended = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_without_exit(call), loop))
+        try:
+            await asyncio.wait([ended, self._blocked], return_when=asyncio.FIRST_COMPLETED)
+            return ended.result() if ended.done() else _Declined()
+        finally:
+            ended.cancel()
+
+
+async def _without_exit(call: Coroutine[Any, Any, Any]) -> Any:
+    """SystemExit in a task would end the replica's loop."""
+    try:
+        return await call
+    except SystemExit as error:
+        raise RuntimeError(text_of(error)) from error

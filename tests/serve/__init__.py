@@ -1,0 +1,1 @@
+"""`etcray.serve`: Ray Serve's task API on a queue."""
