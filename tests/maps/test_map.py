@@ -352,10 +352,11 @@ def test_a_queue_is_drained_although_a_worker_dies(cluster):
 
 
 def test_workers_are_replaced_and_stop_without_using_attempts(cluster, tmp_path, caplog):
-    broken = tmp_path / "broken"
+    broken, weights = tmp_path / "broken", bytes(200_000)  # too large for an inline argument
 
     class Model:
         def __init__(self):
+            self.weights = weights
             if broken.exists():
                 raise OSError("no weights")
             self.loop = asyncio.get_running_loop()

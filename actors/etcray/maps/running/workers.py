@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import math
-import secrets
 import threading
 import time
 from contextlib import suppress
@@ -16,11 +15,12 @@ from etcray.client.workers.signals import stopping_on_sigterm
 from etcray.client.workers.worker import CLOSE_SECONDS
 from etcray.errors import ClusterNotFoundError
 from etcray.maps.errors import MapError, warn
-from etcray.maps.identity import sources
 
 if TYPE_CHECKING:
     from etcray.maps.workers.pool import RayAccess
 
+INLINE_BYTES_MAX: Final = 90 * 1024
+"""Ray would put a larger argument into its object store, and not keep it there for a restart."""
 POLL_SECONDS: Final = 0.5
 SLOW_START_SECONDS: Final = 30.0
 STOP_MARGIN_SECONDS: Final = 2 * CLOSE_SECONDS + 5
@@ -35,7 +35,7 @@ class Workers:
         self._access, self._name, self._grace = access, name, grace
         self._actors: list[Any] = []
         self._program: object = None
-        """Keeps the objects from which a restarted actor loads the function."""
+        """A restarted actor loads the function from it."""
         self._is_stopping = False
         self._lock = threading.Lock()
 
@@ -76,7 +76,8 @@ class Workers:
         self.stop()
 
     def _stop_at_exit(self) -> None:
-        logger.warning("the workers of %r end with this program: call their wait() or stop()", self._name)
+        with suppress(ClusterNotFoundError), self._access.calls():
+            logger.warning("the workers of %r end with this program: call their wait() or stop()", self._name)
         self.stop()
 
     def _check(self, asked: dict[Any, Any], reported: dict[Any, str]) -> None:
@@ -99,16 +100,14 @@ class Workers:
                 reported[one] = text
 
     def _start(self, function: Any, queue: Any, count: int, options: dict[str, Any]) -> None:
-        from etcray.maps.workers import actor, host
+        from etcray.maps.workers import host
 
+        program = host.packed(function, queue, options)
         own = {"max_restarts": -1, "max_task_retries": -1, "max_concurrency": 4}
         with self._access.calls() as ray:
-            parts = ray.put((function, partial(host.new_worker, queue, options)))
-            self._program = actor.Program(
-                secrets.token_hex(8), ray.put(sources.manifest()), parts, False, None
-            )
+            self._program = program if len(program) <= INLINE_BYTES_MAX else ray.put(program)
             kind = ray.remote(**{"num_cpus": 1, **self._access.options, **own})(host.WorkerHost)
-            actors = [kind.remote(self._program, queue) for _ in range(count)]
+            actors = [kind.remote(self._program, self._name) for _ in range(count)]
         try:
             self._await_loading(actors)
         except BaseException:

@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Any, Final
@@ -73,7 +74,7 @@ def _execute(program: Program, work: Any) -> Any:
         _evict()
         values = imported.Values() if program.values is None else ray.get(program.values)
         were_outdated = sources.drop_outdated() or _drop_changed(program, values)
-        _loaded[program.run_id] = _Loaded(load(program, values), time.monotonic())
+        _loaded[program.run_id] = _Loaded(_load(program, values), time.monotonic())
         if were_outdated:  # Ray has unpickled `work` with the old modules
             return None
     loaded = _loaded[program.run_id]
@@ -102,9 +103,7 @@ def _drop_changed(program: Program, values: imported.Values) -> bool:
     return True
 
 
-def load(program: Program, values: imported.Values) -> Any:
-    """The handler of the program's function."""
-
+def _load(program: Program, values: imported.Values) -> Callable[[Any], Any]:
     def verify() -> None:
         sources.verify(manifest)
         values.verify()
@@ -112,7 +111,10 @@ def load(program: Program, values: imported.Values) -> Any:
     manifest = ray.get(program.manifest)
     function, make_handler = ray.get(program.parts)
     verify()
-    return make_handler(function() if is_worker_class(function) else function, verify)
+    handler: Callable[[Any], Any] = make_handler(
+        function() if is_worker_class(function) else function, verify
+    )
+    return handler
 
 
 class Worker:

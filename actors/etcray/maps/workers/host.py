@@ -12,33 +12,37 @@ from concurrent.futures import Future
 from typing import Any, Final
 
 import ray
+from ray import cloudpickle
 
 from etcray.client import AsyncQueue, AsyncWorker, Queue
 from etcray.client.core.leases import logger
 from etcray.client.core.threads import start_thread
 from etcray.maps.errors import MapError
-from etcray.maps.identity import imported
+from etcray.maps.identity import sources
+from etcray.maps.options import is_worker_class
 from etcray.maps.workers import actor, causes
 
 RESTART_PAUSE_SECONDS: Final = 3.0
 """Slows down a failure that repeats, and lets the driver ask for its reason."""
 
 
-def new_worker(queue: Any, options: dict[str, Any], function: Any, _verify: object) -> AsyncWorker:
-    return AsyncWorker(queue, function, **options)
+def packed(function: Any, queue: Queue[Any] | AsyncQueue[Any], options: dict[str, Any]) -> bytes:
+    """The actor's argument. It is unpickled in the actor's thread, where an error can be reported."""
+    parts = sources.manifest(), function, queue, options
+    return bytes(cloudpickle.dumps(parts))  # type: ignore[no-untyped-call]
 
 
 class WorkerHost:
     """The first process waits for `begin`, so that no item can crash it before `loaded` has answered."""
 
-    def __init__(self, program: actor.Program, queue: Queue[Any] | AsyncQueue[Any]) -> None:
+    def __init__(self, program: bytes, name: str) -> None:
         self._is_restarted = ray.get_runtime_context().was_current_actor_reconstructed
         self._loaded, self._begun, self._ended = threading.Event(), threading.Event(), threading.Event()
         self._stopping: Future[None] = Future()
         self._failure: actor.Stopped | None = None
         if self._is_restarted:
             self._begun.set()
-        start_thread(lambda: self._serve(program, queue), "etcray-worker-loop")
+        start_thread(lambda: self._serve(program, name), "etcray-worker-loop")
 
     def loaded(self) -> actor.Stopped | None:
         self._loaded.wait()
@@ -56,11 +60,11 @@ class WorkerHost:
         self._begun.set()
         self._ended.wait()
 
-    def _serve(self, program: actor.Program, queue: Queue[Any] | AsyncQueue[Any]) -> None:
+    def _serve(self, program: bytes, name: str) -> None:
         try:  # The loop is not closed: that would wait for a function that ignores its cancellation.
-            asyncio.new_event_loop().run_until_complete(self._work(program, queue))
+            asyncio.new_event_loop().run_until_complete(self._work(program))
         except BaseException as error:
-            text = f"a worker of the queue {queue.name!r} failed:\n{traceback.format_exc()}"
+            text = f"a worker of the queue {name!r} failed:\n{traceback.format_exc()}"
             self._failure = actor.Stopped(MapError(text), causes.pack(error))
             logger.error("%s", text)
         self._loaded.set()
@@ -70,9 +74,11 @@ class WorkerHost:
         if not self._stopping.done():
             os._exit(1)
 
-    async def _work(self, program: actor.Program, queue: Queue[Any] | AsyncQueue[Any]) -> None:
+    async def _work(self, program: bytes) -> None:
         """A class is created on the worker's loop, so that it can keep a client that belongs to that loop."""
-        worker: AsyncWorker = actor.load(program, imported.Values())
+        manifest, function, queue, options = cloudpickle.loads(program)
+        sources.verify(manifest)
+        worker = AsyncWorker(queue, function() if is_worker_class(function) else function, **options)
         if not self._is_restarted and inspect.isawaitable(answer := queue.stats()):  # tests the access
             await answer
         self._loaded.set()
