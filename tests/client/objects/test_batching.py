@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from etcray.client import AsyncClient, Client, FencedError, NotFoundError, Put, Version
+from etcray.client.objects import queue_consumer
 from tests.waiting import wait_for
 
 
@@ -130,3 +131,22 @@ def test_waiting_tasks_share_a_watch_that_ends_with_the_last(kv):
 
     run(kv, program)
     wait_for(lambda: kv.queue("q").stats().ready == 3)
+
+
+def test_a_thread_keeps_its_timeout_while_the_runner_waits(kv, monkeypatch):
+    monkeypatch.setattr(queue_consumer, "IDLE_SECONDS", 600)
+    with kv.queue("q") as queue, ThreadPoolExecutor(1) as pool:
+        patient = pool.submit(queue.get)
+        wait_for(lambda: not kv._watches.hub.is_idle)
+        assert [queue.get(timeout) for timeout in (0.05, 0.05, 0)] == [None] * 3
+        queue.put(1)
+        assert patient.result(30).ack()
+
+
+def test_closing_releases_the_items_of_earlier_leases_too(kv):
+    with kv.queue("q", max_attempts=1) as queue:
+        queue.put_many(range(3))
+        kept = queue.get()
+        queue.get()  # dropped, which retires the lease
+        assert queue.get()._holder is not kept._holder
+    assert (queue.stats().ready, queue.stats().consumers) == (3, 0)

@@ -163,3 +163,9 @@ def test_bad_input_is_refused_and_changes_nothing(kv, call, error, message):
     with pytest.raises(error, match=message):
         call(kv)
     assert [pair.mod_revision for pair in kv.get_prefix("")] == [revision]
+
+
+def test_an_entry_with_a_ttl_is_no_contender_for_a_lock(kv):
+    kv.dict("/x/").set("20270108", 1, ttl=600)
+    with kv.lock("/x", timeout=5) as lock:
+        assert lock.fencing_token

@@ -1,6 +1,7 @@
 """Workers, with plain and async functions."""
 
 import asyncio
+import random
 import signal
 import subprocess
 import sys
@@ -220,3 +221,40 @@ def test_a_signal_stops_a_worker_in_order(timed, kind, number):
 def test_bad_options_are_refused(timed, options):
     with pytest.raises(ValueError, match=next(iter(options))):
         Worker(timed.queue("q"), print, **options)
+
+
+def test_stops_at_any_moment_use_no_attempt(timed):
+    queue, rng = timed.queue("q", max_attempts=1), random.Random(1)
+    ids = [queue.put(number) for number in range(150)]
+    while not queue.join(0):
+        with Worker(queue, double, concurrency=8):
+            time.sleep(rng.uniform(0, 0.03))
+        assert (queue.stats().active, queue.stats().consumers) == (0, 0)
+    assert [queue.result(one) for one in ids] == list(range(0, 300, 2))
+
+
+def test_a_time_limit_and_an_unprintable_error_are_failures_inside_a_block_too(timed):
+    class UnprintableError(Exception):
+        __str__ = None
+
+    async def function(message):
+        if message.value:
+            raise UnprintableError
+        async with message:
+            await asyncio.sleep(600)
+
+    queue = timed.queue("q", max_attempts=1)
+    with Worker(queue, function, time_limit=0.1):
+        for value, error in enumerate(["longer than 0.1 s", "UnprintableError"]):
+            with pytest.raises(ItemFailedError, match=error):
+                queue.result(queue.put(value), 30)
+
+
+def test_a_forked_child_does_not_inherit_the_handler_of_sigterm():
+    program = (
+        "import os, signal; from etcray.client.workers.signals import stopping_on_sigterm\n"
+        "with stopping_on_sigterm(print):\n"
+        "    os.fork() or signal.raise_signal(signal.SIGTERM) or os._exit(0)\n"
+        "    assert os.wait()[1] == signal.SIGTERM"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -211,7 +211,7 @@ def test_continuous_backups_add_segments_of_the_tail(place: Opener, store, model
     assert max(len(one.backup.parts) for one in written) <= len(first.parts) + 5
     backups = read_backups(place())[0]
     assert backups == [first, *(one.backup for one in written[-CONTINUOUS_KEPT:])]
-    assert set(place().entries(PARTS)) == {part.name for one in backups for part in one.parts}
+    assert set(place().entries(PARTS)) == {part.name for one in backups for part in one.stored_files}
     state = restored(place(), Point(), tmp_path / "tables")
     assert state.pairs == {at: pairs_at(model, at) for at in range(1, 80)}
 

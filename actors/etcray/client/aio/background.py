@@ -80,7 +80,9 @@ class AsyncRunner:
         if self._task is None or self._task.done():
             self._task = spawn(work)
 
-    def cancel(self) -> None:
+    def cancel(self) -> bool:
+        """Returns whether that is possible."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
+        return True

@@ -382,7 +382,7 @@ class AsyncMessage(Generic[V]):
         return self
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if self._is_settled:
+        if self._is_settled or self._is_cancelled:  # its worker knows why, and settles it
             return
         if error is None:
             await (self.nack(FAILED_ACK) if self._was_tried else self.ack())

@@ -28,7 +28,9 @@ from etcray_storage.protocol.limits import LEASE_TTL_SECONDS_MAX
 FEATURE: Final = "deadlines"
 SHARED_MS_MAX: Final = 1_000
 SHARED_PART_OF_TTL: Final = 20
-"""Keys share a lease if that makes none of them expire earlier than a second, or a twentieth of its TTL."""
+SHARED_PART_OF_LONG_TTL: Final = 1_000
+"""Keys share a lease, so one may expire early: by a twentieth of its TTL, but at most by a second or a
+thousandth of its TTL, whichever is more."""
 LEASES_MAX: Final = 10_000
 """The shared leases that a process remembers."""
 TAKEN_IDS_MAX: Final = 1_000
@@ -123,8 +125,9 @@ def _puts_in(request: rpc_pb2.TxnRequest) -> Iterator[rpc_pb2.PutRequest]:
 
 def _shared_lease(context: Context, ttl: int, now: int) -> Generator[Grant, None, int]:
     """Another process's lease is never used: a put needs the permission to write all keys of its lease."""
-    known, width = context.receipts.deadline_leases, max(1, min(SHARED_MS_MAX, ttl // SHARED_PART_OF_TTL))
-    wanted = now + ttl
+    known, wanted = context.receipts.deadline_leases, now + ttl
+    width = max(1, min(SHARED_MS_MAX, ttl // SHARED_PART_OF_TTL), ttl // SHARED_PART_OF_LONG_TTL)
+    width = 1 << width.bit_length() - 1  # so that similar TTLs share too
     cell = width, wanted // width
     lease = known.get(cell, 0)
     if lease and now < deadlines.time_ms_of(lease) <= wanted:

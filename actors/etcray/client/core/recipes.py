@@ -36,6 +36,7 @@ from etcray.client.errors import CompactedError, LeaseLostError, NotLeaderError
 from etcray.client.results import KeyValue, RangeResult, TxnResult
 from etcray.client.values import Data, prefix_end, to_bytes
 from etcray_storage.errors import Code
+from etcray_storage.protocol import deadlines
 
 WATCH_SECONDS_MAX: Final = 86_400.0
 """The limit of one wait. It is long because a watch survives an outage, while the read after it would
@@ -200,8 +201,13 @@ def _is_contender(prefix: bytes, pair: KeyValue) -> bool:
     """Whether the key is named after its lease; some of etcd's clients write that in decimal. A leader that
     resumes with a new lease keeps its key, so a name that looks like another lease's counts too."""
     rest = pair.key[len(prefix) :]
-    return pair.lease != 0 and (
-        rest in (b"%x" % pair.lease, b"%d" % pair.lease) or _GENERATED_LEASE_ID.fullmatch(rest) is not None
+    return (
+        pair.lease != 0
+        and not deadlines.is_deadline(pair.lease)
+        and (
+            rest in (b"%x" % pair.lease, b"%d" % pair.lease)
+            or _GENERATED_LEASE_ID.fullmatch(rest) is not None
+        )
     )
 
 

@@ -136,8 +136,10 @@ class Receipts:
         self.deadline_leases: dict[tuple[int, int], int] = {}
         """The leases that keys with a TTL share in such a store; see `expiry`."""
         self.known_windows: dict[bytes, KnownWindow] = {}
-        self.turn_delay = 0.1
-        """How many seconds after their turns the waiters of limiters have lately started."""
+        self.turn_delay: tuple[float, float] | None = None
+        """How many seconds after their turns the waiters of limiters have started, and when that was."""
+        self.swapping: dict[bytes, object] = {}
+        """For each limiter's key, the caller that compares and swaps it now."""
         self.spare_leases: dict[int, SpareLease] = {}
         self.unrevoked: set[int] = set()
         """Former spares that may have a key, because the store did not answer."""

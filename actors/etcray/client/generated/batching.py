@@ -175,9 +175,8 @@ class _Gets:
             raise
         finally:
             self._leave(waiter)
-            if not self._line and self._is_waiting():
+            if not self._line and self._is_waiting() and self._runner.cancel():
                 self._demand = None
-                self._runner.cancel()
         if waiter.error is not None:
             raise waiter.error
         message, waiter.outcome = waiter.outcome, None  # one that is dropped has to return to the queue

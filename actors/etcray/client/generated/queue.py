@@ -373,7 +373,7 @@ class Message(Generic[V]):
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if self._is_settled:
+        if self._is_settled or self._is_cancelled:  # its worker knows why, and settles it
             return
         if error is None:
             (self.nack(FAILED_ACK) if self._was_tried else self.ack())

@@ -198,9 +198,9 @@ def move_all(
     """Replace each pair by its `target`, and return how many were moved. After a lost response, the count
     includes pairs that other clients moved."""
     moved = 0
-    for batch in steps.batches(pairs, lambda pair: 3 * len(pair.key) + len(pair.value)):
-        moves = TxnParts().then(*(replacing(pair, *target(pair)) for pair in batch))
-        answer, is_resent = yield from steps.commit(context, moves)
+    moves = (replacing(pair, *target(pair)) for pair in pairs)
+    for batch in steps.batches(moves, lambda move: move.message.ByteSize()):
+        answer, is_resent = yield from steps.commit(context, TxnParts().then(*batch))
         moved += sum(is_resent or as_txn(response).succeeded for response in answer.responses)
     return moved
 

@@ -71,9 +71,12 @@ PAGE_KEYS_MAX: Final = 400
 """Colliding consumers choose among at most SPREAD_MAX batches, and among at most this many keys."""
 FRESH_SECONDS: Final = 0.25
 """A failed claim counts as contention only if its candidates were read less than this long ago."""
+EMPTIED_SECONDS: Final = 0.05
+"""For so long after a claim has emptied the queue, shared `get`s watch from its revision without a read."""
 CLAIM_PAUSE_SECONDS: Final = 0.005
 CLAIM_PAUSES_MAX: Final = 400
-"""`close` waits this often for claims that are on their way, to release their items too."""
+"""How often a call waits for a claim or a registration that another has on its way."""
+RETIRED_MAX: Final = 16
 WINDOW_KEYS: Final = 2_048
 """etcd visits every key of a range to count them, whatever the limit. So the range of a long queue is
 narrowed to about this many."""
@@ -140,9 +143,20 @@ class _Head:
         return event.key >= layout.ready
 
 
+def _until(is_done: Callable[[], bool]) -> Steps[None]:
+    for _ in range(CLAIM_PAUSES_MAX):
+        if is_done():
+            return
+        yield Pause(CLAIM_PAUSE_SECONDS)
+
+
 class Consumer:
     def __init__(self, layout: Layout, ttl: int, max_attempts: int, keep_revisions: int | None) -> None:
         self._holder: Holder | None = None
+        self._retired: list[Holder] = []
+        """Earlier holders that may still have items, for `close`."""
+        self._registering: list[object] = []
+        """One entry for each registration on its way. The others wait for the first."""
         self._layout = layout
         self._ttl = ttl
         self._max_attempts = max_attempts
@@ -156,6 +170,8 @@ class Consumer:
         self._candidates: Sequence[KeyValue] = ()
         self._low = layout.ready
         self._high_ns: int | None = None
+        self._emptied: RangeResult | None = None
+        """What a claim has read, if it has left nothing ready."""
 
     def __del__(self) -> None:
         if (holder := self._holder) is None:
@@ -186,7 +202,12 @@ class Consumer:
             candidates = ()
         while limit := demand.limit():
             if not candidates:
-                head = yield from self._read_head(context, limit)
+                emptied, self._emptied = self._emptied, None
+                is_fresh = context.clock() < min(self._read_at + EMPTIED_SECONDS, self._maintain_at)
+                if emptied is not None and is_fresh and demand.is_single:
+                    head = _Head(emptied, self._maintain_at)
+                else:
+                    head = yield from self._read_head(context, limit)
                 candidates = head.page.kvs
             if not candidates:
                 if context.clock() >= deadline:
@@ -235,17 +256,19 @@ class Consumer:
 
     def close(self, context: Context, *, has_failed: bool = False) -> Steps[None]:
         """Unless the consumer `has_failed`, the attempts of its items do not count."""
-        holder, self._holder = self._holder, None
-        if holder is not None and not holder.lease.is_inherited:
-            try:
-                for _ in range(CLAIM_PAUSES_MAX):
-                    if not holder.claims:
-                        break
-                    yield Pause(CLAIM_PAUSE_SECONDS)
+        yield from _until(lambda: not self._registering)
+        holders = [*self._retired, *filter(None, [self._holder])]
+        self._holder, self._retired = None, []
+        holders = [holder for holder in holders if not holder.lease.is_inherited]
+        try:
+            yield from _until(lambda: not any(holder.claims for holder in holders))
+            for holder in holders:
                 if not has_failed and (holder.outstanding or holder.is_retired or holder.has_copies):
                     yield from queue_calls.release_all(context, self._layout, holder.name)
-            finally:
+        finally:
+            for holder in holders:
                 holder.lease.is_abandoned = True
+        for holder in holders:
             yield from steps.revoke(context, holder.lease)
             yield from queue_calls.sign_off(context, self._layout, holder.name)
         self.rewind()
@@ -321,6 +344,16 @@ class Consumer:
     def _usable_holder(self, context: Context) -> Steps[Holder]:
         if (holder := self._current_holder(context)) is not None:
             return holder
+        own = object()
+        try:
+            self._registering.append(own)
+            yield from _until(lambda: self._registering[0] is own)
+            return self._current_holder(context) or (yield from self._register(context))
+        finally:
+            with suppress(ValueError):
+                self._registering.remove(own)
+
+    def _register(self, context: Context) -> Steps[Holder]:
         layout = self._layout
         purpose = layout.prefix, self._ttl
         if spare := (yield from loans.take_spare(context, purpose, 1 / RENEWALS_PER_TTL)):
@@ -336,10 +369,10 @@ class Consumer:
                 ]
                 yield from steps.once(context, layout.prefix, [], keys)
             # Another thread or task may have registered one in the meantime.
-            self._holder = chosen = self._current_holder(context) or holder
-            if chosen is not holder:
-                yield from steps.revoke(context, lease)
-                yield from queue_calls.sign_off(context, layout, holder.name)
+            chosen = self._current_holder(context) or holder
+            if chosen is holder and self._holder is not None:
+                self._retired = [*self._retired, self._holder][-RETIRED_MAX:]
+            self._holder = chosen
             return chosen
         finally:
             if self._holder is not holder:
@@ -426,6 +459,7 @@ class Consumer:
             moves = [steps.first_of(moves)] if limit == 1 else moves
             own, level = layout.consumers + holder.name, level_of(name_in(claims[0][0].key))
             conditions = [CreateRevision(own) > 0, CreateRevision(layout.ready, layout.ready + level) == 0]
+            reads_all = self._low == layout.ready and self._high_ns is None
             applied = yield from steps.once(context, layout.prefix, conditions, [*moves, self._head(limit)])
             if not applied.succeeded:  # `finally` retires a lease that has expired
                 is_known = (yield from steps.get(context, own)) is not None
@@ -440,7 +474,7 @@ class Consumer:
                 ]
                 page = as_range(applied.responses[len(moves)])
                 self._note(context, page)
-                self._candidates = page.kvs
+                self._candidates, self._emptied = page.kvs, page if reads_all and not page.kvs else None
             deliveries: list[Delivery] = []
             for key, (_, item) in compress(zip(keys, claims, strict=True), won):
                 pack = ActivePack(key) if item.items else None

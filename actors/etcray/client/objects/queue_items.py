@@ -235,7 +235,10 @@ def delay_ns(seconds: float) -> int:
 
 def text_of(error: BaseException) -> str:
     """Errors are stored as text, because an exception may not unpickle."""
-    return f"{type(error).__name__}: {error}"
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception:
+        return type(error).__name__
 
 
 def replacing(pair: KeyValue, *operations: Operation) -> Nested:

@@ -41,7 +41,11 @@ RECHECK_SECONDS: Final = 1.0
 """A process asks the store this often about a key that it refuses, because the key may have been reset."""
 KNOWN_WINDOWS_MAX: Final = 10_000
 SLACK_PART_OF_PERIOD: Final = 32
-DELAY_DECAY: Final = 0.8
+SLACK_MS_MIN: Final = 20
+DELAY_SECONDS_FIRST: Final = 0.1
+"""The delay that a process expects at first, when it has yet to connect."""
+DELAY_HALF_LIFE_SECONDS: Final = 2.0
+SWAP_PAUSE_SECONDS: Final = 0.02
 LATE_TURNS_MAX: Final = 10
 LINE_SPREAD_SECONDS: Final = 2.0
 """Callers that find the line full come back within this time after it has room."""
@@ -88,7 +92,7 @@ class Limit:
 
 
 def try_acquire(context: Context, limit: Limit, key: str, cost: SupportsIndex) -> Steps[Admission]:
-    decision = yield from _decide(context, limit, limit.request(key, cost))
+    decision, _ = yield from _decide(context, limit, limit.request(key, cost))
     return Admission(bool(decision.window), decision.wait_ms / 1000, decision.remaining)
 
 
@@ -98,29 +102,40 @@ def acquire(
     request, deadline, shared = limit.request(key, cost), context.deadline(timeout), context.receipts
     late_turns = 0
     while late_turns < LATE_TURNS_MAX:
-        asked_at = context.clock()
-        slack_ms = max(limit.period_ms / SLACK_PART_OF_PERIOD, 2_000 * shared.turn_delay)
-        request.slack_ms = min(math.ceil(slack_ms), SLACK_MS_MAX)
-        request.patience_ms = int(min(max(0.0, deadline - asked_at) * 1000, deadlines.TIME_MS_MAX))
-        decision = yield from _decide(context, limit, request)
+        request.slack_ms = _slack_ms(context, limit)
+        request.patience_ms = int(min(max(0.0, deadline - context.clock()) * 1000, deadlines.TIME_MS_MAX))
+        decision, asked_at = yield from _decide(context, limit, request)
         wait = decision.wait_ms / 1000
         if decision.window:
             if wait:
                 yield Pause(wait)
             delay = context.clock() - asked_at - wait
-            shared.turn_delay = max(delay, shared.turn_delay * DELAY_DECAY)
-            if delay * 1000 + 1 <= request.slack_ms:  # the store's clock has whole milliseconds
+            is_in_time = delay * 1000 + 1 <= request.slack_ms  # the store's clock has whole milliseconds
+            # One late turn may be a failover. Only a second tells that the way is slow.
+            noted = delay if is_in_time or late_turns else min(delay, DELAY_SECONDS_FIRST)
+            shared.turn_delay = max(noted, _recent_delay(context)), context.clock()
+            if is_in_time:
                 return
             late_turns += 1
         elif decision.wait_ms > request.patience_ms:
             message = f"{request.key.decode()} has no turn within the timeout: retry after {wait:.3f} s"
             raise RateLimitedError(Code.RESOURCE_EXHAUSTED, message, wait)
         else:
-            yield Pause(
-                (decision.line_ms - LINE_MS_MAX) / 1000 + context.random.uniform(0, LINE_SPREAD_SECONDS)
-            )
+            spread = context.random.uniform(0, LINE_SPREAD_SECONDS)
+            yield Pause((decision.line_ms - LINE_MS_MAX) / 1000 + spread)
     message = f"{request.key.decode()}: this process learned of its turn too late, {late_turns} times"
     raise UnavailableError(Code.UNAVAILABLE, message)
+
+
+def _recent_delay(context: Context) -> float:
+    if (noted := context.receipts.turn_delay) is None:
+        return DELAY_SECONDS_FIRST
+    return float(noted[0] * 0.5 ** ((context.clock() - noted[1]) / DELAY_HALF_LIFE_SECONDS))
+
+
+def _slack_ms(context: Context, limit: Limit) -> int:
+    wanted = max(limit.period_ms / SLACK_PART_OF_PERIOD, 2_000 * _recent_delay(context), SLACK_MS_MIN)
+    return min(math.ceil(wanted), SLACK_MS_MAX)
 
 
 def reset(context: Context, limit: Limit, key: str | None) -> Steps[None]:
@@ -130,7 +145,8 @@ def reset(context: Context, limit: Limit, key: str | None) -> Steps[None]:
     context.receipts.known_windows.clear()
 
 
-def _decide(context: Context, limit: Limit, request: AdmitRequest) -> Steps[Decision]:
+def _decide(context: Context, limit: Limit, request: AdmitRequest) -> Steps[tuple[Decision, float]]:
+    """Also returns a moment that was not after the decision."""
     windows, asked_at = context.receipts.known_windows, context.clock()
     known = windows.get(request.key)
     is_recheck = known is not None and asked_at >= known.recheck_at
@@ -140,9 +156,9 @@ def _decide(context: Context, limit: Limit, request: AdmitRequest) -> Steps[Deci
         decision = sliding_window.decide(known.window, request, int(asked_at * 1000 + known.offset_ms) + 1)
         if not decision.window:
             yield Pause(0.0)  # a task that polls must not block its event loop
-            return decision
+            return decision, asked_at
         known.window = decision.window  # concurrent callers do not ask for the same units
-    window, time_ms = yield from _ask(context, limit, request)
+    window, time_ms, asked_at = yield from _ask(context, limit, request)
     decision = sliding_window.decide(_checked(request.key, window), request, time_ms)
     if not decision.window:
         if len(windows) >= KNOWN_WINDOWS_MAX:
@@ -152,28 +168,41 @@ def _decide(context: Context, limit: Limit, request: AdmitRequest) -> Steps[Deci
         )
     elif is_recheck:
         windows.pop(request.key, None)
-    return decision
+    return decision, asked_at
 
 
-def _ask(context: Context, limit: Limit, request: AdmitRequest) -> Steps[tuple[bytes, int]]:
-    """Let the store decide. Returns the window before the decision, and its time."""
+def _ask(context: Context, limit: Limit, request: AdmitRequest) -> Steps[tuple[bytes, int, float]]:
+    """Let the store decide. Returns the window before the decision, its time, and when it was asked for."""
     if not context.lacks(calls.ADMIT_METHOD):
+        asked_at = context.clock()
         answer, _ = yield from extensions.attempt(context, calls.admit(request))
         if answer is not None:
-            return answer
-    window, time_ms = b"", 0
+            return *answer, asked_at
+    # The callers of one process take turns, because their swaps would only defeat each other.
+    swapping, own, give_up_at = context.receipts.swapping, object(), context.clock() + context.retry_seconds
+    try:
+        while swapping.setdefault(request.key, own) is not own and context.clock() < give_up_at:
+            yield Pause(context.random.uniform(0, SWAP_PAUSE_SECONDS))
+        return (yield from _swap(context, limit, request))
+    finally:
+        if swapping.get(request.key) is own:
+            del swapping[request.key]
+
+
+def _swap(context: Context, limit: Limit, request: AdmitRequest) -> Steps[tuple[bytes, int, float]]:
+    window, time_ms, asked_at = b"", 0, 0.0
 
     def change(pair: KeyValue | None) -> Put | None:
-        nonlocal window, time_ms
-        window = _checked(request.key, pair.value if pair else b"")
+        nonlocal window, time_ms, asked_at
+        window, asked_at = _checked(request.key, pair.value if pair else b""), context.clock()
         # For a caller whose clock is behind, no time passes. It must not turn back the time of the others.
         time_ms = max(expiry.now_ms(context), sliding_window.admitted_at_ms(window))
         decision = sliding_window.decide(window, request, time_ms)
-        ttl_ms = decision.idle_at_ms - expiry.now_ms(context) + expiry.SHARED_MS_MAX
+        ttl_ms = 2 * (decision.idle_at_ms - expiry.now_ms(context))  # a shared lease may end a little early
         return Put(request.key, decision.window, lease=deadlines.of_ttl(ttl_ms)) if decision.window else None
 
     yield from updates.update(context, limit.prefix, request.key, change)
-    return window, time_ms
+    return window, time_ms, asked_at
 
 
 def _checked(key: bytes, window: bytes) -> bytes:

@@ -57,8 +57,9 @@ class Runner(Background):
         self._work[:] = [work]
         self.wake()
 
-    def cancel(self) -> None:
+    def cancel(self) -> bool:
         """A thread cannot be cancelled. Its wait ends within seconds, and then it finds nothing to do."""
+        return False
 
     def do_round(self) -> None:
         if self._work:

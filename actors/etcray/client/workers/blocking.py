@@ -51,6 +51,15 @@ class Worker:
             finally:
                 self.stop()
 
+    def start(self) -> None:
+        """Work in the background, until `stop`. The worker does not keep the process alive."""
+        self._start()
+
+    def check(self) -> None:
+        """Raise the error that has ended the worker, if any."""
+        if self._ended is not None and self._ended.done():
+            self._ended.result()
+
     def stop(self) -> None:
         """Take no further item, and wait until the running ones are finished or released."""
         if (ended := self._ended) is not None:

@@ -98,6 +98,11 @@ class Call:
             outcome = await thread.submit(partial(function, self.message))
             self._is_in_thread = False
             # A lambda, or the wrapper of a decorator, may return the coroutine of an async function.
-            return Outcome(await outcome.result) if inspect.iscoroutine(outcome.result) else outcome
+            if not inspect.iscoroutine(outcome.result):
+                return outcome
+            if self.message._is_cancelled:
+                outcome.result.close()
+                return Outcome()
+            return Outcome(await outcome.result)
         except (Exception, SystemExit) as error:
             return Outcome(error=error)

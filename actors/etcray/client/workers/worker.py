@@ -109,6 +109,15 @@ class AsyncWorker:
             finally:
                 await self.stop()
 
+    def start(self) -> None:
+        """Work in the background of the running event loop, until `stop`."""
+        self._start()
+
+    def check(self) -> None:
+        """Raise the error that has ended the worker, if any."""
+        if self._work is not None and self._work.done():
+            self._work.result()
+
     async def stop(self) -> None:
         """Take no further item, and wait until the running ones are finished or released."""
         if (work := self._work) is not None:
@@ -188,7 +197,7 @@ class AsyncWorker:
             while not self._stopping.is_set():
                 message = await self._next_message()
                 if self._stopping.is_set():
-                    return
+                    return  # `close` releases it
                 if self._is_async:
                     call = Call(self._function, AsyncMessage(self._queue, message._delivery), None)
                 else:
