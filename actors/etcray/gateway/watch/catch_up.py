@@ -4,7 +4,7 @@
 `hub` describes how a watcher falls behind and catches up. Watchers of one range with nearby positions share a
 read. If many ranges lag at once, as after a member switch or a mass reconnection, all keys are read once for
 all of them. Events that are still in the hub's memory are not read, once a member has confirmed that they are
-not compacted.
+not compacted. One read confirms that for all new watchers that wait.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Hub(Protocol):
 class CatchUp:
     """One read of past events, and its watchers."""
 
-    __slots__ = ("bucket", "request", "unchecked", "watchers")
+    __slots__ = ("bucket", "passengers", "request", "unchecked", "watchers")
 
     def __init__(self, request: HistoryRequest, bucket: Bucket | None, watchers: dict[Watcher, None]) -> None:
         self.request = request
@@ -67,6 +67,8 @@ class CatchUp:
         """The bucket is None if all keys are read, for watchers of several buckets."""
         self.watchers = watchers
         """A watcher that is dropped meanwhile is taken out."""
+        self.passengers: set[Watcher] = set()
+        """Those of the watchers whose events are in memory. They need only the reply's compact revision."""
         self.unchecked = any(watcher.unchecked for watcher in watchers)
         """Whether the read must go to the leader, because another member may not have applied a
         compaction."""
@@ -158,7 +160,13 @@ class CatchUps:
             bytes_max=WATCH_CATCH_UP_BYTES,
             takes_pieces=True,
         )
-        return CatchUp(request, oldest.bucket if alone else None, watchers)
+        catch_up = CatchUp(request, oldest.bucket if alone else None, watchers)
+        if catch_up.unchecked:
+            for watcher in [one for one in self._waiting if one.unchecked and one.position > self._floor]:
+                del self._waiting[watcher]
+                catch_up.watchers[watcher] = None
+                catch_up.passengers.add(watcher)
+        return catch_up
 
     def failed(self, catch_up: CatchUp) -> None:
         """Queue the watchers of a read again, because no member has answered it."""
@@ -176,6 +184,10 @@ class CatchUps:
         del self._under_way[catch_up]
         first = catch_up.request.from_revision
         hub = self._hub
+        for watcher in [one for one in catch_up.watchers if one in catch_up.passengers]:
+            del catch_up.watchers[watcher]
+            watcher.unchecked = watcher.position < reply.compact_revision  # its own read will cancel it
+            self.wait(watcher)
         if reply.compact_revision > first:
             for watcher in list(catch_up.watchers):
                 if watcher.position < reply.compact_revision:
