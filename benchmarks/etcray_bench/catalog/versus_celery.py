@@ -17,7 +17,7 @@ from typing import Final
 import psutil
 
 from etcray_bench.catalog import versus_celery_tasks as tasks
-from etcray_bench.catalog.versus_celery_tasks import POOLS, PREFORK, PROCESSES
+from etcray_bench.catalog.versus_celery_tasks import BURST, POOLS, PREFORK, PROCESSES
 from etcray_bench.catalog.versus_redis import revoke_leases
 from etcray_bench.errors import LaboratoryError
 from etcray_bench.experiments.experiment import Experiment, Plot, PointValues, Reporter, Settings
@@ -81,6 +81,9 @@ class VersusCelery(Experiment):
     def function_at(self, point: PointValues) -> Function:
         return tasks.submit_to_etcray if point["runner"] == ETCRAY else tasks.submit_to_celery
 
+    def makes_sense(self, point: PointValues) -> bool:
+        return point["clients"] != 1 or point[BURST] == 1
+
     def check_installed(self, points: Sequence[PointValues]) -> None:
         if any(point["runner"] != ETCRAY for point in points):
             find_redis()
@@ -112,8 +115,11 @@ class VersusCelery(Experiment):
             sample = self.run_load(system, point, settings, tell, on_edge)
         if runner != ETCRAY:
             sample = replace(sample, system=CELERY, roles={})
+        burst = int(str(point[BURST]))
         return replace(
             sample,
+            requests=sample.requests * burst,
+            requests_per_second=sample.requests_per_second * burst,
             roles={**sample.roles, **used_between(edges)},
             conditions={**sample.conditions, **conditions},
         )
@@ -127,20 +133,21 @@ class VersusCelery(Experiment):
 VERSUS_CELERY = VersusCelery(
     "versus-celery",
     "How fast are background tasks with results, compared with Celery on Redis that syncs every write?",
-    variables={"clients": [1, 32], "runner": [*POOLS, ETCRAY]},
-    quick={"clients": 32, "runner": [PREFORK, ETCRAY]},
+    variables={"clients": [1, 32], BURST: [1, 16], "runner": [*POOLS, ETCRAY]},
+    quick={"clients": 32, BURST: 1, "runner": [PREFORK, ETCRAY]},
     in_turns="runner",
     options={"connections": 1, "warmup_seconds": 1.0},
     workload=tasks.submit_to_etcray,
-    seconds=2.0,
+    seconds=4.0,
     quick_seconds=1.0,
     plots=[
-        Plot("bars", x="clients", lines=("runner",)),
-        Plot("bars", x="clients", lines=("runner",), y="latency_ms_p50"),
+        Plot("bars", x="clients", lines=("runner", BURST)),
+        Plot("bars", x="clients", lines=("runner", BURST), y="latency_ms_p50"),
     ],
     caption=(
-        "Each client submits a task with a new id, waits for its stored result, and checks it; with one "
-        "client, the latency is that of a lone task. The clients share a process: threads for Celery, and "
+        "Each client submits `burst` tasks with new ids, one by one, and then waits for their stored results "
+        "and checks them. The rate counts tasks, and the latency is that of a burst; with one "
+        "client, of a lone task. The clients share a process: threads for Celery, and "
         "asyncio tasks for etcray. Two worker processes run a plain function that doubles a number. Celery "
         "acknowledges late, and its broker and result backend are one Redis with `appendfsync always` and no "
         "replica. It is measured with each of three pools: compare with the best."

@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 import threading
 import uuid
+from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import cache
 from pathlib import Path
@@ -29,6 +30,8 @@ POOLS: Final = {
 }
 REDIS_URL: Final = "redis_url"
 """The entry of a submitter's point that has the server's address."""
+BURST: Final = "burst"
+"""The variable for the tasks that a submitter submits, one by one, before it asks for their results."""
 QUEUE: Final = "tasks"
 RESULT_SECONDS_MAX: Final = 30.0
 
@@ -50,23 +53,27 @@ def celery_task(url: str) -> Any:
     return app.task(name="double", shared=False, lazy=False)(double)
 
 
-def _check(result: object, worker: Worker) -> None:
-    if result != double(worker.step):
-        raise ValueError(f"the task for {worker.step} has the wrong result {result!r}")
+def _check(results: Sequence[object], numbers: range) -> None:
+    if list(results) != list(map(double, numbers)):
+        raise ValueError(f"the tasks for {numbers} have the wrong results {results!r}")
+
+
+def _numbers(worker: Worker) -> range:
+    return range(worker.step, worker.step + int(worker.point[BURST]))
 
 
 def submit_to_celery(_: Client, worker: Worker) -> None:
     with _importing if worker.step == 0 else nullcontext():
-        pending = celery_task(worker.point[REDIS_URL]).delay(worker.step)
-    _check(pending.get(RESULT_SECONDS_MAX), worker)
+        pending = [celery_task(worker.point[REDIS_URL]).delay(number) for number in _numbers(worker)]
+    _check([one.get(RESULT_SECONDS_MAX) for one in pending], _numbers(worker))
 
 
 async def submit_to_etcray(client: AsyncClient, worker: Worker) -> None:
     state = vars(worker)
     if worker.step == 0:
         state["queue"] = client.queue(QUEUE)
-    task_id = await state["queue"].put(worker.step, id=str(uuid.uuid4()))
-    _check(await state["queue"].result(task_id, RESULT_SECONDS_MAX), worker)
+    ids = [await state["queue"].put(number, id=str(uuid.uuid4())) for number in _numbers(worker)]
+    _check([await state["queue"].result(one, RESULT_SECONDS_MAX) for one in ids], _numbers(worker))
 
 
 def _work_for_celery(url: str, pool: tuple[str, ...], ready: Path) -> None:
