@@ -20,8 +20,8 @@ from etcray_bench.load.access import from_environment
 from etcray_bench.load.own import Worker
 
 PROCESSES: Final = 2
-CONCURRENCY: Final = 16
-"""Of each process that has threads, so that every submitter's task can run at once."""
+CONCURRENCY: Final = 32
+"""Of each process that has threads, so that either can run a task of every submitter at once."""
 PREFORK: Final = "celery-prefork"
 POOLS: Final = {
     PREFORK: ("--pool=prefork", f"--concurrency={PROCESSES}"),

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from copy import copy
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from etcray.client.aio.background import AsyncRunner, AsyncSignal, scope, spawn
 from etcray.client.aio.caller import AsyncCaller
@@ -28,6 +28,11 @@ from etcray.client.objects.queue_items import Layout
 from etcray_storage.errors import Code
 
 T = TypeVar("T")
+
+BUSY_CALLERS: Final = 4
+GATHER_SECONDS: Final = 0.002
+"""After a batch of so many callers, the runner lets the next one gather for this long. They tend to come back
+one by one, and the first would otherwise get a request of its own."""
 
 Commit = Callable[[Context, Layout, Sequence[Write]], Steps[bool]]
 
@@ -50,13 +55,22 @@ class _Waiter(Generic[T]):
         self.signal.set()
 
 
+async def _gather(line: _Writes | _Gets, served: int) -> None:
+    if served >= BUSY_CALLERS:
+        line.is_gathering = True
+        try:
+            await AsyncSignal().wait(GATHER_SECONDS)
+        finally:
+            line.is_gathering = False
+
+
 async def write(
     client: AsyncCaller, layout: Layout, commit: Commit, one: Write, alone: Callable[[], Steps[T]]
 ) -> T | bool:
     """Returns True if the write was committed in a batch, and else the result of `alone`."""
     key = scope(), layout.prefix, commit
     writes = client._batchers.get(key) or client._batchers.setdefault(key, _Writes(client, layout, commit))
-    caller, is_alone = object(), not writes.callers
+    caller, is_alone = object(), not (writes.callers or writes.is_gathering)
     try:
         writes.callers.add(caller)
         return True if not is_alone and await writes.join(one) else await run(client, alone())
@@ -67,6 +81,7 @@ async def write(
 class _Writes:
     def __init__(self, client: AsyncCaller, layout: Layout, commit: Commit) -> None:
         self.callers: set[object] = set()
+        self.is_gathering = False
         self._client, self._layout, self._commit = client, layout, commit
         self._line: deque[tuple[Write, _Waiter[bool]]] = deque()
         """Each caller has at most one entry, apart from those that were given up."""
@@ -98,6 +113,7 @@ class _Writes:
                     batch.writes.pop()
             if waiters:
                 await self._send(batch.writes, waiters)
+                await _gather(self, len(waiters))
 
     async def _send(self, writes: list[Write], waiters: list[_Waiter[bool]]) -> None:
         is_done = False
@@ -130,7 +146,7 @@ async def get(
     """One message, or None. Only the callers of one handle share, because its lease holds their messages."""
     key = scope(), id(consumer)
     gets = client._batchers.get(key) or client._batchers.setdefault(key, _Gets(claim, give_back))
-    caller, is_alone = object(), not gets.callers
+    caller, is_alone = object(), not (gets.callers or gets.is_gathering)
     try:
         gets.callers.add(caller)
         message: T | None = None if is_alone else await gets.join(timeout)
@@ -150,6 +166,7 @@ class _Gets:
         give_back: Callable[[Sequence[Any]], Any],
     ) -> None:
         self.callers: set[object] = set()
+        self.is_gathering = False
         self._claim, self._give_back = claim, give_back
         self._line: deque[_Waiter[Any]] = deque()
         self._demand: Demand | None = None
@@ -213,7 +230,9 @@ class _Gets:
             finally:
                 if self._demand is demand:
                     self._demand = None
+            served = len(messages)
             for waiter in self._line.copy():
                 if messages and self._answer(waiter, messages[0]):
                     del messages[0]
             await self._give_back(messages)
+            await _gather(self, served)

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from copy import copy
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from etcray.client.core.steps import BATCH_ITEMS_MAX, Context, Steps
 from etcray.client.errors import EtcrayError, NotAnsweredError, UnavailableError
@@ -29,6 +29,11 @@ from etcray.client.sync.background import Runner, Signal, scope, spawn
 from etcray_storage.errors import Code
 
 T = TypeVar("T")
+
+BUSY_CALLERS: Final = 4
+GATHER_SECONDS: Final = 0.002
+"""After a batch of so many callers, the runner lets the next one gather for this long. They tend to come back
+one by one, and the first would otherwise get a request of its own."""
 
 Commit = Callable[[Context, Layout, Sequence[Write]], Steps[bool]]
 
@@ -51,13 +56,22 @@ class _Waiter(Generic[T]):
         self.signal.set()
 
 
+def _gather(line: _Writes | _Gets, served: int) -> None:
+    if served >= BUSY_CALLERS:
+        line.is_gathering = True
+        try:
+            Signal().wait(GATHER_SECONDS)
+        finally:
+            line.is_gathering = False
+
+
 def write(
     client: Caller, layout: Layout, commit: Commit, one: Write, alone: Callable[[], Steps[T]]
 ) -> T | bool:
     """Returns True if the write was committed in a batch, and else the result of `alone`."""
     key = scope(), layout.prefix, commit
     writes = client._batchers.get(key) or client._batchers.setdefault(key, _Writes(client, layout, commit))
-    caller, is_alone = object(), not writes.callers
+    caller, is_alone = object(), not (writes.callers or writes.is_gathering)
     try:
         writes.callers.add(caller)
         return True if not is_alone and writes.join(one) else run(client, alone())
@@ -68,6 +82,7 @@ def write(
 class _Writes:
     def __init__(self, client: Caller, layout: Layout, commit: Commit) -> None:
         self.callers: set[object] = set()
+        self.is_gathering = False
         self._client, self._layout, self._commit = client, layout, commit
         self._line: deque[tuple[Write, _Waiter[bool]]] = deque()
         """Each caller has at most one entry, apart from those that were given up."""
@@ -99,6 +114,7 @@ class _Writes:
                     batch.writes.pop()
             if waiters:
                 self._send(batch.writes, waiters)
+                _gather(self, len(waiters))
 
     def _send(self, writes: list[Write], waiters: list[_Waiter[bool]]) -> None:
         is_done = False
@@ -131,7 +147,7 @@ def get(
     """One message, or None. Only the callers of one handle share, because its lease holds their messages."""
     key = scope(), id(consumer)
     gets = client._batchers.get(key) or client._batchers.setdefault(key, _Gets(claim, give_back))
-    caller, is_alone = object(), not gets.callers
+    caller, is_alone = object(), not (gets.callers or gets.is_gathering)
     try:
         gets.callers.add(caller)
         message: T | None = None if is_alone else gets.join(timeout)
@@ -151,6 +167,7 @@ class _Gets:
         give_back: Callable[[Sequence[Any]], Any],
     ) -> None:
         self.callers: set[object] = set()
+        self.is_gathering = False
         self._claim, self._give_back = claim, give_back
         self._line: deque[_Waiter[Any]] = deque()
         self._demand: Demand | None = None
@@ -214,7 +231,9 @@ class _Gets:
             finally:
                 if self._demand is demand:
                     self._demand = None
+            served = len(messages)
             for waiter in self._line.copy():
                 if messages and self._answer(waiter, messages[0]):
                     del messages[0]
             self._give_back(messages)
+            _gather(self, served)
