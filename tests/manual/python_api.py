@@ -12,6 +12,7 @@ from itertools import pairwise
 import etcray
 import etcray.client
 import etcray.testing
+from etcray.maps.running.workers import Workers
 from tests.manual.markdown import anchor, code, line, table
 
 INTERNAL = {
@@ -24,6 +25,7 @@ FIRST = ("Cluster", "Client")
 def _exported():
     modules = (etcray, etcray.client, etcray.testing)
     found = {name: getattr(module, name) for module in modules for name in module.__all__}
+    found["Workers"] = Workers  # only `Cluster.start_workers` makes them
     return dict(sorted(found.items(), key=lambda item: (item[0] not in FIRST, item[0])))
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import pickle
+import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
@@ -9,6 +10,7 @@ from itertools import islice
 import pytest
 
 from etcray.client import AsyncClient, CodecError, RateLimitedError
+from etcray.client.objects import updates
 from etcray.testing import LocalServer
 from etcray_storage.protocol import deadlines
 from tests.waiting import wait_for
@@ -169,3 +171,25 @@ def test_an_entry_with_a_ttl_is_no_contender_for_a_lock(kv):
     kv.dict("/x/").set("20270108", 1, ttl=600)
     with kv.lock("/x", timeout=5) as lock:
         assert lock.fencing_token
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_the_size_and_the_truth_of_a_dictionary_agree_with_its_entries(kv, seed, monkeypatch):
+    monkeypatch.setattr(updates, "PAGE_KEYS_MAX", 2)
+    monkeypatch.setattr(updates, "COUNT_PAUSE_SECONDS", 0)
+    rng, entries, model = random.Random(seed), kv.dict("/d/"), set()
+    leases = {"overdue": kv.lease(600, deadlines.at(time.time_ns() // 10**6 - 1)), "leased": kv.lease(600)}
+    for _ in range(12):
+        key = rng.choice(["", "#", "a", "in/x", "z"])
+        kind = rng.choice(["plain", "ttl", "delete", "delete", "nested", *leases])
+        if kind == "nested":
+            kv.dict("/d/in/").set("x", 1)
+            key = "in/x"
+        elif kind == "delete":
+            kv.delete(f"/d/{key}")
+        elif kind in leases:
+            kv.put(f"/d/{key}", "1", lease=leases[kind])
+        else:
+            entries.set(key, 1, ttl=600 if kind == "ttl" else None)
+        (model.discard if kind in ("delete", "overdue") else model.add)(key)
+        assert (len(entries), bool(entries), set(entries)) == (len(model), bool(model), model)

@@ -311,10 +311,10 @@ def test_a_scan_reads_pages_at_one_revision(kv):
     assert not list(kv.scan("/scan/20", "/scan/21"))
 
 
-def test_update_stores_one_entry_after_another(local):
+def test_update_stores_nothing_if_a_value_cannot_be_encoded(local):
     with pytest.raises(CodecError):
         local.dict("/d/").update({"b": 1, "a": 2, "c": {3}})
-    assert local.get("/d/b").mod_revision < local.get("/d/a").mod_revision
+    assert not local.dict("/d/")
 
 
 def test_objects_work_with_lower_request_limits(tmp_path):

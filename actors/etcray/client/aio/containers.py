@@ -143,7 +143,10 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         return await self._pair(key) is not None
 
     async def size(self) -> int:
-        return len(await self._pairs(keys_only=True))
+        return await self._run(updates.count(self._context, self._prefix))
+
+    async def _has_entries(self) -> bool:
+        return await self._run(updates.has_entries(self._context, self._prefix))
 
     async def sorted_keys(self) -> list[str]:
         pairs = await self._pairs(keys_only=True)
@@ -201,6 +204,12 @@ class AsyncCachedDict(AsyncDict[V]):
 
     async def _pairs_of(self, keys: Sequence[bytes]) -> list[KeyValue]:
         return expiry.unexpired_here(self._context, await self._view._get_many(keys))
+
+    async def size(self) -> int:
+        return len(await self._pairs(keys_only=True))
+
+    async def _has_entries(self) -> bool:
+        return await self.size() > 0
 
     async def sync(self) -> int:
         """Make the next read linearizable, as `CachedView.sync` does."""

@@ -142,7 +142,10 @@ class Dict(Handle, Operators[V]):
         return self._pair(key) is not None
 
     def size(self) -> int:
-        return len(self._pairs(keys_only=True))
+        return self._run(updates.count(self._context, self._prefix))
+
+    def _has_entries(self) -> bool:
+        return self._run(updates.has_entries(self._context, self._prefix))
 
     def sorted_keys(self) -> list[str]:
         pairs = self._pairs(keys_only=True)
@@ -200,6 +203,12 @@ class CachedDict(Dict[V]):
 
     def _pairs_of(self, keys: Sequence[bytes]) -> list[KeyValue]:
         return expiry.unexpired_here(self._context, self._view._get_many(keys))
+
+    def size(self) -> int:
+        return len(self._pairs(keys_only=True))
+
+    def _has_entries(self) -> bool:
+        return self.size() > 0
 
     def sync(self) -> int:
         """Make the next read linearizable, as `CachedView.sync` does."""

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import threading
 from abc import abstractmethod
-from collections.abc import Hashable, ItemsView, Iterator, MutableMapping, ValuesView
+from collections.abc import Hashable, ItemsView, Iterator, Mapping, MutableMapping, ValuesView
 from contextvars import ContextVar
 from functools import lru_cache
 from typing import Any, Final, Generic, NoReturn, TypeVar
 
+from etcray.client import many
 from etcray.client.core.steps import Receipts
+from etcray.client.errors import InvalidRequestError
+from etcray_storage.errors import REQUEST_TOO_LARGE, TOO_MANY_OPS
 
 V = TypeVar("V")
 
@@ -72,6 +75,10 @@ class Operators(MutableMapping[str, V]):
     @abstractmethod
     def size(self) -> int: ...
     @abstractmethod
+    def _has_entries(self) -> bool: ...
+    @abstractmethod
+    def set_many(self, entries: dict[str, V]) -> None: ...
+    @abstractmethod
     def sorted_keys(self) -> list[str]: ...
     @abstractmethod
     def snapshot(self) -> dict[str, V]: ...
@@ -94,6 +101,23 @@ class Operators(MutableMapping[str, V]):
 
     def __len__(self) -> int:
         return self.size()
+
+    def __bool__(self) -> bool:
+        return self._has_entries()
+
+    def update(self, entries: Any = (), /, **more: V) -> None:
+        """As `set_many`, with the arguments of `dict.update`. It does not promise to be atomic, so it also
+        works with a store whose limits on requests were lowered."""
+        if not isinstance(entries, Mapping):
+            many.check(entries, "(key, value) pairs")
+        merged = dict(entries.items() if isinstance(entries, Mapping) else entries, **more)
+        try:
+            self.set_many(merged)
+        except InvalidRequestError as error:
+            if error.message not in (TOO_MANY_OPS.message, REQUEST_TOO_LARGE.message):
+                raise
+            for key, value in merged.items():
+                self.set(key, value)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.sorted_keys())

@@ -17,6 +17,7 @@ from etcray.client.results import KeyValue
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code
 from etcray_storage.protocol import deadlines
+from etcray_storage.protocol.limits import MIB
 
 V = TypeVar("V")
 
@@ -24,7 +25,13 @@ CONFLICTS_MAX: Final = 1_000
 """The most times that one update may lose a conflict with other writers."""
 BACKOFF_SECONDS_FIRST: Final = 0.002
 BACKOFF_SECONDS_MAX: Final = 0.5
-PAGE_KEYS: Final = 256
+PAGE_KEYS_FIRST: Final = 256
+PAGE_KEYS_MAX: Final = 1_000
+PAGE_BYTES: Final = 8 * MIB
+"""Later pages have about this size, judged by the page before."""
+COUNT_PAUSE_SECONDS: Final = 0.1
+COUNTS_MAX: Final = 5
+"""A count waits this often for the store to delete overdue entries, before it reads them all."""
 PAGE_KEYS_WITHOUT_VALUES: Final = 10_000
 SNAPSHOT_ATTEMPTS_MAX: Final = 3
 """A paged read starts again if its revision is compacted."""
@@ -139,6 +146,35 @@ def get_many(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
     return (yield from expiry.unexpired(context, found))
 
 
+def count(context: Context, prefix: bytes) -> Steps[int]:
+    """The store counts, if every key is an entry that had not expired when the call began. A key with a lease
+    may be the receipt of a nested dictionary."""
+    parts, none_overdue = _around_receipts(prefix), _none_overdue(context, prefix, prefix_end(prefix))
+    no_leases = [Lease(*part) < 1 for part in parts]
+    counts = [Range(*part, count_only=True) for part in parts]
+    for attempt in range(COUNTS_MAX):
+        answer, _ = yield from steps.commit(
+            context, when(none_overdue, *no_leases).then(*counts).otherwise(*counts)
+        )
+        total = sum(as_range(response).count for response in answer.responses)
+        if answer.succeeded:
+            return total
+        if total <= PAGE_KEYS_MAX or (
+            not attempt and not (yield from steps.commit(context, when(*no_leases)))[0].succeeded
+        ):
+            break
+        yield Pause(COUNT_PAUSE_SECONDS)
+    return len((yield from snapshot(context, prefix, keys_only=True)))
+
+
+def has_entries(context: Context, prefix: bytes) -> Steps[bool]:
+    found = yield from steps.read(context, *(Range(*part, limit=1) for part in _around_receipts(prefix)))
+    firsts = [pair for one in found for pair in one]
+    if any(is_entry(prefix, pair.key) for pair in (yield from expiry.unexpired(context, firsts))):
+        return True
+    return bool(firsts) and (yield from count(context, prefix)) > 0
+
+
 def _none_overdue(context: Context, start: bytes, end: bytes) -> Condition:
     return Lease(start, end) > deadlines.at(expiry.now_ms(context))
 
@@ -172,7 +208,7 @@ def _pages(context: Context, prefix: bytes, keys_only: bool) -> Steps[list[KeyVa
     """A read of keys omits their deadlines. So if one may have passed, the values are read too."""
     end = prefix_end(prefix)
     keys = Range(prefix, end, limit=PAGE_KEYS_WITHOUT_VALUES, keys_only=True)
-    values = Range(prefix, end, limit=PAGE_KEYS)
+    values = Range(prefix, end, limit=PAGE_KEYS_FIRST)
     first = when(_none_overdue(context, prefix, end)).then(keys).otherwise(values)
     answer, _ = yield from steps.commit(context, first if keys_only else when().then(values))
     keys_only, page = keys_only and answer.succeeded, as_range(answer.responses[0])
@@ -181,7 +217,8 @@ def _pages(context: Context, prefix: bytes, keys_only: bool) -> Steps[list[KeyVa
         found += (pair for pair in page if is_entry(prefix, pair.key))
         if not page.more:
             return found
-        limit = PAGE_KEYS_WITHOUT_VALUES if keys_only else PAGE_KEYS
+        fitting = PAGE_BYTES * len(page) // sum(len(pair.key) + len(pair.value) for pair in page)
+        limit = PAGE_KEYS_WITHOUT_VALUES if keys_only else max(1, min(fitting, PAGE_KEYS_MAX))
         wanted = Range(
             page.kvs[-1].key + b"\0", end, limit=limit, revision=answer.revision, keys_only=keys_only
         )
