@@ -11,12 +11,15 @@ import base64
 import datetime
 import decimal
 import math
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from etcray.protocol.history import QueryReply
+from etcray.sql import columns
 from etcray.sql.values import exact_values, sql_type
 from etcray_storage.query.result_types import LOCAL_TIMES, TIME_ZONE, WARNING
 
@@ -29,7 +32,6 @@ _encode = msgspec.json.Encoder().encode
 def json_answer(reply: QueryReply) -> bytes:
     """The body of a JSON answer."""
     table = pa.ipc.open_stream(reply.arrow).read_all()
-    columns = [_column(table.column(place), field) for place, field in enumerate(table.schema)]
     metadata = table.schema.metadata
     return _encode(
         {
@@ -39,18 +41,38 @@ def json_answer(reply: QueryReply) -> bytes:
             "time_zone": metadata[TIME_ZONE].decode(),
             "local_times": msgspec.Raw(metadata[LOCAL_TIMES]),
             "columns": [{"name": field.name, "type": sql_type(field)} for field in table.schema],
-            "rows": list(zip(*columns, strict=True)),
+            "rows": [msgspec.Raw(_rows(batch)) for batch in columns.batches(table)],
             "row_count": table.num_rows,
             "elapsed_ms": round(reply.elapsed_ms, 3),
         }
     )
 
 
-def _column(column: pa.ChunkedArray, field: pa.Field) -> list[Any]:
-    values = exact_values(column, field)
-    if pa.types.is_boolean(field.type) or pa.types.is_int32(field.type):
-        return values
-    return [plain(value) for value in values]
+def _rows(batch: pa.RecordBatch) -> bytes:
+    """The rows as JSON arrays, with commas between them."""
+    cells = [
+        columns.filled(columns.converted(array, field, _column, partial(_values, field)), b"null")
+        for array, field in zip(batch.columns, batch.schema, strict=True)
+    ]
+    return columns.content(columns.joined(b",[", columns.joined(*cells, separator=b","), b"]"))[1:]
+
+
+def _values(field: pa.Field, array: pa.Array) -> list[bytes]:
+    return [_encode(plain(value)) for value in exact_values(pa.chunked_array([array]), field)]
+
+
+def _column(array: pa.Array) -> pa.Array | None:
+    kind = array.type
+    if pa.types.is_boolean(kind):
+        return columns.as_text(array)
+    if pa.types.is_floating(kind):
+        return columns.numbers(array)
+    if pa.types.is_integer(kind) or (pa.types.is_decimal(kind) and kind.scale == 0):
+        size = pc.abs(array.cast(pa.float64(), safe=False))
+        is_exact = pc.less(size, columns.constant(float(INTEGER_EXACT_MAX)))
+        cells = columns.as_text(columns.only(array, is_exact))
+        return cells if pa.types.is_integer(kind) else columns.joined(cells, b".0")
+    return columns.json_strings(array, utc=b"Z")
 
 
 def plain(value: Any) -> Any:

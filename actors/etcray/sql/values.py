@@ -38,6 +38,8 @@ _CYCLE_DAYS: Final = 146_097
 
 _PLAIN_BYTES: Final = frozenset(range(0x20, 0x7F)) - frozenset(b"\\'\"")
 """The bytes that DuckDB writes as characters; the others become hex escapes."""
+_BYTE_TEXTS: Final = [chr(byte) if byte in _PLAIN_BYTES else f"\\x{byte:02X}" for byte in range(256)]
+_to_json: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def python_values(column: pa.ChunkedArray, field: pa.Field) -> list[Any]:
@@ -56,18 +58,23 @@ def sql_type(field: pa.Field) -> str:
     return name.decode()
 
 
+def is_sent_as_text(field: pa.Field) -> bool:
+    """Whether the field's strings stand for values of another type."""
+    return sql_type(field) in _READERS
+
+
 def text_of(value: Any) -> str:
     """An exact value as text. Bytes are text if they are UTF-8, else as DuckDB writes them."""
     if isinstance(value, bytes):
         try:
             return value.decode()
         except UnicodeDecodeError:
-            return "".join(chr(byte) if byte in _PLAIN_BYTES else f"\\x{byte:02X}" for byte in value)
+            return value.decode("latin-1").translate(_BYTE_TEXTS)
     if isinstance(value, datetime.datetime):
         is_whole = value.microsecond % 1_000 == 0
         return value.isoformat(sep=" ", timespec="milliseconds" if is_whole else "microseconds")
     if isinstance(value, dict | list):
-        return json.dumps(json_value(value), ensure_ascii=False)
+        return _to_json(json_value(value))
     return str(value)
 
 

@@ -12,7 +12,7 @@ Modules
 messages, which `stream` reads and `messages` encodes. `copying` has the formats of COPY.
 `commands` recognizes SET, BEGIN, DECLARE and the like,
 and `settings` holds what SET changes. `queries` passes the others on; `parameters` and `results` convert
-values to and from PostgreSQL's formats.
+values to and from PostgreSQL's formats, and `result_columns` does so for whole columns.
 
 Why no library
 --------------

@@ -10,19 +10,22 @@ import struct
 import uuid
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
 
+from etcray.addons.postgres import result_columns
 from etcray.addons.postgres.messages import (
     PROGRAM_LIMIT_EXCEEDED,
     Column,
     PostgresError,
     RowWriter,
+    data_row,
     sized,
 )
+from etcray.sql.columns import KERNEL_ROWS_MIN, converted
 from etcray.sql.json_answers import plain
 from etcray.sql.values import exact_values, sql_type, text_of
 from etcray_storage.addons.postgres import types
@@ -30,7 +33,7 @@ from etcray_storage.addons.postgres.types import PostgresType, postgres_type
 from etcray_storage.protocol.limits import KIB
 from etcray_storage.query.result_types import PARAMETER_TYPES, POSTGRES_FUNCTION, WARNING
 
-PIECE_ROWS: Final = 2_048
+PIECE_ROWS: Final = 4_096
 PIECE_BYTES: Final = 256 * KIB
 """A batch has fewer rows if its Arrow size would exceed this."""
 COLUMNS_MAX: Final = 32_767
@@ -78,24 +81,45 @@ class ArrowRows:
     ) -> bytes:
         """The next rows: at least one, and at most `count`."""
         piece = self._table.slice(self._table.num_rows - self.remaining, min(count, PIECE_ROWS))
-        while piece.num_rows > 1 and piece.nbytes > PIECE_BYTES:
-            piece = piece.slice(0, piece.num_rows // 2)
-        columns = []
-        for place, field in enumerate(piece.schema):
-            kind, is_array = self._types[place]
-            is_binary = are_binary[place] and described[place].oid != types.TEXT.oid
-            encode = _BINARY.get(kind, _TEXT[kind]) if is_binary else _TEXT[kind]
-            if kind is types.TIMESTAMPTZ and not is_binary:
-                encode = partial(_timestamp, zone=self._zone)
-            if is_array:
-                encode = (
-                    partial(_binary_array, kind.oid, encode) if is_binary else partial(_text_array, encode)
-                )
-            chunks = piece.column(place).chunks
-            values = [value for chunk in chunks for value in _values(chunk, field, kind, is_array)]
-            columns.append([None if value is None else encode(value) for value in values])
+        while piece.num_rows > 1 and (size := piece.nbytes) > PIECE_BYTES:
+            piece = piece.slice(0, max(1, int(0.9 * piece.num_rows * PIECE_BYTES / size)))
         self.remaining -= piece.num_rows
+        formats = [
+            is_binary and column.oid != types.TEXT.oid
+            for column, is_binary in zip(described, are_binary, strict=True)
+        ]
+        batches = (batch for batch in piece.to_batches() if batch.num_rows)
+        return b"".join(self._messages(batch, formats, write) for batch in batches)
+
+    def _messages(self, batch: pa.RecordBatch, are_binary: Sequence[bool], write: RowWriter) -> bytes:
+        arrays = enumerate(zip(batch.columns, are_binary, strict=True))
+        if batch.num_rows < KERNEL_ROWS_MIN:
+            columns = [self._each(place, is_binary, array) for place, (array, is_binary) in arrays]
+        else:
+            cells = [self._whole(place, is_binary, array) for place, (array, is_binary) in arrays]
+            if write is data_row:
+                return result_columns.data_rows(cells)
+            columns = [column.to_pylist() for column in cells]
         return b"".join(map(write, zip(*columns, strict=True)))
+
+    def _whole(self, place: int, is_binary: bool, array: pa.Array) -> pa.Array:
+        kind, _ = self._types[place]
+        whole = (
+            partial(result_columns.binary, kind)
+            if is_binary and kind in _BINARY
+            else partial(result_columns.text, kind, partial(_offset, self._zone))
+        )
+        return converted(array, self._table.field(place), whole, partial(self._each, place, is_binary))
+
+    def _each(self, place: int, is_binary: bool, array: pa.Array) -> list[bytes | None]:
+        kind, is_array = self._types[place]
+        encode = _BINARY.get(kind, _TEXT[kind]) if is_binary else _TEXT[kind]
+        if kind is types.TIMESTAMPTZ and not is_binary:
+            encode = partial(_timestamp, zone=self._zone)
+        if is_array:
+            encode = partial(_binary_array, kind.oid, encode) if is_binary else partial(_text_array, encode)
+        values = _values(array, self._table.field(place), kind, is_array)
+        return [None if value is None else encode(value) for value in values]
 
 
 def _name(name: str) -> str:
@@ -189,13 +213,21 @@ def _date(days: int) -> bytes:
 def _timestamp(microseconds: int, zone: datetime.tzinfo | None = None) -> bytes:
     if abs(microseconds) == _INFINITY:
         return b"infinity" if microseconds > 0 else b"-infinity"
-    offset, suffix = 0, ""
-    if zone is not None:
-        known = min(max(microseconds // 10**6, -(6 * 10**10)), 25 * 10**10)  # Python knows years 1 to 9999
-        offset = (datetime.datetime.fromtimestamp(known, zone).utcoffset() or _NO_TIME) // _MICROSECOND
-        suffix = f"{'-' if offset < 0 else '+'}{_clock(abs(offset)).removesuffix(':00').removesuffix(':00')}"
+    offset, suffix = (0, "") if zone is None else _offset(zone, microseconds)
     days, time = divmod(microseconds + offset, _DAY)
     return _calendar(days, f" {_clock(time)}{suffix}")
+
+
+def _offset(zone: datetime.tzinfo, microseconds: int) -> tuple[int, str]:
+    """The zone's offset at that time, in microseconds and as text."""
+    known = min(max(microseconds // 10**6, -(6 * 10**10)), 25 * 10**10)  # Python knows years 1 to 9999
+    offset = (datetime.datetime.fromtimestamp(known, zone).utcoffset() or _NO_TIME) // _MICROSECOND
+    return offset, _offset_text(offset)
+
+
+@lru_cache(maxsize=64)
+def _offset_text(offset: int) -> str:
+    return f"{'-' if offset < 0 else '+'}{_clock(abs(offset)).removesuffix(':00').removesuffix(':00')}"
 
 
 def _interval(value: tuple[int, int, int]) -> bytes:
