@@ -156,6 +156,8 @@ def test_waiting_tasks_keep_to_the_rate_and_the_key_goes_when_it_is_idle(kv):
         (lambda kv: kv.limiter("l", 5).acquire(cost=-1), ValueError, "cost must"),
         (lambda kv: kv.limiter("l", 5).acquire(3), TypeError, "cost="),
         (lambda kv: kv.limiter("l", 5).acquire("foreign"), CodecError, "keys/foreign"),
+        (lambda kv: kv.put("k", "", ttl=5), TypeError, "kv.dict"),
+        (lambda kv: kv.dict("/d/").update({"k": 1}, ttl=5), TypeError, "set_many"),
         (lambda kv: kv.counter("c", ttl=float("nan")), ValueError, "ttl must"),
         (lambda kv: kv.dict("/d/").set_many({"k": 1}, ttl="60"), ValueError, "ttl must"),
     ],

@@ -1,8 +1,10 @@
 """Ids, priorities, statuses, results, cancellation and releases of a queue's items."""
 
+import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import asdict
 
 import pytest
 from hypothesis import given
@@ -205,6 +207,7 @@ def test_records_and_names_of_format_1_are_read(timed):
     timed.put(prefix + "tasks/1/c", done)
     with timed.queue("q") as queue:
         assert (seen(queue, "a/b"), queue.status("a/b").due_at) == (("waiting", 1, ""), 1.7e9)
+        assert json.loads(json.dumps(asdict(queue.status("c"))))["result"] == [3]
         assert (seen(queue, "c"), queue.result("c"), queue.get().id) == (("done", 2, "e"), [3], "a/b")
 
 

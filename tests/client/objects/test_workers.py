@@ -250,6 +250,15 @@ def test_a_time_limit_and_an_unprintable_error_are_failures_inside_a_block_too(t
                 queue.result(queue.put(value), 30)
 
 
+def test_an_async_function_that_blocks_beyond_its_time_limit_has_failed(timed):
+    async def block(_):
+        time.sleep(0.2)
+
+    queue = timed.queue("q", max_attempts=1)
+    with Worker(queue, block, time_limit=0.05), pytest.raises(ItemFailedError, match="longer than"):
+        queue.result(queue.put(1), 30)
+
+
 def test_a_forked_child_does_not_inherit_the_handler_of_sigterm():
     program = (
         "import os, signal; from etcray.client.workers.signals import stopping_on_sigterm\n"

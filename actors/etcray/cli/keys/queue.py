@@ -107,9 +107,11 @@ def retry(
 
 
 def _status(queue: Queue[object], item_id: str) -> ItemStatus:
-    """Of a known item."""
+    """Of a known item. Its result is not decoded, because it may be a pickle."""
+    from etcray.client.objects import queue_status
+
     try:
-        found = queue.status(item_id)
+        found = queue._run(queue_status.status(queue._context, queue._layout, None, item_id))
     except ValueError as error:
         raise OptionsError(str(error)) from error
     if found.state == "unknown":
@@ -128,7 +130,7 @@ def show(name: QueueName, item_id: ItemId, *, at: ClientOptions) -> None:
     with client_of(at) as client:
         found = _status(_queue(client, name), item_id)
     try:
-        result, is_pickled = found.result, False
+        result, is_pickled = found.result and found.result.decoded("json", b""), False
     except CodecError:
         result, is_pickled = None, True
     due_at = datetime.fromtimestamp(found.due_at or 0, UTC).isoformat(timespec="milliseconds")

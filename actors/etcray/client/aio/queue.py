@@ -149,7 +149,8 @@ class AsyncQueue(AsyncHandle, Generic[V]):
     # --- single items -----------------------------------------------------------------------------
 
     async def status(self, id: str) -> ItemStatus:
-        """Whether the item is waiting, running, done, failed, cancelled or unknown."""
+        """Whether the item is waiting, running, done, failed, cancelled or unknown. Raises CodecError for
+        a result that this handle cannot decode."""
         return await self._run(queue_status.status(self._context, self._layout, self._codec, id))
 
     async def result(self, id: str, timeout: float | None = None) -> Any:

@@ -82,6 +82,8 @@ class DeleteOptions(TypedDict, total=False):
 
 def put_request(key: Data, value: Data, options: PutOptions) -> rpc_pb2.PutRequest:
     fields: dict[str, Any] = {**options}
+    if "ttl" in fields:
+        raise TypeError("a plain put takes no ttl: use kv.dict(prefix).set(key, value, ttl=...), or a lease")
     if "lease" in fields:
         fields["lease"] = id_of(fields["lease"])
     return rpc_pb2.PutRequest(key=to_bytes(key), value=to_bytes(value), **fields)

@@ -150,7 +150,8 @@ class Queue(Handle, Generic[V]):
     # --- single items -----------------------------------------------------------------------------
 
     def status(self, id: str) -> ItemStatus:
-        """Whether the item is waiting, running, done, failed, cancelled or unknown."""
+        """Whether the item is waiting, running, done, failed, cancelled or unknown. Raises CodecError for
+        a result that this handle cannot decode."""
         return self._run(queue_status.status(self._context, self._layout, self._codec, id))
 
     def result(self, id: str, timeout: float | None = None) -> Any:

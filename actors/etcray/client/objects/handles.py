@@ -19,6 +19,7 @@ V = TypeVar("V")
 STORES_MAX: Final = 64
 
 MISSING: Final[Any] = object()
+_NO_ENTRIES: Final = ()
 
 _blocks: Final[ContextVar[tuple[tuple[object, Any], ...]]] = ContextVar("etcray_blocks", default=())
 """The open `with` blocks of this thread or task, so that many can enter one handle at the same time."""
@@ -105,11 +106,15 @@ class Operators(MutableMapping[str, V]):
     def __bool__(self) -> bool:
         return self._has_entries()
 
-    def update(self, entries: Any = (), /, **more: V) -> None:
+    def update(self, entries: Any = _NO_ENTRIES, /, **more: V) -> None:
         """As `set_many`, with the arguments of `dict.update`. It does not promise to be atomic, so it also
         works with a store whose limits on requests were lowered."""
         if not isinstance(entries, Mapping):
             many.check(entries, "(key, value) pairs")
+        if "ttl" in more and entries is not _NO_ENTRIES:
+            raise TypeError(
+                'update would store an entry named "ttl": for a TTL, call set_many(entries, ttl=...)'
+            )
         merged = dict(entries.items() if isinstance(entries, Mapping) else entries, **more)
         try:
             self.set_many(merged)

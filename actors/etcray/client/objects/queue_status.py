@@ -9,7 +9,7 @@ fences a running consumer as the loss of its lease would.
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
 
 from etcray.client.compare import ModRevision
@@ -67,13 +67,8 @@ class ItemStatus:
     """Why the last failed attempt failed; empty if none has."""
     due_at: float | None
     """When the item was put, plus its delay, in seconds since 1970; None if it is unknown."""
-    _result: Item | None = field(default=None, repr=False)
-    _codec: codecs.Codec = field(default="json", repr=False)
-
-    @property
-    def result(self) -> Any:
-        """None unless the item is done, and has a result."""
-        return None if self._result is None else self._result.decoded(self._codec, self.id.encode())
+    result: Any = None
+    """None unless the item is done, and has a result."""
 
 
 class _Found(NamedTuple):
@@ -147,7 +142,7 @@ def _settled_find(context: Context, layout: Layout, item_id: str) -> Steps[_Foun
     return found
 
 
-def _status_of(layout: Layout, codec: codecs.Codec, item_id: str, found: _Found) -> ItemStatus:
+def _status_of(layout: Layout, codec: codecs.Codec | None, item_id: str, found: _Found) -> ItemStatus:
     due_at = due_ns_of(found.name) / SECOND_NS
     if found.pair is not None:
         key, item = found.pair.key, item_in(found.pair) or Item(error="the value of its key is not an item")
@@ -162,12 +157,14 @@ def _status_of(layout: Layout, codec: codecs.Codec, item_id: str, found: _Found)
     if found.stored is None:
         return ItemStatus(item_id, "unknown", 0, "", None)
     record = record_in(found.stored)
-    return ItemStatus(
-        item_id, record.state or "done", record.attempts, record.error, due_at, record.result, codec
+    result = record.result and (
+        record.result if codec is None else record.result.decoded(codec, found.stored.key)
     )
+    return ItemStatus(item_id, record.state or "done", record.attempts, record.error, due_at, result)
 
 
-def status(context: Context, layout: Layout, codec: codecs.Codec, item_id: str) -> Steps[ItemStatus]:
+def status(context: Context, layout: Layout, codec: codecs.Codec | None, item_id: str) -> Steps[ItemStatus]:
+    """Without a codec, the result is an `Item`."""
     return _status_of(layout, codec, item_id, (yield from _settled_find(context, layout, item_id)))
 
 

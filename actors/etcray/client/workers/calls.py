@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
-from collections.abc import Callable
+import time
+from collections.abc import Awaitable, Callable
 from functools import partial
 from queue import SimpleQueue
 from typing import Any, NamedTuple
@@ -76,7 +77,9 @@ class Call:
 
     def __init__(self, function: Callable[[Any], Any], message: Any, thread: SlotThread | None) -> None:
         self.message = message
-        self.began = asyncio.get_running_loop().time()
+        self.began = time.monotonic()
+        self.seconds = 0.0
+        """How long an async function has run. If it blocks the event loop, no timer can stop it."""
         self._is_in_thread = False
         self.task = asyncio.create_task(self._run(function, thread))
 
@@ -90,10 +93,17 @@ class Call:
     def outcome(self) -> Outcome:
         return Outcome(error=asyncio.CancelledError()) if self.task.cancelled() else self.task.result()
 
+    async def _timed(self, call: Awaitable[Any]) -> Any:
+        began = time.monotonic()
+        try:
+            return await call
+        finally:
+            self.seconds = time.monotonic() - began
+
     async def _run(self, function: Callable[[Any], Any], thread: SlotThread | None) -> Outcome:
         try:
             if thread is None:
-                return Outcome(await function(self.message))
+                return Outcome(await self._timed(function(self.message)))
             self._is_in_thread = True
             outcome = await thread.submit(partial(function, self.message))
             self._is_in_thread = False
@@ -103,6 +113,6 @@ class Call:
             if self.message._is_cancelled:
                 outcome.result.close()
                 return Outcome()
-            return Outcome(await outcome.result)
+            return Outcome(await self._timed(outcome.result))
         except (Exception, SystemExit) as error:
             return Outcome(error=error)

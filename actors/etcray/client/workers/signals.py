@@ -20,8 +20,8 @@ def _stop_all(*_: object) -> None:
 
 
 def _only_exits(handler: Any) -> bool:
-    """Ray installs such a handler in every program that connects to it."""
-    return handler == signal.SIG_DFL or getattr(handler, "__module__", "").startswith("ray.")
+    """Connecting to Ray installs such a handler: its own, or that of `Cluster.connect`."""
+    return handler == signal.SIG_DFL or getattr(handler, "__module__", "").startswith(("ray.", "etcray."))
 
 
 def _restore() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import math
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -221,7 +222,7 @@ class AsyncWorker:
     def _end(self, message: AsyncMessage[Any], call: Call) -> asyncio.Task[None]:
         """Begin to settle the item, unless the function has done that, or the item was taken away."""
         is_gone = call.message._is_cancelled
-        if not call.task.done():
+        if not call.task.done() or call.seconds > (self._time_limit or math.inf):
             outcome = Outcome(error=TimeoutError(f"it ran for longer than {self._time_limit:g} s"))
             call.stop()
         elif (
@@ -326,10 +327,12 @@ class AsyncWorker:
 
     async def _check_running(self) -> None:
         """Stop the functions whose items were cancelled, or have returned to the queue."""
-        queue, loop = self._queue, asyncio.get_running_loop()
+        queue = self._queue
         while True:
             await asyncio.sleep(CHECK_SECONDS)
-            older = [call for call in self._running.values() if call.began < loop.time() - CHECK_SECONDS / 2]
+            older = [
+                call for call in self._running.values() if call.began < time.monotonic() - CHECK_SECONDS / 2
+            ]
             for some in steps.batches(older, lambda call: len(call.message._delivery.key)):
                 ranges = [Range(call.message._delivery.key, keys_only=True) for call in some]
                 with suppress(EtcrayError):  # the slots report it
