@@ -11,10 +11,10 @@ from etcray.cli.main import app
 
 
 @cache
-def _commands() -> dict[str, Any]:
-    """Typer takes a tenth of a second to build them."""
-    return typer.main.get_command(app).commands
+def _root() -> Any:
+    """It keeps the commands that it has built."""
+    return typer.main.get_command(app)
 
 
 def parse(command: str, *arguments: str) -> dict[str, Any]:
-    return _commands()[command].make_context(command, list(arguments)).params
+    return _root().get_command(None, command).make_context(command, list(arguments)).params

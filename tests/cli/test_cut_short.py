@@ -11,7 +11,7 @@ import pytest
 import typer.main
 
 from etcray.cli.cluster import console, detaching
-from etcray.cli.main import app
+from etcray.cli.main import MODULES, app
 from etcray.client import Client
 from etcray.operations import deleting
 from etcray.operations.recovery import Recovery
@@ -52,11 +52,12 @@ def root():
 
 def lines(root):
     given = [*ENDLESS, *FINITE]
+    built_in = {name for names in MODULES.values() for name in names}
     yield from given
     for name, command in all_commands(root).items():
         line = name.removeprefix("etcray ")
         is_given = any(f"{one} ".startswith(f"{line} ") for one in given)
-        if not is_group(command) and not is_given and line.split()[0] in root.commands:
+        if not is_group(command) and not is_given and line.split()[0] in built_in:
             required = (one for one in command.params if one.required)
             yield " ".join(
                 [line, *(f"{one.opts[0]}=1" if one.opts[0][0] == "-" else "1" for one in required)]

@@ -123,8 +123,8 @@ def _options(name: str, command: Any) -> Iterator[str]:
     for parameter in command.params:
         options = [] if getattr(parameter, "hidden", False) else [*parameter.opts, *parameter.secondary_opts]
         yield from (f"{name} {option}" for option in options if option.startswith("-"))
-    for child, of_child in getattr(command, "commands", {}).items():
-        if not of_child.hidden:
+    for child in command.list_commands(None) if hasattr(command, "commands") else ():
+        if not (of_child := command.get_command(None, child)).hidden:
             yield from _options(f"{name} {child}", of_child)
 
 

@@ -19,7 +19,7 @@ Guarantees
 
 Modules
 -------
-    main            the application; each command imports its implementation when it runs
+    main            the application; it declares only the command that is called
     summaries       the groups and summaries of commands in `etcray --help`
     option_classes  groups of options as one parameter
     options         shared options; `client_options` has endpoints, TLS and credentials
@@ -36,6 +36,6 @@ Importing `main` imports neither Ray nor DuckDB, which would take longer than a 
 Adding a command
 ----------------
 Declare it with `@app.command()`, as `operations.backup_commands` does, and import its implementation inside
-the function. List a new module in `main`, and the summary in `summaries`. Raise `OptionsError` for wrong
+the function. List its name in `main.MODULES`, and its summary in `summaries`. Raise `OptionsError` for wrong
 usage and a `ClusterError` for a failure. Other packages use the entry-point group `etcray.commands`.
 """

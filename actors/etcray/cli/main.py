@@ -1,33 +1,23 @@
-"""Declares the command line: names, options and help. Each command imports its implementation when it
-runs."""
+"""The entry point. It declares only the command that is called, which then imports its implementation."""
 
 from __future__ import annotations
 
 import atexit
 import gc
 import sys
-from contextlib import nullcontext
+from importlib import import_module
 from io import TextIOWrapper
 from typing import Annotated, Any, Final, NoReturn
 
 import typer
 from typer.core import TyperGroup
 
-from etcray.cli import auth
-from etcray.cli.client_options import DEFAULT_ENDPOINTS, Endpoints, Login
-from etcray.cli.cluster import config_commands, log_commands
-from etcray.cli.cluster.up_options import UpFlags, launch_options
-from etcray.cli.history import commands
-from etcray.cli.keys import commands as kv_commands
-from etcray.cli.keys import lease, lock, maps, queue
-from etcray.cli.operations import backup_commands, delete, member, recover
 from etcray.cli.option_classes import Commands
-from etcray.cli.options import Address, ConfigFile, Json, OutputOptions, Requirement, Running
 from etcray.cli.summaries import GROUPS
-from etcray.config.sources import WORDS, UpCommand
 from etcray.errors import ClusterError, OptionsError
 from etcray.support.clean_output import hide_grpc_exit_error, ray_messages_on_stderr
 from etcray.support.terminal import say
+from etcray_storage.support.hidden_packages import hide
 
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
@@ -35,21 +25,53 @@ COMMANDS_GROUP: Final = "etcray.commands"
 COLLECTION_THRESHOLD: Final = 20_000
 """Instead of Python's 700, because a command mostly imports, which makes many objects and no garbage."""
 
+MODULES: Final = {
+    "cluster.up_command": ("up",),
+    "cluster.commands": ("status", "list", "down", "console"),
+    "operations.backup_commands": ("backup", "migrate"),
+    "keys.commands": ("get", "put", "del", "compact", "txn", "watch"),
+    "keys.lease": ("lease",),
+    "keys.lock": ("lock", "elect"),
+    "history.commands": ("sql", "log", "diff", "history"),
+    "operations.member": ("resize", "move-leader", "restart", "member"),
+    "keys.maps": ("map",),
+    "keys.queue": ("queue",),
+    "operations.recover": ("recover",),
+    "operations.delete": ("delete",),
+    "cluster.config_commands": ("config",),
+    "cluster.log_commands": ("logs", "top"),
+    "auth": ("user", "role", "auth"),
+}
+"""The modules below `etcray.cli` that declare commands, each with the names in its `app`."""
+_MODULE_OF: Final = {name: module for module, names in MODULES.items() for name in names}
+
+_READ_ARROW: Final = ("sql", "log", "diff")
+"""Arrow imports NumPy and pandas if they are installed, which would double the time of these commands."""
+
 
 class AllCommands(TyperGroup):
     """The built-in commands, plus Typer applications from the entry point group COMMANDS_GROUP. Entry points
     are looked up only for an unknown name and for the list of commands."""
 
     def list_commands(self, ctx: Any) -> list[str]:
-        own = super().list_commands(ctx)
-        return [*own, *sorted(name for name in added_commands() if name not in own)]
+        return [*_MODULE_OF, *sorted(name for name in added_commands() if name not in _MODULE_OF)]
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
-        found = super().get_command(ctx, cmd_name)
-        if found is None and (entry := added_commands().get(cmd_name)) is not None:
+        if cmd_name in _MODULE_OF:
+            return self._built_in(cmd_name)
+        if (entry := added_commands().get(cmd_name)) is not None:
             found = typer.main.get_command(entry.load())
             found.name = cmd_name
-        return found
+            return found
+        for name in _MODULE_OF:  # Typer suggests a similar name from the declared commands
+            self._built_in(name)
+        return None
+
+    def _built_in(self, name: str) -> Any:
+        if name not in self.commands:
+            declared: Commands = import_module(f"etcray.cli.{_MODULE_OF[name]}").app
+            self.commands[name] = declared.build(name)
+        return self.commands[name]
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         names = self.list_commands(ctx)
@@ -98,137 +120,14 @@ def for_all_commands(
     """Options that come before the command."""
 
 
-@app.command(cls=UpCommand)
-def up(
-    context: typer.Context,
-    config_file: ConfigFile = None,
-    detach: Annotated[
-        bool, typer.Option("--detach", help="Run in the background; return once the cluster serves.")
-    ] = False,
-    dry_run: Annotated[
-        bool,
-        typer.Option("--dry-run", help="Print what this start would do, and its settings; start nothing."),
-    ] = False,
-    drill: Annotated[
-        str | None,
-        typer.Option(
-            "--drill",
-            metavar="HOST:PORT",
-            help="Restore this cluster's backups into a temporary cluster NAME-drill, which listens here. "
-            "It never writes to the backups.",
-            show_default=False,
-        ),
-    ] = None,
-    json: Json = False,
-    replace_launcher: Annotated[int | None, typer.Option("--replace-launcher", hidden=True)] = None,
-    *,
-    flags: UpFlags,
-) -> None:
-    """Start a new or stored cluster, and show its status until Ctrl-C."""
-    from etcray.launching.nodes.platforms import check_platform
-
-    check_platform()
-    from etcray.cli.cluster import detaching, drills
-    from etcray.cli.cluster import up as command
-    from etcray.launching import resuming
-
-    options = launch_options(vars(flags))
-    if drill is not None:
-        options = drills.options_of_drill(options, drill)
-    if dry_run and replace_launcher is not None:
-        resuming.record_of(options, replace_launcher)
-    elif dry_run:
-        command.dry_run(options, json)
-    elif detach:
-        command.run_detached(options, json, context.meta[WORDS])
-    else:
-        resumes = replace_launcher is not None
-        data = nullcontext() if drill is None else drills.temporary_data(options, is_running=resumes)
-        with detaching.reporting() as parent, data:
-            command.run(options, json, parent, words=context.meta[WORDS], resumes=resumes)
-
-
-@app.command()
-def status(
-    endpoints: Annotated[
-        str | None,
-        typer.Option(
-            "--endpoints",
-            help="Ask these gateways instead of Ray. Comma-separated; not read from the environment.",
-            show_default=False,
-        ),
-    ] = None,
-    require: Annotated[
-        list[Requirement] | None,
-        typer.Option(
-            "--require",
-            help="Exit with 4 if this requirement is not met, or cannot be checked. healthy covers all "
-            "warnings and critical conditions. Repeatable.",
-            show_default=False,
-        ),
-    ] = None,
-    *,
-    at: Running,
-    login: Login,
-) -> None:
-    """Show the conditions, members, gateways, history and supervisor of a cluster. Exits with 3 if it runs
-    but does not serve, with 1 if it is not found.
-
-    If Ray or the supervisor does not answer, a gateway is asked. The TLS and login options apply only then.
-    """
-    from etcray.cli.cluster import status as command
-
-    command.status(at, endpoints, require or (), login)
-
-
-@app.command("list")
-def list_clusters(address: Address = None, *, at: OutputOptions) -> None:
-    """List the running clusters: those of the Ray cluster at --address, or all that this machine knows."""
-    from etcray.cli.cluster import clusters
-
-    clusters.list_clusters(address, at)
-
-
-@app.command()
-def down(*, at: Running) -> None:
-    """Stop a running cluster cleanly. Its data stays."""
-    from etcray.cli.cluster import clusters
-
-    clusters.down(at)
-
-
-@app.command()
-def console(endpoints: Endpoints = DEFAULT_ENDPOINTS, *, login: Login) -> None:
-    """Open the web console in a browser."""
-    from etcray.cli.cluster import console as program
-
-    program.open_console(endpoints, is_secure=login.is_secure)
-
-
-for part in (
-    backup_commands,
-    kv_commands,
-    lease,
-    lock,
-    commands,
-    member,
-    maps,
-    queue,
-    recover,
-    delete,
-    config_commands,
-    log_commands,
-    auth,
-):
-    app.add_typer(part.app)
-
-
 def main() -> NoReturn:
     """The entry point: every expected error becomes one message and an exit code."""
     gc.set_threshold(COLLECTION_THRESHOLD)
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")  # regardless of the locale, to match the bytes of keys
     atexit.register(hide_grpc_exit_error)
+    if sys.argv[1:] and sys.argv[1] in _READ_ARROW:
+        hide("numpy", "pandas")
     try:
         with ray_messages_on_stderr():
             app()

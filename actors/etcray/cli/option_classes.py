@@ -43,6 +43,17 @@ class Commands(typer.Typer):
 
         return add
 
+    def build(self, name: str) -> Any:
+        """Build one command or group without the others, which take Typer milliseconds each."""
+        only = typer.Typer(rich_markup_mode=None)
+        only.registered_groups = [one for one in self.registered_groups if one.name == name]
+        only.registered_commands = [
+            one
+            for one in self.registered_commands
+            if one.callback and name == (one.name or typer.main.get_command_name(one.callback.__name__))
+        ]
+        return typer.main.get_group(only).commands[name]
+
 
 def spelled_out(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a command so that Typer sees one parameter for each field of its option groups."""

@@ -43,18 +43,9 @@ grpcio is not used: it is not fork-safe, and its errors do not say whether a req
 fragmentation is not supported: the events of one revision arrive in one message.
 """
 
-from etcray.client.aio.auth import AsyncAuth
-from etcray.client.aio.cached_view import AsyncCachedView
-from etcray.client.aio.change_feed import AsyncChanges
-from etcray.client.aio.client import AsyncClient, AsyncTxn
-from etcray.client.aio.containers import AsyncCachedDict, AsyncCounter, AsyncDict, AsyncDictWatch, AsyncState
-from etcray.client.aio.lease import AsyncGrantedLease, AsyncSession
-from etcray.client.aio.limiter import AsyncLimiter
-from etcray.client.aio.lock import AsyncElection, AsyncLock
-from etcray.client.aio.queue import AsyncMessage, AsyncQueue
-from etcray.client.aio.restore import AsyncRestorePlan
-from etcray.client.aio.synchronization import AsyncBarrier, AsyncPermit, AsyncSemaphore
-from etcray.client.aio.watch import AsyncWatch
+from importlib import import_module
+from typing import TYPE_CHECKING, Final
+
 from etcray.client.changes import Change
 from etcray.client.compare import CreateRevision, Lease, ModRevision, Value, Version
 from etcray.client.core.requests import Delete, Nested, Put, Range
@@ -123,8 +114,58 @@ from etcray.client.results import (
 from etcray.client.sql import SqlResult
 from etcray.client.sync.watch import Watch
 from etcray.client.users import AuthStatus, Permission, Role, User
-from etcray.client.workers.blocking import Worker
-from etcray.client.workers.worker import AsyncWorker
+
+_ON_FIRST_USE: Final = {
+    "aio.auth": ("AsyncAuth",),
+    "aio.cached_view": ("AsyncCachedView",),
+    "aio.change_feed": ("AsyncChanges",),
+    "aio.client": ("AsyncClient", "AsyncTxn"),
+    "aio.containers": ("AsyncCachedDict", "AsyncCounter", "AsyncDict", "AsyncDictWatch", "AsyncState"),
+    "aio.lease": ("AsyncGrantedLease", "AsyncSession"),
+    "aio.limiter": ("AsyncLimiter",),
+    "aio.lock": ("AsyncElection", "AsyncLock"),
+    "aio.queue": ("AsyncMessage", "AsyncQueue"),
+    "aio.restore": ("AsyncRestorePlan",),
+    "aio.synchronization": ("AsyncBarrier", "AsyncPermit", "AsyncSemaphore"),
+    "aio.watch": ("AsyncWatch",),
+    "workers.blocking": ("Worker",),
+    "workers.worker": ("AsyncWorker",),
+}
+"""The modules that a program with only a blocking client does not load, and their public names."""
+
+if TYPE_CHECKING:
+    from etcray.client.aio.auth import AsyncAuth
+    from etcray.client.aio.cached_view import AsyncCachedView
+    from etcray.client.aio.change_feed import AsyncChanges
+    from etcray.client.aio.client import AsyncClient, AsyncTxn
+    from etcray.client.aio.containers import (
+        AsyncCachedDict,
+        AsyncCounter,
+        AsyncDict,
+        AsyncDictWatch,
+        AsyncState,
+    )
+    from etcray.client.aio.lease import AsyncGrantedLease, AsyncSession
+    from etcray.client.aio.limiter import AsyncLimiter
+    from etcray.client.aio.lock import AsyncElection, AsyncLock
+    from etcray.client.aio.queue import AsyncMessage, AsyncQueue
+    from etcray.client.aio.restore import AsyncRestorePlan
+    from etcray.client.aio.synchronization import AsyncBarrier, AsyncPermit, AsyncSemaphore
+    from etcray.client.aio.watch import AsyncWatch
+    from etcray.client.workers.blocking import Worker
+    from etcray.client.workers.worker import AsyncWorker
+else:
+
+    def __getattr__(name: str) -> object:
+        for module, names in _ON_FIRST_USE.items():
+            if name in names:
+                globals()[name] = found = getattr(import_module(f"{__name__}.{module}"), name)
+                return found
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
 
 __all__ = [
     "AccessDeniedError",

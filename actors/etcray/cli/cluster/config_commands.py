@@ -48,7 +48,7 @@ def show(
         "data-dir": (data_dir, UNSET.data_dir),
     }
     words = [f"--{option}={value}" for option, (value, default) in chosen.items() if value != default]
-    command = root.command.commands["up"]  # type: ignore[attr-defined]
+    command = root.command.get_command(root, "up")  # type: ignore[attr-defined]
     settings, refusal = effective_settings(command.make_context("up", list(words), parent=root))
     if running := _running_elsewhere(settings["name"].value, settings["data-dir"].value):
         if settings["data-dir"].source == "default":

@@ -80,10 +80,12 @@ def sql(
     carriage return.
     """
     from etcray.cli.history import sql as program
-    from etcray.cli.history import sql_prompt, tables
+    from etcray.cli.history import tables
 
     query_options = program.QueryOptions(stale=stale, rows_max=rows_max, timeout_seconds=at.command_timeout)
     if query is None and sys.stdin.isatty() and output is None:
+        from etcray.cli.history import sql_prompt
+
         sql_prompt.run(at, query_options)
         return
     text = sys.stdin.read() if query in (None, "-") else str(query)

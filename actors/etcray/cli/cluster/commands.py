@@ -1,0 +1,70 @@
+"""Declares `status`, `list`, `down` and `console`. Each imports its implementation when it runs."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from etcray.cli.client_options import DEFAULT_ENDPOINTS, Endpoints, Login
+from etcray.cli.option_classes import Commands
+from etcray.cli.options import Address, OutputOptions, Requirement, Running
+
+app = Commands()
+
+
+@app.command()
+def status(
+    endpoints: Annotated[
+        str | None,
+        typer.Option(
+            "--endpoints",
+            help="Ask these gateways instead of Ray. Comma-separated; not read from the environment.",
+            show_default=False,
+        ),
+    ] = None,
+    require: Annotated[
+        list[Requirement] | None,
+        typer.Option(
+            "--require",
+            help="Exit with 4 if this requirement is not met, or cannot be checked. healthy covers all "
+            "warnings and critical conditions. Repeatable.",
+            show_default=False,
+        ),
+    ] = None,
+    *,
+    at: Running,
+    login: Login,
+) -> None:
+    """Show the conditions, members, gateways, history and supervisor of a cluster. Exits with 3 if it runs
+    but does not serve, with 1 if it is not found.
+
+    If Ray or the supervisor does not answer, a gateway is asked. The TLS and login options apply only then.
+    """
+    from etcray.cli.cluster import status as command
+
+    command.status(at, endpoints, require or (), login)
+
+
+@app.command("list")
+def list_clusters(address: Address = None, *, at: OutputOptions) -> None:
+    """List the running clusters: those of the Ray cluster at --address, or all that this machine knows."""
+    from etcray.cli.cluster import clusters
+
+    clusters.list_clusters(address, at)
+
+
+@app.command()
+def down(*, at: Running) -> None:
+    """Stop a running cluster cleanly. Its data stays."""
+    from etcray.cli.cluster import clusters
+
+    clusters.down(at)
+
+
+@app.command()
+def console(endpoints: Endpoints = DEFAULT_ENDPOINTS, *, login: Login) -> None:
+    """Open the web console in a browser."""
+    from etcray.cli.cluster import console as program
+
+    program.open_console(endpoints, is_secure=login.is_secure)
