@@ -110,6 +110,54 @@ def test_the_record_of_an_ended_gateway_is_ignored_and_removed(cluster):
     assert {one.name for one in directory.iterdir()} == {path.name, "foreign.json"}
 
 
+class JoinedError(Exception):
+    """The command went on to join Ray."""
+
+
+@pytest.mark.slow
+def test_the_launching_machine_joins_ray_only_if_its_gateway_cannot_tell_everything(cluster, monkeypatch):
+    def join(*_):
+        raise JoinedError
+
+    def refuse(address):
+        raise RayError(f"no Ray answers at {address}")
+
+    supervisor = PlanningSupervisor(cluster)
+    monkeypatch.setattr(cluster.server.feed, "supervisor", supervisor)
+    monkeypatch.setattr(ray_connection, "join", join)
+    monkeypatch.setattr(ray_connection, "check_reachable", lambda _: None)
+    monkeypatch.setattr("etcray.cli.cluster.status.SHORTCUT_SECONDS", 30.0)
+    record_gateway(cluster)
+    [gateway] = gateway_records.living()
+    record = run_file.RunRecord(
+        name="test",
+        data_directory=gateway.data_directory,
+        process_id=gateway.process_id,
+        process_started=gateway.process_started,
+        is_command=False,
+        ray_address="127.0.0.1:1",
+    )
+    run_file.write(replace(record, data_directory="/another/test"))
+    with pytest.raises(JoinedError):
+        run("--name=test")
+    run_file.write(record)
+    code, text = run("--name=test", "--json")
+    seen = json.loads(text)
+    assert (code, seen["supervised"], seen["data_directory"]) == (0, True, gateway.data_directory)
+    with pytest.raises(JoinedError):
+        run("--name=test", "--address=127.0.0.1:1")
+    supervisor.is_dead = True
+    with pytest.raises(JoinedError):
+        run("--name=test")
+    supervisor.is_dead = False
+    with monkeypatch.context() as patch:
+        patch.setattr(gateway_records, "living", list)
+        run_file.write(replace(record, ray_directory="private", endpoints=(cluster.address,)))
+        assert run("--name=test")[0] == 0
+    monkeypatch.setattr(ray_connection, "check_reachable", refuse)
+    assert "warning: no Ray answers" in CliRunner().invoke(app, ["status", "--name=test"]).stderr
+
+
 @pytest.mark.slow
 def test_an_endpoint_gives_the_supervisors_status_while_it_answers(cluster, monkeypatch):
     supervisor, at = PlanningSupervisor(cluster), f"--endpoints={cluster.address}"

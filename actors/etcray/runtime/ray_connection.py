@@ -397,7 +397,7 @@ def _in_permanent_thread(start: Callable[[], None]) -> None:
 
 
 def _join(address: str, token_path: str) -> RaySession:
-    _check_reachable(address)
+    check_reachable(address)
     changes = _with_token(token_path) if token_path else {}
     try:
         _initialize(changes, on_loopback=is_loopback(address.rpartition(":")[0].strip("[]")), address=address)
@@ -440,7 +440,7 @@ def _check_version() -> None:
         )
 
 
-def _check_reachable(address: str) -> None:
+def check_reachable(address: str) -> None:
     """Fail fast if nothing listens at the address, or a frozen process does; Ray would wait for minutes.
     Raises RayError."""
     host, _, port = address.removeprefix(CLIENT_SCHEME).rpartition(":")
@@ -467,7 +467,7 @@ def started_here() -> str:
     if not address.rpartition(":")[2].isdecimal() or "//" in address.removeprefix(CLIENT_SCHEME):
         return ""
     try:
-        _check_reachable(address)
+        check_reachable(address)
     except RayError:
         return ""
     return address

@@ -1,6 +1,6 @@
 """`etcray status`. It shows the first of these that it can get:
 
-1. the supervisor's status, through Ray;
+1. the supervisor's status, through Ray, or through a local gateway that gives all of it at once;
 2. the supervisor's status, through a gateway;
 3. what that gateway finds out from the members and the history;
 4. what gateways tell anybody (conditions without their details), if the user cannot log in.
@@ -26,7 +26,7 @@ from etcray.client import Client
 from etcray.client.core import sockets
 from etcray.client.core.plain_http import Exchange
 from etcray.client.core.retry import parse_endpoints
-from etcray.client.core.tls import TlsOptions
+from etcray.client.core.tls import Tls, TlsOptions
 from etcray.client.errors import EtcrayError
 from etcray.client.sql import answer_of
 from etcray.errors import ClusterNotFoundError, NodeError, NotReadyError, OptionsError, RayError
@@ -41,12 +41,15 @@ from etcray.protocol.conditions import Condition, is_healthy
 from etcray.protocol.gateway_view import GatewayView, HistoryView
 from etcray.protocol.status import ClusterStatus, as_json, from_json
 from etcray.runtime import gateway_records, ray_connection, run_file
+from etcray.support.own_address import is_loopback
 from etcray_storage.errors import USER_EMPTY
 
 EXIT_NOT_SERVING: Final = 3
 EXIT_DEGRADED: Final = 4
 LOGIN_SECONDS: Final = 5.0
 VIEW_SECONDS: Final = 15.0
+SHORTCUT_SECONDS: Final = 1.0
+"""How long a local gateway may take before the command joins Ray instead."""
 GATEWAYS_ASKED_MAX: Final = 3
 """How many gateways are asked for their view before the command shows only the public facts."""
 
@@ -85,8 +88,10 @@ def _by_name(at: Running, login: Login) -> Answer:
     name = None
     try:
         name = at.name
-        with at.connected() as cluster:
-            report = cluster.status()
+        report = _without_joining(name) if at.address is None else None
+        if report is None:
+            with at.connected() as cluster:
+                report = cluster.status()
     except (ClusterNotFoundError, NodeError, NotReadyError, RayError) as error:
         left = survivors.of_name(name or listing.only_name(None), login.tls_cert, login.tls_key)
         if left is None:
@@ -98,6 +103,31 @@ def _by_name(at: Running, login: Login) -> Answer:
         report = supervised.conclude(report, [*report.conditions, launchers.condition_of(launcher)])
     record = run_file.read(name)
     return _supervised(report, as_json(report), record.data_directory if record is not None else "")
+
+
+def _without_joining(name: str) -> ClusterStatus | None:
+    """The status that Ray would give, from a gateway of the cluster that this machine launched. Joining Ray
+    costs more than the rest of the command. None if the gateway needs TLS or a login, or if it or the
+    supervisor is slow. Raises RayError, as joining would, if Ray's head does not answer."""
+    record = run_file.read(name)
+    if record is None or not finding.may_run(record) or ray_connection.is_connected():
+        return None
+    local = [one.endpoint for one in gateway_records.living() if one.data_directory == record.data_directory]
+    if record.ray_directory:
+        # The gateways in a private Ray write no records. An advertised name might lead to another cluster.
+        local += [one for one in record.endpoints if is_loopback(one.rpartition(":")[0].strip("[]"))]
+    if not local or sockets.is_secure(local[0]):
+        return None
+    ray_connection.check_reachable(record.ray_address)
+    try:
+        exchange = Exchange(local[0], Tls(TlsOptions()), SHORTCUT_SECONDS)
+        content = gateway_view.decode_view(answer_of(exchange, "GET", gateway_view.PATH, ())[1]).supervised
+        report = None if content is None else from_json(content)
+    except (EtcrayError, msgspec.DecodeError):
+        return None
+    if report is None or report.name != name or kinds.RAY_HEAD_DOWN.among(report.conditions):
+        return None
+    return finding.supported(report)
 
 
 def _by_endpoints(at: Running, endpoints: str, login: Login) -> Answer:
