@@ -18,7 +18,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import Enum
 from types import ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
@@ -156,6 +156,31 @@ def without_explain(sql: str) -> tuple[str, str]:
     return (match[0], sql[match.end() :]) if match else ("", sql)
 
 
+class Spare:
+    """Holds at most one blank instance for the next query, because opening one takes as long as a small
+    query. An instance is handed out once, and never comes back."""
+
+    def __init__(self) -> None:
+        self._blank: dict[tuple[int, int], duckdb.DuckDBPyConnection] = {}
+        """The key is the threads and the memory limit with which it was opened."""
+
+    def open(self, threads: int, memory_limit_mib: int) -> None:
+        """If this fails, the next query opens its own instance, and reports the error."""
+        if (threads, memory_limit_mib) not in self._blank:
+            with suppress(duckdb.Error, MemoryError):
+                self._blank = {(threads, memory_limit_mib): _connect(threads, memory_limit_mib)}
+
+    def take(self, threads: int, memory_limit_mib: int) -> duckdb.DuckDBPyConnection:
+        """The blank instance if it has these limits, and else a new one."""
+        return self._blank.pop((threads, memory_limit_mib), None) or _connect(threads, memory_limit_mib)
+
+
+def _connect(threads: int, memory_limit_mib: int) -> duckdb.DuckDBPyConnection:
+    return duckdb.connect(
+        ":memory:", config={"threads": threads, "async_threads": 0, "memory_limit": f"{memory_limit_mib}MiB"}
+    )
+
+
 class QueryEngine:
     """One locked instance. Not thread-safe, but `interrupt` may be called from any thread."""
 
@@ -170,19 +195,13 @@ class QueryEngine:
         functions: Mapping[str, PythonFunction | VectorFunction] | None = None,
         without_rows: bool = False,
         resources: Resources = _MINIMAL,
+        spare: Spare | None = None,
     ) -> None:
         """Make `relations` known as views of the schema `store`, run the trusted `statements`, which may
         read the files `paths` and call the `functions`, then lock. Raises QueryFailedError for an unknown
         `time_zone`, in which times without one are understood. `without_rows` makes empty tables of the
         relations."""
-        self._connection = duckdb.connect(
-            ":memory:",
-            config={
-                "threads": resources.threads,
-                "async_threads": 0,
-                "memory_limit": f"{memory_limit_mib}MiB",
-            },
-        )
+        self._connection = (spare or Spare()).take(resources.threads, memory_limit_mib)
         run = self._connection.execute
         try:
             run("SET TimeZone = $1", [time_zone])

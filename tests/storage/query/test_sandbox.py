@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pyarrow as pa
@@ -18,7 +18,7 @@ from etcray_storage.history.rows import empty_sides
 from etcray_storage.history.store import HistoryStore
 from etcray_storage.protocol.limits import NO_THREADS
 from etcray_storage.query.checking.allow_list import RefusedError, check
-from etcray_storage.query.engine import Failure, Parser, QueryEngine, QueryFailedError, failed
+from etcray_storage.query.engine import Failure, Parser, QueryEngine, QueryFailedError, Spare, failed
 from etcray_storage.query.messages import Query
 from etcray_storage.query.workers.pool import QueryPool
 from tests.history.model import Model, open_store, rows_of
@@ -118,6 +118,22 @@ def run(engine: QueryEngine, sql: str) -> list[dict[str, object]]:
     except Exception as e:
         raise failed(e) from e
     return found
+
+
+def test_a_spare_instance_is_locked_like_a_new_one_and_serves_one_query(monkeypatch) -> None:
+    def settings(spare: Spare | None, memory_mib: int = 128) -> list[dict[str, object]]:
+        made = ["CREATE TABLE mine AS SELECT 1"]  # fails in an instance that was used
+        with closing(QueryEngine({}, made, [], memory_mib, 1_000, spare=spare)) as engine:
+            return run(engine, "SELECT name, value FROM duckdb_settings() ORDER BY name")
+
+    spare, usual, smaller = Spare(), settings(None), settings(None, 64)
+    spare.open(1, 128)
+    assert settings(spare, 64) == smaller != usual
+    with monkeypatch.context() as patch:
+        patch.delattr("duckdb.connect")
+        spare.open(1, 128)
+        assert settings(spare) == usual
+    assert settings(spare) == usual
 
 
 def test_the_locked_instance_reads_its_part_and_its_relations(engine: QueryEngine) -> None:

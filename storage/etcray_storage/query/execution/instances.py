@@ -26,6 +26,7 @@ from etcray_storage.query.engine import (
     QueryEngine,
     QueryFailedError,
     Resources,
+    Spare,
     VectorFunction,
     failed,
 )
@@ -50,11 +51,17 @@ class Instances:
     """All instances of one query share its deadline, its interrupt, and its plan for reading values."""
 
     def __init__(
-        self, deadline: float, dialect: Dialect, tail_digests: TailDigests, is_interrupted: Callable[[], bool]
+        self,
+        deadline: float,
+        dialect: Dialect,
+        tail_digests: TailDigests,
+        spare: Spare,
+        is_interrupted: Callable[[], bool],
     ) -> None:
         self.deadline = deadline
         self._python_functions = {**PYTHON_FUNCTIONS, **dialect.python_functions}
         self._tail_digests = tail_digests
+        self._spare = spare
         self._is_interrupted = is_interrupted
         self._engine: QueryEngine | None = None
         """The instance that runs now, which another thread may interrupt."""
@@ -176,6 +183,7 @@ class Instances:
             query.time_zone,
             functions,
             resources=Resources(run.threads, run.spill_directory, run.spill_bytes),
+            spare=self._spare,
         )
         waiting, self._engine = self._engine, engine  # a probe runs while the statement's instance is open
         try:

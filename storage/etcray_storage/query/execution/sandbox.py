@@ -19,7 +19,7 @@ from etcray_storage.query.changes.sources import TailDigests
 from etcray_storage.query.checking.allow_list import RefusedError
 from etcray_storage.query.checking.dialect import Dialect
 from etcray_storage.query.checking.preparing import Prepared, prepare, used_parameters
-from etcray_storage.query.engine import Failure, Parser, QueryEngine, QueryFailedError, failed
+from etcray_storage.query.engine import Failure, Parser, QueryEngine, QueryFailedError, Spare, failed
 from etcray_storage.query.execution import deciding, results, wording
 from etcray_storage.query.execution.completeness import Completeness
 from etcray_storage.query.execution.constants import Constants
@@ -46,6 +46,7 @@ class Sandbox:
         self._dialect_of = dialect_of
         self._parser = Parser()
         self._constants = Constants()
+        self._spare = Spare()
         self._running: Instances | None = None
         """It is set while a query runs, so that another thread can call `interrupt`."""
         self._interrupted = False
@@ -63,12 +64,18 @@ class Sandbox:
             if any(gap.first <= run.position <= gap.last for gap in run.gaps):
                 return QueryAnswer(UNAVAILABLE, wording.dropped(run.position), run.position)
         dialect, deadline = self._dialect_of(query), begun + query.timeout_ms / 1000
-        self._running = Instances(deadline, dialect, self._tail_digests, lambda: self._interrupted)
+        self._running = Instances(
+            deadline, dialect, self._tail_digests, self._spare, lambda: self._interrupted
+        )
         try:
             answer = self._answer(self._running, run, relations, dialect)
         finally:
             self._running = None
         return msgspec.structs.replace(answer, elapsed_ms=(time.monotonic() - begun) * 1000)
+
+    def prepare_for(self, run: Run) -> None:
+        """Open the instance for the next query, which is expected to have the limits of this one."""
+        self._spare.open(run.threads, run.memory_mib)
 
     def clear_interrupt(self) -> None:
         """Call this before each query, on the thread that calls `interrupt`. An interrupt can come before its

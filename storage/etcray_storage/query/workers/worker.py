@@ -16,6 +16,7 @@ import queue
 import sys
 import threading
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -36,6 +37,9 @@ HISTORY_QUERY_ADDRESS_SPACE_MIB: Final = 1_536
 """The address space that a worker may map beyond its size when ready. It bounds the allocations that DuckDB
 does not count. With a higher memory limit it is three times that limit."""
 
+PAUSE_SECONDS: Final = 0.05
+"""A worker opens the next query's instance after this long without a query. Any sooner, it would compete for
+the CPU with the processes that deliver its answer."""
 
 RELATIONS: Final = ("tail", "lease_rows", "member_rows", "compaction_rows", "request_rows", "log_rows")
 TAIL_CHUNKS_MAX: Final = 64
@@ -79,12 +83,20 @@ class Worker:
         threading.Thread(target=self._read, name="reader", daemon=True).start()
         write_frame(self._sink, Kind.READY)
         encode = msgspec.msgpack.Encoder().encode
+        run, body = self._runs.get()
         while True:
-            run, body = self._runs.get()
             write_frame(self._sink, Kind.BEGUN)
             answer = self._sandbox.run(run, self._relations(run, body))
             head = encode(msgspec.structs.replace(answer, arrow=b""))
             write_frame(self._sink, Kind.ANSWER, head, answer.arrow)
+            run, body = self._next_after(run)
+
+    def _next_after(self, last: Run) -> tuple[Run, bytes]:
+        """Wait for the next query, and use a pause to prepare for it."""
+        with suppress(queue.Empty):
+            return self._runs.get(timeout=PAUSE_SECONDS)
+        self._sandbox.prepare_for(last)
+        return self._runs.get()
 
     def _read(self) -> None:
         """When the input ends or fails, no query could be cancelled any more, so the process exits."""
