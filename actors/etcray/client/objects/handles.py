@@ -106,16 +106,16 @@ class Operators(MutableMapping[str, V]):
     def __bool__(self) -> bool:
         return self._has_entries()
 
-    def update(self, entries: Any = _NO_ENTRIES, /, **more: V) -> None:
+    def update(self, other: Any = _NO_ENTRIES, /, **kwds: V) -> None:
         """As `set_many`, with the arguments of `dict.update`. It does not promise to be atomic, so it also
         works with a store whose limits on requests were lowered."""
-        if not isinstance(entries, Mapping):
-            many.check(entries, "(key, value) pairs")
-        if "ttl" in more and entries is not _NO_ENTRIES:
+        if not isinstance(other, Mapping):
+            many.check(other, "(key, value) pairs")
+        if "ttl" in kwds and other is not _NO_ENTRIES:
             raise TypeError(
                 'update would store an entry named "ttl": for a TTL, call set_many(entries, ttl=...)'
             )
-        merged = dict(entries.items() if isinstance(entries, Mapping) else entries, **more)
+        merged = dict(other.items() if isinstance(other, Mapping) else other, **kwds)
         try:
             self.set_many(merged)
         except InvalidRequestError as error:
