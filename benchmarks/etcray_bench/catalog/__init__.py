@@ -17,5 +17,6 @@ because `lab` depends on the reports, and the reports look up an experiment's pl
     query_costs          the cost of one query: by the history's size, of Kubernetes objects, by protocol
     ten_questions        the manual's ten questions beside plain DuckDB
     follow               a copy of another etcd: its lag, and what it costs its source and its machine
+    survey               every call, command and route beside a peer
     calibration          the measurements behind predictions
 """

@@ -30,6 +30,7 @@ MODULES: Final = (
     "query_costs",
     "ten_questions",
     "follow",
+    "survey.experiment",
     "calibration",
 )
 """The modules are in the order of `etcray experiment list`."""

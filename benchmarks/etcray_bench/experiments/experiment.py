@@ -161,6 +161,8 @@ class Experiment:
     """If there are none, reports choose plots from the results."""
     measures_alone: bool = False
     """Whether it starts its own processes, in `measure_alone`, and needs no cluster."""
+    needs_etcd: bool = False
+    """Whether it starts an etcd itself, whatever the system of its points."""
     command: str = ""
     """The subcommand that runs it, if that is not `run`."""
     is_built_in: bool = False

@@ -132,7 +132,8 @@ def _settings_of(experiment: Experiment, request: Request) -> Settings:
 
 def _plan_of(experiment: Experiment, points: Sequence[PointValues], settings: Settings, etcd: str) -> Plan:
     options = {canonical(point): experiment.options_at(point) for point in points}
-    needs_etcd = any(one.get("system") == ETCD for one in (*points, *options.values()))
+    systems = {one.get("system") for one in (*points, *options.values())}
+    needs_etcd = experiment.needs_etcd or ETCD in systems
     plan = Plan(
         experiment=experiment.name,
         values={name: tuple(dict.fromkeys(point[name] for point in points)) for name in points[0]},

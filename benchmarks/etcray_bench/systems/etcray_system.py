@@ -54,11 +54,12 @@ class EtcraySystem(System):
             "address": address,
         }
         arguments = [msgspec.json.encode(each).decode() for each in (asdict(spec), where)]
-        environment = {"ETCRAY_RUN_DIR": str(directory.absolute() / "run")}
+        self.environment = {"ETCRAY_RUN_DIR": str(directory.absolute() / "run")}
+        """With it, a command finds the cluster by its name."""
         self.rules = directory / "rules"
         prefix = command_prefix(self.rules) if spec.is_intercepted else []
         self._host = HostedProcess(
-            "etcray_bench.systems.host", arguments, environment, directory / "host.log", prefix=prefix
+            "etcray_bench.systems.host", arguments, self.environment, directory / "host.log", prefix=prefix
         )
         try:
             started = self._host.read_response()
@@ -69,6 +70,11 @@ class EtcraySystem(System):
         except BaseException:
             self.stop()
             raise
+
+    @property
+    def process_id(self) -> int:
+        """Of the host. The processes of its own Ray are below it."""
+        return self._host.process.pid
 
     def ask(self, do: str, **arguments: Any) -> dict[str, Any]:
         """See `host`. Raises SystemFailedError with the host's reason."""

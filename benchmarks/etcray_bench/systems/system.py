@@ -6,7 +6,7 @@ import os
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from signal import Signals
 from typing import Any, Final, NamedTuple, Self
@@ -70,6 +70,8 @@ class System(ABC):
         self.is_spent = False
         """A repetition sets this if its effects would change the next one, which then gets a new cluster.
         Every fault does: etcray then raises its timeouts for a minute, and avoids a relay that failed."""
+        self.companions = ExitStack()
+        """What an experiment has started beside the cluster, to be stopped with it."""
         self._roles: dict[str, list[Process]] = {}
         """The processes by role, as of the last `refresh_roles`."""
 
@@ -235,7 +237,8 @@ class System(ABC):
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.stop()
+        with self.companions:
+            self.stop()
 
 
 def write_keys(endpoints: Sequence[str], count: int) -> None:

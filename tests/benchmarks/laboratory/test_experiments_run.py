@@ -65,6 +65,7 @@ SMALL: dict[str, dict[str, tuple[Value, ...]]] = {
     "ten-questions": {},
     "kubernetes-decoding": {},
     "timeline-cost": {},
+    "survey": {},
     "postgres-latency": {"rows": (100,)},
 }
 """In an order in which as many as possible share the clusters that run."""
