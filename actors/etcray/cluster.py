@@ -510,7 +510,9 @@ class Cluster(Membership, Programs):
     def announce(self, status: ClusterStatus) -> None:
         """Record the endpoints for this user's `etcray` commands, if this program launched the cluster."""
         if self._launched and self._is_launcher and self._launched.record.endpoints != status.endpoints:
-            record = msgspec.structs.replace(self._launched.record, endpoints=status.endpoints)
+            record = msgspec.structs.replace(
+                self._launched.record, endpoints=status.endpoints, cluster_id=status.cluster_id
+            )
             self._launched.record = record
             run_file.write(record)
 

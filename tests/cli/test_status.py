@@ -136,10 +136,12 @@ def test_the_launching_machine_joins_ray_only_if_its_gateway_cannot_tell_everyth
         process_started=gateway.process_started,
         is_command=False,
         ray_address="127.0.0.1:1",
+        cluster_id=cluster.spec.cluster_id,
     )
-    run_file.write(replace(record, data_directory="/another/test"))
-    with pytest.raises(JoinedError):
-        run("--name=test")
+    for another in ({"data_directory": "/another/test"}, {"cluster_id": 1}):
+        run_file.write(replace(record, **another))
+        with pytest.raises(JoinedError):
+            run("--name=test")
     run_file.write(record)
     code, text = run("--name=test", "--json")
     seen = json.loads(text)

@@ -193,6 +193,16 @@ def test_rows_of_many_columns(count: int, monkeypatch: pytest.MonkeyPatch) -> No
     check(pa.table(list(arrays), schema=pa.schema(fields)))
 
 
+@pytest.mark.parametrize("pieces", [100, 1_000])
+def test_long_text_beside_other_columns(pieces: int) -> None:
+    r = random.Random(pieces)
+    long = pa.array(
+        [None if r.random() < 0.1 else "".join(r.choices(PIECES, k=2 * pieces)) for _ in range(100)]
+    )
+    fields, arrays = zip(generated(0, 0.1, 100), generated(5, 0.1, 100), strict=True)
+    check(pa.Table.from_arrays([*arrays, long], schema=pa.schema([*fields, pa.field("long", pa.string())])))
+
+
 def test_floats_at_powers_of_two() -> None:
     """There the floats below are closer together than those above, and printers of shortest digits differ."""
     for name, kind in (("FLOAT", pa.float32()), ("DOUBLE", pa.float64())):

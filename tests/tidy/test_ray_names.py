@@ -13,6 +13,7 @@ from tests.tidy.test_structure import PRODUCT, name_of
 
 HOME = "actors/etcray/runtime/ray_private.py"
 PUBLIC_MODULES = (
+    "cloudpickle",
     "exceptions",
     "runtime_context",
     "serve.schema",

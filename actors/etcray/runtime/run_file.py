@@ -49,6 +49,8 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     """Ray's authentication token, if etcray generated one."""
     endpoints: tuple[str, ...] = ()
     """The endpoints are empty until the cluster serves."""
+    cluster_id: int = 0
+    """It tells this cluster from another of the same name that has taken an endpoint. 0 until it serves."""
     boot_id: str = ""
     """The kernel's boot id, because process ids and start times repeat after a reboot. Empty if unknown."""
     restored: str = ""

@@ -27,6 +27,8 @@ BATCH_ROWS: Final = 8_192
 BATCH_BYTES: Final = 4 * MIB
 KERNEL_ROWS_MIN: Final = 48
 """Fewer values are converted one by one, which costs less than calling the kernels."""
+KERNEL_TEXT_BYTES_MAX: Final = 200
+"""So are JSON strings that are longer on average, because each kind of escape takes a pass over them all."""
 
 _USUAL_DAYS: Final = (-719_162, 2_932_897)
 """The days from 1970 to the beginning of the year 1 and of the year 10000."""
@@ -166,9 +168,15 @@ def times(array: pa.Array) -> pa.Array:
     return as_text(known if pa.types.is_date(array.type) else known.cast(pa.timestamp("us")))
 
 
+def is_long_text(array: pa.Array) -> bool:
+    return bool(pa.types.is_string(array.type) and array.nbytes > KERNEL_TEXT_BYTES_MAX * len(array))
+
+
 def json_strings(array: pa.Array, utc: bytes) -> pa.Array | None:
-    """Text, blobs in base64, and times in ISO 8601, as JSON strings. None for other types."""
+    """Text, blobs in base64, and times in ISO 8601, as JSON strings. None for other types and long text."""
     if pa.types.is_string(array.type):
+        if is_long_text(array):
+            return None
         cells = array.cast(BYTES)
         special = content(cells).translate(None, _JSON_PLAIN)
         for byte, escape in _JSON_ESCAPES.items():

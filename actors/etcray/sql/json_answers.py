@@ -23,6 +23,8 @@ from etcray.sql import columns
 from etcray.sql.values import exact_values, sql_type
 from etcray_storage.query.result_types import LOCAL_TIMES, TIME_ZONE, WARNING
 
+WIDE_ROW_BYTES: Final = 1_024
+"""Wider rows of long text are encoded in one call, because joining their cells would copy them often."""
 INTEGER_EXACT_MAX: Final = 2**53
 """Beyond it JSON parsers that only know doubles would change a number."""
 
@@ -50,6 +52,11 @@ def json_answer(reply: QueryReply) -> bytes:
 
 def _rows(batch: pa.RecordBatch) -> bytes:
     """The rows as JSON arrays, with commas between them."""
+    if batch.nbytes > WIDE_ROW_BYTES * batch.num_rows and any(map(columns.is_long_text, batch.columns)):
+        values = [
+            _plain_values(field, array) for array, field in zip(batch.columns, batch.schema, strict=True)
+        ]
+        return _encode(list(zip(*values, strict=True)))[1:-1]
     cells = [
         columns.filled(columns.converted(array, field, _column, partial(_values, field)), b"null")
         for array, field in zip(batch.columns, batch.schema, strict=True)
@@ -58,7 +65,11 @@ def _rows(batch: pa.RecordBatch) -> bytes:
 
 
 def _values(field: pa.Field, array: pa.Array) -> list[bytes]:
-    return [_encode(plain(value)) for value in exact_values(pa.chunked_array([array]), field)]
+    return list(map(_encode, _plain_values(field, array)))
+
+
+def _plain_values(field: pa.Field, array: pa.Array) -> list[Any]:
+    return list(map(plain, exact_values(pa.chunked_array([array]), field)))
 
 
 def _column(array: pa.Array) -> pa.Array | None:

@@ -177,7 +177,8 @@ def test_an_entry_with_a_ttl_is_no_contender_for_a_lock(kv):
 
 @pytest.mark.parametrize("seed", range(8))
 def test_the_size_and_the_truth_of_a_dictionary_agree_with_its_entries(kv, seed, monkeypatch):
-    monkeypatch.setattr(updates, "PAGE_KEYS_MAX", 2)
+    for name in ("PAGE_KEYS_MAX", "PAGE_KEYS_FIRST", "PEEK_KEYS"):
+        monkeypatch.setattr(updates, name, 1 + seed % 3)
     monkeypatch.setattr(updates, "COUNT_PAUSE_SECONDS", 0)
     rng, entries, model = random.Random(seed), kv.dict("/d/"), set()
     leases = {"overdue": kv.lease(600, deadlines.at(time.time_ns() // 10**6 - 1)), "leased": kv.lease(600)}
@@ -195,3 +196,8 @@ def test_the_size_and_the_truth_of_a_dictionary_agree_with_its_entries(kv, seed,
             entries.set(key, 1, ttl=600 if kind == "ttl" else None)
         (model.discard if kind in ("delete", "overdue") else model.add)(key)
         assert (len(entries), bool(entries), set(entries)) == (len(model), bool(model), model)
+
+
+def test_a_copied_receipt_is_no_entry(kv):
+    kv.put("/d/in/.etcray/1f-1", "0000000000000001+")
+    assert (len(kv.dict("/d/")), bool(kv.dict("/d/"))) == (0, False)

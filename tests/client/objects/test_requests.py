@@ -126,7 +126,7 @@ def test_dictionaries_counters_and_states(kv, takes):
     takes(2, entries.set_many, many)
     takes(1, entries.get_many, [*many][:128])
     assert takes(8, entries.get_many, many) == many
-    assert (takes(1, len, entries), takes(1, bool, entries)) == (1_002, True)
+    assert (takes(2, len, entries), takes(1, bool, entries)) == (1_002, True)
     takes(2, entries.items)
     takes(1, entries.clear)
     counter, state = kv.counter("c"), kv.state("s")

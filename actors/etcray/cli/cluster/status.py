@@ -125,7 +125,11 @@ def _without_joining(name: str) -> ClusterStatus | None:
         report = None if content is None else from_json(content)
     except (EtcrayError, msgspec.DecodeError):
         return None
-    if report is None or report.name != name or kinds.RAY_HEAD_DOWN.among(report.conditions):
+    if (
+        report is None
+        or report.cluster_id != record.cluster_id
+        or kinds.RAY_HEAD_DOWN.among(report.conditions)
+    ):
         return None
     return finding.supported(report)
 

@@ -146,7 +146,7 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
         return await self._run(updates.count(self._context, self._prefix))
 
     async def _has_entries(self) -> bool:
-        return await self._run(updates.has_entries(self._context, self._prefix))
+        return await self._run(updates.count(self._context, self._prefix, enough=1)) > 0
 
     async def sorted_keys(self) -> list[str]:
         pairs = await self._pairs(keys_only=True)

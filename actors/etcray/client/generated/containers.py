@@ -145,7 +145,7 @@ class Dict(Handle, Operators[V]):
         return self._run(updates.count(self._context, self._prefix))
 
     def _has_entries(self) -> bool:
-        return self._run(updates.has_entries(self._context, self._prefix))
+        return self._run(updates.count(self._context, self._prefix, enough=1)) > 0
 
     def sorted_keys(self) -> list[str]:
         pairs = self._pairs(keys_only=True)

@@ -29,6 +29,7 @@ PAGE_KEYS_FIRST: Final = 256
 PAGE_KEYS_MAX: Final = 1_000
 PAGE_BYTES: Final = 8 * MIB
 """Later pages have about this size, judged by the page before."""
+PEEK_KEYS: Final = 16
 COUNT_PAUSE_SECONDS: Final = 0.1
 COUNTS_MAX: Final = 5
 """A count waits this often for the store to delete overdue entries, before it reads them all."""
@@ -146,33 +147,33 @@ def get_many(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
     return (yield from expiry.unexpired(context, found))
 
 
-def count(context: Context, prefix: bytes) -> Steps[int]:
-    """The store counts, if every key is an entry that had not expired when the call began. A key with a lease
-    may be the receipt of a nested dictionary."""
+def count(context: Context, prefix: bytes, enough: int | None = None) -> Steps[int]:
+    """The number of entries, or any number that is at least `enough`.
+
+    The store counts a large dictionary, if every key is an entry that had not expired when the call began. A
+    key with a lease may be the receipt of a nested dictionary."""
     parts, none_overdue = _around_receipts(prefix), _none_overdue(context, prefix, prefix_end(prefix))
-    no_leases = [Lease(*part) < 1 for part in parts]
+    first = [
+        Range(*part, limit=PAGE_KEYS_FIRST if enough is None else PEEK_KEYS, keys_only=True) for part in parts
+    ]
     counts = [Range(*part, count_only=True) for part in parts]
-    for attempt in range(COUNTS_MAX):
-        answer, _ = yield from steps.commit(
-            context, when(none_overdue, *no_leases).then(*counts).otherwise(*counts)
-        )
-        total = sum(as_range(response).count for response in answer.responses)
-        if answer.succeeded:
-            return total
-        if total <= PAGE_KEYS_MAX or (
-            not attempt and not (yield from steps.commit(context, when(*no_leases)))[0].succeeded
-        ):
-            break
-        yield Pause(COUNT_PAUSE_SECONDS)
+    no_leases = [Lease(*part) < 1 for part in parts]
+    for _ in range(COUNTS_MAX):
+        answer, _ = yield from steps.commit(context, when(none_overdue).then(*first).otherwise(*counts))
+        pages = [as_range(response) for response in answer.responses]
+        if not answer.succeeded:
+            if sum(page.count for page in pages) <= PAGE_KEYS_MAX:
+                break
+            yield Pause(COUNT_PAUSE_SECONDS)
+            continue
+        found = sum(is_entry(prefix, pair.key) for page in pages for pair in page)
+        if not any(page.more for page in pages) or (enough is not None and found >= enough):
+            return found
+        answer, _ = yield from steps.commit(context, when(*no_leases).then(*counts))
+        if answer.succeeded and found == sum(map(len, pages)):
+            return sum(as_range(response).count for response in answer.responses)
+        break
     return len((yield from snapshot(context, prefix, keys_only=True)))
-
-
-def has_entries(context: Context, prefix: bytes) -> Steps[bool]:
-    found = yield from steps.read(context, *(Range(*part, limit=1) for part in _around_receipts(prefix)))
-    firsts = [pair for one in found for pair in one]
-    if any(is_entry(prefix, pair.key) for pair in (yield from expiry.unexpired(context, firsts))):
-        return True
-    return bool(firsts) and (yield from count(context, prefix)) > 0
 
 
 def _none_overdue(context: Context, start: bytes, end: bytes) -> Condition:

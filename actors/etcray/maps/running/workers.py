@@ -19,6 +19,8 @@ from etcray.maps.errors import MapError, warn
 if TYPE_CHECKING:
     from etcray.maps.workers.pool import RayAccess
 
+INLINE_BYTES_MAX: Final = 90 * 1024
+"""Ray would put a larger argument into its object store, and not keep it there for a restart."""
 POLL_SECONDS: Final = 0.5
 SLOW_START_SECONDS: Final = 30.0
 STOP_MARGIN_SECONDS: Final = 2 * CLOSE_SECONDS + 5
@@ -98,12 +100,12 @@ class Workers:
                 reported[one] = text
 
     def _start(self, function: Any, queue: Any, count: int, options: dict[str, Any]) -> None:
-        from etcray.maps.identity import sources
         from etcray.maps.workers import host
 
+        program = host.packed(function, queue, options)
         own = {"max_restarts": -1, "max_task_retries": -1, "max_concurrency": 4}
         with self._access.calls() as ray:
-            self._program = [ray.put((sources.manifest(), function, queue, options))]
+            self._program = program if len(program) <= INLINE_BYTES_MAX else ray.put(program)
             kind = ray.remote(**{"num_cpus": 1, **self._access.options, **own})(host.WorkerHost)
             actors = [kind.remote(self._program, self._name) for _ in range(count)]
         try:

@@ -12,8 +12,9 @@ from concurrent.futures import Future
 from typing import Any, Final
 
 import ray
+from ray import cloudpickle
 
-from etcray.client import AsyncWorker
+from etcray.client import AsyncQueue, AsyncWorker, Queue
 from etcray.client.core.leases import logger
 from etcray.client.core.threads import start_thread
 from etcray.maps.errors import MapError
@@ -25,11 +26,16 @@ RESTART_PAUSE_SECONDS: Final = 3.0
 """Slows down a failure that repeats, and lets the driver ask for its reason."""
 
 
+def packed(function: Any, queue: Queue[Any] | AsyncQueue[Any], options: dict[str, Any]) -> bytes:
+    """The actor's argument. It is unpickled in the actor's thread, where an error can be reported."""
+    parts = sources.manifest(), function, queue, options
+    return bytes(cloudpickle.dumps(parts))  # type: ignore[no-untyped-call]
+
+
 class WorkerHost:
     """The first process waits for `begin`, so that no item can crash it before `loaded` has answered."""
 
-    def __init__(self, program: list[Any], name: str) -> None:
-        """`program` has one Ray reference, which the actor's thread loads, so that it can report an error."""
+    def __init__(self, program: bytes, name: str) -> None:
         self._is_restarted = ray.get_runtime_context().was_current_actor_reconstructed
         self._loaded, self._begun, self._ended = threading.Event(), threading.Event(), threading.Event()
         self._stopping: Future[None] = Future()
@@ -54,7 +60,7 @@ class WorkerHost:
         self._begun.set()
         self._ended.wait()
 
-    def _serve(self, program: list[Any], name: str) -> None:
+    def _serve(self, program: bytes, name: str) -> None:
         try:  # The loop is not closed: that would wait for a function that ignores its cancellation.
             asyncio.new_event_loop().run_until_complete(self._work(program))
         except BaseException as error:
@@ -68,9 +74,9 @@ class WorkerHost:
         if not self._stopping.done():
             os._exit(1)
 
-    async def _work(self, program: list[Any]) -> None:
+    async def _work(self, program: bytes) -> None:
         """A class is created on the worker's loop, so that it can keep a client that belongs to that loop."""
-        manifest, function, queue, options = await program[0]
+        manifest, function, queue, options = cloudpickle.loads(program)
         sources.verify(manifest)
         worker = AsyncWorker(queue, function() if is_worker_class(function) else function, **options)
         if not self._is_restarted and inspect.isawaitable(answer := queue.stats()):  # tests the access
