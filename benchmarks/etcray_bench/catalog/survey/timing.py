@@ -7,8 +7,10 @@ import inspect
 import resource
 import time
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
+
+import psutil
 
 from etcray.client import AsyncClient, Client
 from etcray_bench.catalog.survey.rows import TIMEOUT_SECONDS, Case, Row, Steps, Store, listed
@@ -34,12 +36,21 @@ def _own_seconds() -> float:
     return time.process_time() + children.ru_utime + children.ru_stime
 
 
+def _seconds_of(process: int) -> float:
+    """Includes its ended children. Its own time is from Linux's CPU clock: /proc counts in steps of 10 ms."""
+    try:
+        times = psutil.Process(process).cpu_times()
+        return time.clock_gettime(~process << 3 | 2) + times.children_user + times.children_system
+    except (OSError, psutil.NoSuchProcess):
+        return 0.0
+
+
 class Meter:
     """The CPU time of a store's processes, beyond what they use when idle."""
 
     def __init__(self, find: Callable[[], Iterable[int]]) -> None:
         self._find = find
-        self._seconds = dict.fromkeys(find(), 0.0)
+        self._processes: list[int] = []
         self._idle_share = 0.0
         self.await_quiet()
         before, begun = self.read(), time.perf_counter()
@@ -47,14 +58,10 @@ class Meter:
         self._idle_share = (self.read() - before) / (time.perf_counter() - begun)
 
     def read(self) -> float:
-        """Reads Linux's CPU clock of each process, because /proc counts only in steps of 10 ms."""
-        for process in self._seconds:
-            with suppress(OSError):
-                self._seconds[process] = max(self._seconds[process], time.clock_gettime(~process << 3 | 2))
-        return sum(self._seconds.values()) - self._idle_share * time.perf_counter()
+        return sum(map(_seconds_of, self._processes)) - self._idle_share * time.perf_counter()
 
     def await_quiet(self) -> None:
-        self._seconds = dict.fromkeys(self._find(), 0.0) | self._seconds
+        self._processes = list(self._find())
         for _ in range(QUIET_TRIES):
             before = self.read()
             time.sleep(QUIET_SECONDS)
