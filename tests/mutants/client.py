@@ -141,7 +141,7 @@ MUTANTS = (
     Mutant(
         "an item is added although the queue has seen it",
         "C4",
-        (Edit("IfAbsent.__init__", "CreateRevision(key) == 0", ""),),
+        (Edit("IfAbsent.__init__", "compare.add(key=key,", 'compare.add(key=key + b"-",'),),
         (_INTERLEAVED + "a_crawl_adds_each_page_once",),
     ),
     Mutant(

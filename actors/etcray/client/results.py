@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
+from functools import lru_cache, partial
+from typing import Any, Final
 
 from etcray.support.older_pickles import loads_older_pickles
 from etcray_storage.proto import kv_pb2, rpc_pb2
@@ -147,9 +148,14 @@ def key_value(message: kv_pb2.KeyValue) -> KeyValue:
     return KeyValue(message.key, message.value, created, modified, message.version, message.lease)
 
 
+_plain_put_result: Final = lru_cache(16)(partial(PutResult, prev_kv=None))
+"""The puts of a large transaction all have the same result."""
+
+
 def put_result(message: rpc_pb2.PutResponse) -> PutResult:
-    previous = key_value(message.prev_kv) if message.HasField("prev_kv") else None
-    return PutResult(message.header.revision, previous)
+    if message.HasField("prev_kv"):
+        return PutResult(message.header.revision, key_value(message.prev_kv))
+    return _plain_put_result(message.header.revision)
 
 
 def range_result(message: rpc_pb2.RangeResponse) -> RangeResult:

@@ -125,7 +125,11 @@ def test_dictionaries_counters_and_states(kv, takes):
     takes(1, entries.set_many, [*many.items()][:1_000])
     takes(2, entries.set_many, many)
     takes(1, entries.get_many, [*many][:128])
-    assert takes(8, entries.get_many, many) == many
+    assert takes(8, entries.get_many, [*many][:1_000]) == dict([*many.items()][:1_000])
+    backwards = [*[*many][:0:-1], "0500-missing"]
+    assert [*takes(3, entries.get_many, backwards)] == backwards[:-1]
+    assert takes(3, entries.popitem) == ("0000", 0)
+    entries["0000"] = 0
     assert (takes(2, len, entries), takes(1, bool, entries)) == (1_002, True)
     takes(2, entries.items)
     takes(1, entries.clear)

@@ -148,6 +148,9 @@ class AsyncDict(AsyncHandle, AsyncOperators[V]):
     async def _has_entries(self) -> bool:
         return await self._run(updates.count(self._context, self._prefix, enough=1)) > 0
 
+    async def _first_keys(self) -> list[str]:
+        return await self._run(updates.first_names(self._context, self._prefix))
+
     async def sorted_keys(self) -> list[str]:
         pairs = await self._pairs(keys_only=True)
         return [updates.entry_name(self._prefix, pair.key) for pair in pairs]

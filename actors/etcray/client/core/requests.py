@@ -127,7 +127,12 @@ class Put(Operation):
     """Writes a key; its result is a `PutResult`."""
 
     def __init__(self, key: Data, value: Data, **options: Unpack[PutOptions]) -> None:
-        super().__init__(rpc_pb2.RequestOp(request_put=put_request(key, value, options)))
+        super().__init__(rpc_pb2.RequestOp())
+        if options:
+            self.message.request_put.CopyFrom(put_request(key, value, options))
+        else:
+            put = self.message.request_put
+            put.key, put.value = to_bytes(key), to_bytes(value)
 
 
 class Range(Operation):

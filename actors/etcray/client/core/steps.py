@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import unquote
 
-from etcray.client.compare import Condition, CreateRevision, Value
+from etcray.client.compare import Condition, Value
 from etcray.client.core import calls
 from etcray.client.core.leases import OwnedLease
 from etcray.client.core.requests import Delete, Nested, Operation, Put, Range, TxnParts
@@ -32,6 +32,7 @@ from etcray.client.results import KeyValue, LeaseResult, OperationResult, RangeR
 from etcray.client.values import prefix_end
 from etcray_storage import errors as store
 from etcray_storage.errors import Code
+from etcray_storage.proto import rpc_pb2
 from etcray_storage.protocol.limits import MIB
 
 T = TypeVar("T")
@@ -474,7 +475,12 @@ class IfAbsent(Nested):
     """Creates an empty key and runs the operations, unless that key exists."""
 
     def __init__(self, key: bytes, *operations: Operation) -> None:
-        super().__init__(when(CreateRevision(key) == 0).then(Put(key, b""), *operations))
+        self.message = rpc_pb2.RequestOp()  # built in place, because `put_new` makes thousands
+        txn = self.message.request_txn
+        txn.compare.add(key=key, target=rpc_pb2.Compare.CREATE, create_revision=0)
+        txn.success.add().request_put.key = key
+        for operation in operations:
+            txn.success.add().CopyFrom(operation.message)
         self.key = key
 
 

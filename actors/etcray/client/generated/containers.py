@@ -147,6 +147,9 @@ class Dict(Handle, Operators[V]):
     def _has_entries(self) -> bool:
         return self._run(updates.count(self._context, self._prefix, enough=1)) > 0
 
+    def _first_keys(self) -> list[str]:
+        return self._run(updates.first_names(self._context, self._prefix))
+
     def sorted_keys(self) -> list[str]:
         pairs = self._pairs(keys_only=True)
         return [updates.entry_name(self._prefix, pair.key) for pair in pairs]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from abc import abstractmethod
 from collections.abc import Hashable, ItemsView, Iterator, Mapping, MutableMapping, ValuesView
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import lru_cache
 from typing import Any, Final, Generic, NoReturn, TypeVar
@@ -78,6 +79,8 @@ class Operators(MutableMapping[str, V]):
     @abstractmethod
     def _has_entries(self) -> bool: ...
     @abstractmethod
+    def _first_keys(self) -> list[str]: ...
+    @abstractmethod
     def set_many(self, entries: dict[str, V]) -> None: ...
     @abstractmethod
     def sorted_keys(self) -> list[str]: ...
@@ -136,11 +139,10 @@ class Operators(MutableMapping[str, V]):
         return self.snapshot().values()
 
     def popitem(self) -> tuple[str, V]:
-        for key in self:
-            try:
-                return key, self.pop(key)
-            except KeyError:  # another client was faster
-                continue
+        for keys in (self._first_keys, self.sorted_keys):
+            for key in keys():
+                with suppress(KeyError):  # another client was faster
+                    return key, self.pop(key)
         raise KeyError("popitem(): dictionary is empty")
 
 

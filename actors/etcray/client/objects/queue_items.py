@@ -105,6 +105,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 encode_item: Final = msgspec.json.Encoder().encode
+_sorted_json: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":")).encode
 _decode_item: Final = msgspec.json.Decoder(Item).decode
 
 
@@ -268,11 +269,11 @@ class Layout:
         """Equal for values with the same JSON, whatever the order of their keys. Pickles of equal values can
         differ, so they are never compared. Raises CodecError."""
         try:
-            plain = json.loads(codecs.encode(identity, "json"))
+            data = codecs.encode(identity, "json")
         except CodecError as error:
             advice = "put_new compares items as JSON: pass key=, a function that returns a JSON value"
             raise CodecError(error.code, f"{advice} ({error.__cause__ or error.message})") from error
-        text = json.dumps(plain, sort_keys=True, separators=(",", ":"))
+        text = _sorted_json(identity if type(identity) in (str, int) else json.loads(data))
         return self.seen + b"1/" + hashlib.sha256(text.encode()).hexdigest()[:_DIGEST_DIGITS].encode()
 
     def put_ready(self, name: bytes, item: Item) -> list[Put]:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
@@ -11,9 +12,9 @@ from etcray.client.compare import Condition, Lease, ModRevision
 from etcray.client.core import calls, expiry, steps
 from etcray.client.core.requests import Delete, Operation, Put, Range
 from etcray.client.core.steps import RECEIPTS, Context, Pause, Steps, as_range, when
-from etcray.client.errors import CompactedError, ExhaustedError
+from etcray.client.errors import AccessDeniedError, CompactedError, ExhaustedError
 from etcray.client.objects.errors import CodecError, FencedError
-from etcray.client.results import KeyValue
+from etcray.client.results import KeyValue, RangeResult
 from etcray.client.values import prefix_end
 from etcray_storage.errors import Code
 from etcray_storage.protocol import deadlines
@@ -29,6 +30,7 @@ PAGE_KEYS_FIRST: Final = 256
 PAGE_KEYS_MAX: Final = 1_000
 PAGE_BYTES: Final = 8 * MIB
 """Later pages have about this size, judged by the page before."""
+DENSE_FACTOR: Final = 1.25
 PEEK_KEYS: Final = 16
 COUNT_PAUSE_SECONDS: Final = 0.1
 COUNTS_MAX: Final = 5
@@ -143,7 +145,7 @@ def snapshot(context: Context, prefix: bytes, *, keys_only: bool) -> Steps[list[
 
 def get_many(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
     """Those of the keys that exist, at one revision."""
-    found = yield from _despite_compaction(lambda: _listed(context, keys))
+    found = yield from _despite_compaction(lambda: _wanted(context, keys))
     return (yield from expiry.unexpired(context, found))
 
 
@@ -194,6 +196,19 @@ def _despite_compaction(read: Callable[[], Steps[V]]) -> Steps[V]:
     return (yield from read())
 
 
+def _wanted(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
+    """Many keys that are most of their range are read as that range."""
+    if len(keys) > PAGE_KEYS_MAX:
+        start, end = min(keys), max(keys) + b"\0"
+        with suppress(AccessDeniedError):  # the user may have a permission for each key
+            (counted,) = yield from steps.read(context, Range(start, end, count_only=True))
+            if counted.count <= DENSE_FACTOR * len(keys):
+                (page,) = yield from steps.read(context, Range(start, end, limit=PAGE_KEYS_FIRST))
+                found = {pair.key: pair for pair in (yield from _from_page(context, page, end, False))}
+                return [found[key] for key in keys if key in found]
+    return (yield from _listed(context, keys))
+
+
 def _listed(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
     """The ranges are not nested, because the store would treat that as a write."""
     found: list[KeyValue] = []
@@ -212,18 +227,29 @@ def _pages(context: Context, prefix: bytes, keys_only: bool) -> Steps[list[KeyVa
     values = Range(prefix, end, limit=PAGE_KEYS_FIRST)
     first = when(_none_overdue(context, prefix, end)).then(keys).otherwise(values)
     answer, _ = yield from steps.commit(context, first if keys_only else when().then(values))
-    keys_only, page = keys_only and answer.succeeded, as_range(answer.responses[0])
-    found: list[KeyValue] = []
-    while True:
-        found += (pair for pair in page if is_entry(prefix, pair.key))
-        if not page.more:
-            return found
+    found = yield from _from_page(context, as_range(answer.responses[0]), end, keys_only and answer.succeeded)
+    return [pair for pair in found if is_entry(prefix, pair.key)]
+
+
+def _from_page(context: Context, page: RangeResult, end: bytes, keys_only: bool) -> Steps[list[KeyValue]]:
+    """This page and all that follow it, at its revision."""
+    found, revision = [*page], page.revision
+    while page.more:
         fitting = PAGE_BYTES * len(page) // sum(len(pair.key) + len(pair.value) for pair in page)
         limit = PAGE_KEYS_WITHOUT_VALUES if keys_only else max(1, min(fitting, PAGE_KEYS_MAX))
-        wanted = Range(
-            page.kvs[-1].key + b"\0", end, limit=limit, revision=answer.revision, keys_only=keys_only
-        )
+        wanted = Range(page.kvs[-1].key + b"\0", end, limit=limit, revision=revision, keys_only=keys_only)
         (page,) = yield from steps.read(context, wanted)
+        found += page
+    return found
+
+
+def first_names(context: Context, prefix: bytes) -> Steps[list[str]]:
+    """The keys of some of the first entries. They may be overdue."""
+    pages = yield from steps.read(
+        context, *(Range(*part, limit=PEEK_KEYS, keys_only=True) for part in _around_receipts(prefix))
+    )
+    pairs = pages[0].kvs if pages[0].more else (*pages[0], *pages[1])
+    return [entry_name(prefix, pair.key) for pair in pairs if is_entry(prefix, pair.key)]
 
 
 # --- actor state ------------------------------------------------------------------------------
