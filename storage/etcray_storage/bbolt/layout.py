@@ -119,17 +119,17 @@ def read_meta(page: bytes) -> Meta:
     return Meta(page_bytes, root, freelist, pages, transaction)
 
 
-def leaf_page(number: int, elements: Sequence[Element], page_bytes: int) -> bytes:
-    """A leaf, which runs over as many pages as its elements need."""
-    positions: list[int] = []
+def leaf_page(number: int, flags: int, pairs: Sequence[tuple[bytes, bytes]], page_bytes: int) -> bytes:
+    """A leaf, which runs over as many pages as its pairs need. All have the same flags."""
+    heads: list[bytes] = []
     content: list[bytes] = []
-    position = ELEMENT_BYTES * len(elements)
-    for place, (flags, key, value) in enumerate(elements):
-        positions += (flags, position - ELEMENT_BYTES * place, len(key), len(value))
-        content += (key, value)
-        position += len(key) + len(value)
-    heads = Struct(f"<{len(positions)}I").pack(*positions)
-    return _page(number, LEAF, len(elements), heads + b"".join(content), page_bytes)
+    offset = ELEMENT_BYTES * len(pairs)  # from an element to its key
+    for pair in pairs:
+        key_bytes, value_bytes = len(pair[0]), len(pair[1])
+        heads.append(_LEAF_ELEMENT.pack(flags, offset, key_bytes, value_bytes))
+        content += pair
+        offset += key_bytes + value_bytes - ELEMENT_BYTES
+    return _page(number, LEAF, len(pairs), b"".join(heads + content), page_bytes)
 
 
 def branch_page(number: int, children: Sequence[tuple[bytes, int]], page_bytes: int) -> bytes:

@@ -6,16 +6,17 @@ consensus inside the member. It writes `db` beside the snapshot, and exits when 
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 import tarfile
 import time
 from collections.abc import Iterator, Sequence
+from itertools import chain, compress
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, TYPE_CHECKING, Final
 
 import msgspec
-import pyarrow.parquet as parquet
 
 from etcray_storage.bbolt import buckets
 from etcray_storage.bbolt.saving import DATABASE, FULL_STATUS
@@ -40,10 +41,16 @@ from etcray_storage.protocol import deadlines, wire
 from etcray_storage.protocol.control import Control, encode
 from etcray_storage.protocol.limits import DISK_FREE_LOW_BYTES, MIB
 from etcray_storage.query.workers.confinement import end_with_parent
+from etcray_storage.support.hidden_packages import hide
+
+if TYPE_CHECKING:
+    import pyarrow as pa
 
 NICENESS: Final = 10
 
 _COLUMNS: Final = ["main", "sub", "key", "value", "create_revision", "version", "lease", "tombstone"]
+_UNUSED: Final = ("numpy", "pandas", "cloudpickle", "pyarrow._azurefs", "pyarrow._gcsfs", "pyarrow._s3fs")
+"""Optional imports of pyarrow, which take longer than the rest of it."""
 
 
 def write_database(snapshot: Path, founders: Sequence[ListedMember]) -> int:
@@ -63,7 +70,8 @@ def write_database(snapshot: Path, founders: Sequence[ListedMember]) -> int:
         auth.restore(items.get(auth_part.PART, []))
         writer = Writer(file)
         expiring: dict[bytes, int] = {}
-        writer.add_bucket(buckets.KEY, _revisions(tar, path.parent, expiring))
+        revisions = (_revisions(batch, path.parent, expiring) for batch in _batches(tar, REVISIONS, _COLUMNS))
+        writer.add_bucket(buckets.KEY, chain.from_iterable(revisions))
         writer.add_bucket(
             buckets.META,
             buckets.meta_pairs(manifest.index, manifest.term, manifest.compact_revision, members.membership),
@@ -86,35 +94,39 @@ def write_database(snapshot: Path, founders: Sequence[ListedMember]) -> int:
 
 
 def _revisions(
-    tar: tarfile.TarFile, directory: Path, expiring: dict[bytes, int]
+    batch: pa.RecordBatch, directory: Path, expiring: dict[bytes, int]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """All rows, in their order, as etcd has them. Fills `expiring` with the current keys' deadlines."""
-    with parquet.ParquetFile(_part(tar, REVISIONS), pre_buffer=False) as file:
-        for batch in batches_of(file, _COLUMNS):
-            check_free_space(directory, 2 * batch.nbytes + DISK_FREE_LOW_BYTES)
-            columns = [column.to_pylist() for column in batch.columns]
-            for main, sub, key, value, create, version, lease, tombstone in zip(*columns, strict=True):
-                if deadlines.is_deadline(lease):
-                    expiring[key] = lease
-                elif expiring:
-                    expiring.pop(key, None)
-                pair = (
-                    buckets.tombstone_value(key)
-                    if tombstone
-                    else wire.key_value(key, create, main, version, value, lease)
-                )
-                yield buckets.revision_key(main, sub, tombstone), pair
+    """The rows, in their order, as etcd has them. Keeps the current keys' deadlines in `expiring`."""
+    check_free_space(directory, 2 * batch.nbytes + DISK_FREE_LOW_BYTES)
+    columns = [column.to_pylist() for column in batch.columns]
+    mains, subs, keys, values, creates, versions, leases, tombstones = columns
+    if expiring or any(leases):
+        for key, lease in zip(keys, leases, strict=True):
+            if deadlines.is_deadline(lease):
+                expiring[key] = lease
+            else:
+                expiring.pop(key, None)
+    pairs = list(map(wire.key_value, keys, creates, mains, versions, values, leases))
+    for place in compress(range(len(pairs)), tombstones):
+        pairs[place] = buckets.tombstone_value(keys[place])
+    return zip(map(buckets.revision_key, mains, subs, tombstones), pairs, strict=True)
 
 
 def _items(tar: tarfile.TarFile) -> dict[str, list[StateItem]]:
     """The small state, by part."""
     found: dict[str, list[StateItem]] = {}
-    # Not `read_table`: its threads may still hold the file when Python exits, which aborts the process.
-    with parquet.ParquetFile(_part(tar, ITEMS), pre_buffer=False) as file:
-        for batch in batches_of(file, ["part", "key", "value"]):
-            for row in batch.to_pylist():
-                found.setdefault(row["part"], []).append(StateItem(**row))
+    for batch in _batches(tar, ITEMS, ["part", "key", "value"]):
+        for row in batch.to_pylist():
+            found.setdefault(row["part"], []).append(StateItem(**row))
     return found
+
+
+def _batches(tar: tarfile.TarFile, name: str, columns: list[str]) -> Iterator[pa.RecordBatch]:
+    from pyarrow.parquet import ParquetFile  # only after `main` has hidden what it would import
+
+    # Not `read_table`: its threads may still hold the file when Python exits, which aborts the process.
+    with ParquetFile(_part(tar, name), pre_buffer=False) as file:
+        yield from batches_of(file, columns)
 
 
 def _part(tar: tarfile.TarFile, name: str) -> IO[bytes]:
@@ -126,6 +138,8 @@ def _part(tar: tarfile.TarFile, name: str) -> IO[bytes]:
 def main() -> None:
     end_with_parent()
     os.nice(NICENESS)
+    hide(*_UNUSED)
+    gc.freeze()  # the modules need no scan, not even at exit
     snapshot, founders = sys.argv[1:]
     try:
         write_database(Path(snapshot), msgspec.json.decode(founders, type=list[ListedMember]))

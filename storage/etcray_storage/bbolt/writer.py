@@ -18,7 +18,6 @@ from etcray_storage.bbolt.layout import (
     ELEMENT_BYTES,
     HEADER_BYTES,
     PAGE_BYTES,
-    Element,
     Meta,
     branch_page,
     freelist_page,
@@ -45,39 +44,39 @@ class Writer:
     def add_bucket(self, name: bytes, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         """A bucket with these keys and values. The keys ascend."""
         assert name not in self._buckets, f"there is a bucket {name!r} already"
-        self._buckets[name] = self._tree(Element(0, key, value) for key, value in pairs)
+        self._buckets[name] = self._tree(0, pairs)
 
     def finish(self) -> int:
         """Write the tree of buckets and the meta pages. Returns the file's size in bytes."""
-        root = self._tree(
-            Element(BUCKET, name, BUCKET_HEADER.pack(page, 0)) for name, page in sorted(self._buckets.items())
-        )
+        headers = [(name, BUCKET_HEADER.pack(page, 0)) for name, page in sorted(self._buckets.items())]
+        root = self._tree(BUCKET, headers)
         self._file.seek(0)
         for transaction in (2, 1):  # the newer one is on page 0
             meta = Meta(self._page_bytes, root, _FREELIST_PAGE, self._next, transaction)
             self._file.write(meta_page(meta))
         return self._next * self._page_bytes
 
-    def _tree(self, elements: Iterable[Element]) -> int:
-        """Write a tree, and return its root page."""
+    def _tree(self, flags: int, pairs: Iterable[tuple[bytes, bytes]]) -> int:
+        """Write a tree whose elements have these flags, and return its root page."""
         above = _Branches(self, self._page_bytes)
-        leaf: list[Element] = []
+        leaf: list[tuple[bytes, bytes]] = []
         size = HEADER_BYTES
         last: bytes | None = None
-        for element in elements:
-            assert last is None or last < element.key, f"{element.key!r} comes after {last!r}"
-            last = element.key
-            element_bytes = ELEMENT_BYTES + len(element.key) + len(element.value)
-            if leaf and size + element_bytes > self._page_bytes:
-                above.add(leaf[0].key, self._write_leaf(leaf))
-                leaf, size = [], HEADER_BYTES
-            leaf.append(element)
+        for pair in pairs:
+            key, value = pair
+            assert last is None or last < key, f"{key!r} comes after {last!r}"
+            last = key
+            element_bytes = ELEMENT_BYTES + len(key) + len(value)
             size += element_bytes
-        number = self._write_leaf(leaf)
-        return above.finish(leaf[0].key, number) if leaf else number
+            if size > self._page_bytes and leaf:
+                above.add(leaf[0][0], self._write_leaf(flags, leaf))
+                leaf, size = [], HEADER_BYTES + element_bytes
+            leaf.append(pair)
+        number = self._write_leaf(flags, leaf)
+        return above.finish(leaf[0][0], number) if leaf else number
 
-    def _write_leaf(self, elements: list[Element]) -> int:
-        return self._write(leaf_page(self._next, elements, self._page_bytes))
+    def _write_leaf(self, flags: int, pairs: list[tuple[bytes, bytes]]) -> int:
+        return self._write(leaf_page(self._next, flags, pairs, self._page_bytes))
 
     def write_branch(self, children: list[tuple[bytes, int]]) -> int:
         """Returns its page."""
