@@ -15,9 +15,10 @@ What differs from the original cluster:
 from __future__ import annotations
 
 import secrets
+from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import groupby
+from itertools import accumulate, compress, groupby
 from operator import attrgetter
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -35,7 +36,7 @@ from etcray_storage.lineage import first_revision
 from etcray_storage.machine.auth import Auth
 from etcray_storage.machine.machine import StateMachine
 from etcray_storage.machine.members import ListedMember
-from etcray_storage.mvcc.rows import NoRows, RevisionRow
+from etcray_storage.mvcc.rows import NoRows
 from etcray_storage.mvcc.tables.generations import Builder, publish
 from etcray_storage.mvcc.tables.schema import (
     REVISIONS_ARROW,
@@ -69,6 +70,9 @@ _SUB_MAX: Final = (1 << 31) - 1
 _TERM: Final = Term(1)
 BUMPED_REVISION_MAX: Final = 1 << 61
 """The key index stores twice a revision in a signed 64-bit integer. Half of that range stays for writes."""
+
+_Row = tuple[int, int, bytes, bytes, int, int, int, bool]
+"""The columns of `REVISIONS_ARROW` without the time and the author, which all rows share."""
 
 
 class Restored(NamedTuple):
@@ -186,31 +190,32 @@ class _Rows:
         """The newest that was seen."""
 
     def batches(self) -> Iterator[pa.RecordBatch]:
-        rows: list[RevisionRow] = []
+        rows: list[_Row] = []
         count = size = 0
         for main, changes in groupby(map(_read, self._pairs), attrgetter("main")):
             self.revision = main
-            for change in _last_of_each_key(changes):
-                rows.append(self._row(change))
-                size += len(change.pair.key) + len(change.pair.value)
+            for row in _last_of_each_key(changes):
+                rows.append(row)
+                size += len(row[2]) + len(row[3])
                 if len(rows) >= _BATCH_ROWS or size >= _BATCH_BYTES:
-                    yield _batch(rows)
+                    yield _batch(rows, self._time_ms)
                     count += len(rows)
                     self._on_progress(count)
                     rows, size = [], 0
         if rows:
-            yield _batch(rows)
+            yield _batch(rows, self._time_ms)
 
-    def _row(self, change: Change) -> RevisionRow:
-        main, sub, pair, tombstone = change
-        if tombstone:
-            return RevisionRow(main, sub, pair.key, b"", 0, 0, 0, True, self._time_ms, "")
-        if pair.mod_revision != main or not 0 < pair.create_revision <= main or pair.version < 1:
-            raise ForeignFileError(
-                f"it is damaged: revision {main} has a key with mod_revision {pair.mod_revision}"
-            )
-        numbers = (pair.create_revision, pair.version, pair.lease)
-        return RevisionRow(main, sub, pair.key, pair.value, *numbers, False, self._time_ms, "")
+
+def _row(key: bytes, change: Change) -> _Row:
+    main, sub, pair, tombstone = change
+    if tombstone:
+        return main, sub, key, b"", 0, 0, 0, True
+    create_revision, version = pair.create_revision, pair.version
+    if pair.mod_revision != main or not 0 < create_revision <= main or version < 1:
+        raise ForeignFileError(
+            f"it is damaged: revision {main} has a key with mod_revision {pair.mod_revision}"
+        )
+    return main, sub, key, pair.value, create_revision, version, pair.lease, False
 
 
 def _read(pair: tuple[bytes, bytes]) -> Change:
@@ -222,21 +227,45 @@ def _read(pair: tuple[bytes, bytes]) -> Change:
     return change
 
 
-def _last_of_each_key(changes: Iterable[Change]) -> list[Change]:
+def _last_of_each_key(changes: Iterable[Change]) -> Iterator[_Row]:
     """Deduplicate the changes of one revision. Two shapes of transaction make etcd change a key twice, and
     readers saw only the last change. Changes without a key, from `etcdutl snapshot restore --bump-revision`,
     are dropped."""
-    found = [change for change in changes if change.pair.key]
-    if len(found) < 2:
-        return found
-    last = {change.pair.key: change.sub for change in found}
-    return [change for change in found if last[change.pair.key] == change.sub]
+    last: dict[bytes, Change] = {}
+    for change in changes:
+        if key := change.pair.key:
+            last.pop(key, None)  # so that it takes the place of its last change
+            last[key] = change
+    return map(_row, last, last.values())
 
 
-def _batch(rows: list[RevisionRow]) -> pa.RecordBatch:
-    columns = zip(*rows, strict=True)
-    arrays = [pa.array(column, field.type) for column, field in zip(columns, REVISIONS_ARROW, strict=True)]
+def _batch(rows: list[_Row], time_ms: int) -> pa.RecordBatch:
+    """Built from buffers, because `pa.array` imports pandas if that is installed, in 0.2 s."""
+    count = len(rows)
+    mains, subs, keys, values, creates, versions, leases, tombstones = zip(*rows, strict=True)
+    bitmap = sum(1 << place for place in compress(range(count), tombstones))
+    columns: list[Sequence[bytes | array[int]]] = [
+        [array("q", mains)],
+        [array("i", subs)],
+        _binary(keys),
+        _binary(values),
+        [array("q", creates)],
+        [array("q", versions)],
+        [array("q", leases)],
+        [bitmap.to_bytes(count // 8 + 1, "little")],
+        [array("q", [time_ms]) * count],
+        [array("i", [0]) * (count + 1), b""],
+    ]
+    arrays = [
+        pa.Array.from_buffers(field.type, count, [None, *map(pa.py_buffer, buffers)])
+        for field, buffers in zip(REVISIONS_ARROW, columns, strict=True)
+    ]
     return pa.RecordBatch.from_arrays(arrays, schema=REVISIONS_ARROW)
+
+
+def _binary(values: Sequence[bytes]) -> tuple[array[int], bytes]:
+    """The offsets and the content of a binary column."""
+    return array("i", accumulate(map(len, values), initial=0)), b"".join(values)
 
 
 def attached_leases(builder: Builder, revision: int) -> set[int]:
