@@ -39,9 +39,9 @@ MUTANTS = (
         (_BBOLT + "a_page_in_two_places_is_noticed",),
     ),
     Mutant(
-        "a key that etcd changed twice in a revision is there twice",
+        "a key that etcd changed twice in a revision keeps its first change",
         "M4",
-        (Edit("_last_of_each_key", "    if len(found) < 2:\n", "    if True:\n"),),
+        (Edit("_last_of_each_key", "last.pop(key, None)", "change = last.pop(key, change)"),),
         (_RESTORE + "a_key_that_changes_twice_in_a_revision_is_what_it_became",),
     ),
     Mutant(
