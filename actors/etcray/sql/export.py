@@ -12,6 +12,7 @@ since, so it cannot simply be fetched again.
 
 from __future__ import annotations
 
+import bisect
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
@@ -41,6 +42,8 @@ objects fit in a result too."""
 KEYS_PER_QUERY: Final = 100_000
 ROW_BYTES: Final = 128
 """The approximate size of a row in a result, excluding its key and value."""
+FEW_REVISIONS: Final = 10_000
+"""Measuring this many revisions costs less than a query for where their first file ends."""
 
 _BETWEEN: Final = "mod_revision BETWEEN ? AND ?"
 _ROWS: Final = (
@@ -64,6 +67,7 @@ _KEPT: Final = """SELECT key, mod_revision, committed_at FROM history WHERE mod_
 _IN_COMMON: Final = "SELECT key FROM rows SEMI JOIN kept USING (key, mod_revision, committed_at) LIMIT 1"
 _NEXT: Final = """SELECT min(mod_revision), epoch_ms(arg_min(committed_at, mod_revision)) FROM history
     WHERE mod_revision > ?"""
+_FINAL: Final = f"SELECT *, {{}} FROM ({_NEXT})"
 _LAST_TIME: Final = """SELECT epoch_ms(arg_max(committed_at, mod_revision)) FROM history
     WHERE mod_revision <= ?"""
 _BASE_TIME: Final = """SELECT coalesce(arg_min(committed_at, mod_revision), now()) FROM history
@@ -117,6 +121,8 @@ class Export:
         self.erased_values = 0
         self._large: set[int] = set()
         """Revisions that may not fit into one result."""
+        self._final: pa.Table | None = None
+        """What `_ask_final` gave after the last file was written."""
 
     def run(self, first: int | None, last: int | None) -> Iterator[tuple[Path, int]]:
         """Export these revisions; without `first`, all that the directory lacks. Yields each new file with
@@ -124,22 +130,25 @@ class Export:
         if last is not None and last > self._now:
             raise OptionsError(f"--to {last} is in the future: the store is at revision {self._now}")
         self.end = last or self._now
-        gaps = self.gaps()
+        self._final = None
+        tables = self._ask(f"SELECT {_packed('gaps', 'erasures')}", []).arrow()
+        gaps = _gaps_in(tables)
         self._claim(gaps)
-        self._erase(gaps)
+        self._erase(tables)
         if first is None:
             yield from self._upgrade(gaps)
         for hole in self._directory.holes(self.end) if first is None else [Gap(first, self.end)]:
-            yield from self._fetch(*hole)
-        self._erase(self.gaps())
+            yield from self._fetch(*hole, gaps)
+        self._final = self._ask_final()
+        self._erase(self._final)
 
     def gaps(self) -> list[Gap]:
         """The history's current gaps."""
         return [Gap(*row) for row in self._rows("FROM gaps ORDER BY first_revision")]
 
     def contents(self) -> exported.Contents:
-        chain, gaps = self._directory.chain(), self.gaps()
-        position = max([self.end, *(file.last for file in chain)])
+        final = self._ask_final() if self._final is None else self._final
+        chain, gaps, position = self._directory.chain(), _gaps_in(final), self._position()
         holes = self._directory.holes(position)
         left_out = [hole for hole in holes if self._lacks_rows(hole, gaps)]
         own = [gap for hole in holes if hole not in left_out for gap in within(gaps, *hole)]
@@ -148,7 +157,7 @@ class Export:
         if chain:  # an earlier etcray did not record imports as gaps
             marks = exported.query([file.path for file in chain], _MARKS, [IMPORT_MARKER])
             own += imported(map(Mark._make, _tuples(marks)))
-        sides = {name: self._ask(f"FROM {name}", []).arrow() for name in exported.SIDE_TABLES}
+        sides = {name: _unpacked(final, name) for name in exported.SIDE_TABLES}
         names = [file.path.name for file in chain]
         timeline = self._timeline([file.path for file in chain])
         return exported.Contents(
@@ -159,10 +168,17 @@ class Export:
             left_out,
             self._no_rows,
             sides,
-            [*timeline.unknown_times, self._end(position, timeline)],
+            [*timeline.unknown_times, self._end(position, timeline, final)],
             suspects=timeline.suspects,
             ancestors=self._source.lineage.ancestors,
         )
+
+    def _position(self) -> int:
+        return max([self.end, *(file.last for file in self._directory.chain())])
+
+    def _ask_final(self) -> pa.Table:
+        """One row: the revision and time of the change after the export, the gaps, and the side tables."""
+        return self._ask(_FINAL.format(_packed("gaps", *exported.SIDE_TABLES)), [self._position()]).arrow()
 
     def _rows(self, sql: str, *parameters: Any) -> list[tuple[Any, ...]]:
         return _tuples(self._ask(sql, list(parameters)).arrow())
@@ -188,16 +204,15 @@ class Export:
             stretches += times.stretches_in(pa.table([revisions, in_ms], names=times.COLUMNS))
         return timeline_of(stretches, self._begun_ms, self._source.lineage.ancestors)
 
-    def _end(self, position: int, timeline: Timeline) -> UnknownTime:
+    def _end(self, position: int, timeline: Timeline, final: pa.Table) -> UnknownTime:
         """The export is complete until the next change after `position`, or else until this run began. If the
         cluster is behind the source that it follows, and there is no next change, the export is complete only
         until its last change. It ends before a suspect time of either change."""
-        answer = self._ask(_NEXT, [position]).arrow()
-        ((revision, next_ms),) = _tuples(answer) if position < self._now else [(None, None)]
+        ((revision, next_ms),) = _tuples(final.select([0, 1])) if position < self._now else [(None, None)]
         known_ms = self._begun_ms if next_ms is None else next_ms - 1
         if self._is_behind and next_ms is None:
             known_ms = self._rows(_LAST_TIME, position)[0][0] or 0
-        whole = timeline_in(answer.schema.metadata)
+        whole = timeline_in(final.schema.metadata)
         suspects = (
             timeline.suspect_of(position),
             whole.suspect_of(position),
@@ -263,8 +278,9 @@ class Export:
                 rows = pa.concat_tables([self._no_rows, *pages])
                 yield self._directory.add(file.first, file.last, rows, []), rows.num_rows
 
-    def _fetch(self, first: int, last: int) -> Iterator[tuple[Path, int]]:
-        base = self._base_in(first, last, self.gaps())
+    def _fetch(self, first: int, last: int, gaps: Sequence[Gap]) -> Iterator[tuple[Path, int]]:
+        """`gaps` may be out of date: each page is checked against the current ones."""
+        base = self._base_in(first, last, gaps)
         pages = self._pages(first, last)
         if base is not None:  # one file has to end there, even if the history has no rows for it
             *before, (begin, _) = [*self._pages(first, base)] or [(first, base)]
@@ -273,7 +289,7 @@ class Export:
             rows = self._read(begin, through)
             gaps = self.gaps()  # after the rows, because retention may drop revisions at any time
             if self._base_in(begin, last, gaps) not in (None, base):
-                yield from self._fetch(begin, last)
+                yield from self._fetch(begin, last, gaps)
                 return
             if through == base:
                 rows = pa.concat_tables([rows, self._lost_deletions(base, rows)])
@@ -292,9 +308,9 @@ class Export:
 
     def _pages(self, first: int, last: int) -> Iterator[tuple[int, int]]:
         """Consecutive ranges of revisions, up to the last one with a row, each small enough for a file."""
-        while first <= last and (end := self._rows(_BOUNDARY, first, last, self._rows_per_file)[0][0]):
-            total = 0
-            for revision, size, count in self._rows(_SIZES, first, end):
+        while first <= last and (sizes := self._sizes(first, last)):
+            total, end = 0, sizes[-1][0]
+            for revision, size, count in sizes:
                 if size + count * ROW_BYTES > BYTES_PER_FILE:
                     self._large.add(revision)
                 if total and total + size > BYTES_PER_FILE:
@@ -303,6 +319,15 @@ class Export:
                 total += size
             yield first, end
             first = end + 1
+
+    def _sizes(self, first: int, last: int) -> list[tuple[Any, ...]]:
+        """Each revision with its bytes and rows, up to the one that completes a file's number of rows."""
+        if last - first >= min(FEW_REVISIONS, self._rows_per_file):
+            ((end,),) = self._rows(_BOUNDARY, first, last, self._rows_per_file)
+            return self._rows(_SIZES, first, end) if end else []
+        sizes = self._rows(_SIZES, first, last)
+        totals = list(itertools.accumulate(count for _, _, count in sizes))
+        return sizes[: bisect.bisect_left(totals, self._rows_per_file) + 1]
 
     def _base_in(self, first: int, last: int, gaps: Sequence[Gap]) -> int | None:
         """The first revision after a gap that began within the export, if it is in this range. The history no
@@ -332,9 +357,8 @@ class Export:
 
     # --- erased values ----------------------------------------------------------------------------
 
-    def _erase(self, gaps: Sequence[Gap]) -> None:
-        directory = self._directory
-        erasures = self._ask("FROM erasures", []).arrow()
+    def _erase(self, tables: pa.Table) -> None:
+        directory, gaps, erasures = self._directory, _gaps_in(tables), _unpacked(tables, "erasures")
         applied = set(directory.state.erasures)
         new = erasures.filter(
             pa.array([one not in applied for one in erasures["id"].to_pylist()], pa.bool_())
@@ -376,6 +400,21 @@ def within(gaps: Sequence[Gap], first: int, last: int) -> list[Gap]:
         for gap in gaps
         if gap.first <= last and first <= gap.last
     ]
+
+
+def _packed(*names: str) -> str:
+    """A select list with each of these tables as one value. A query costs more than such a table's rows."""
+    return ", ".join(f"(SELECT list(entry) FROM {name} AS entry) AS {name}" for name in names)
+
+
+def _unpacked(tables: pa.Table, name: str) -> pa.Table:
+    """A table from the result of `_packed`."""
+    rows = pa.RecordBatch.from_struct_array(tables[name].combine_chunks().flatten())
+    return pa.Table.from_batches([rows])
+
+
+def _gaps_in(tables: pa.Table) -> list[Gap]:
+    return sorted(map(Gap._make, _tuples(_unpacked(tables, "gaps"))))
 
 
 def _source_of(answer: Answer) -> _Source:
