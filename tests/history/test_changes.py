@@ -58,7 +58,8 @@ def drain(store, cursor):
         for name, value in parameters.items():
             sql = sql.replace(f"${name}", f"unhex('{value.hex()}')")
         answer = ask(store, sql, rows_max=cursor.rows_max)
-        cursor.add(table_of(answer).to_pylist(), len(answer.arrow), answer.revision)
+        rows = [tuple(row.values()) for row in table_of(answer).to_pylist()]
+        cursor.add(rows, len(answer.arrow), answer.revision)
         while change := cursor.take():
             assert (
                 cursor.revision >= change.revision

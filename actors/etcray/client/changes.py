@@ -8,10 +8,13 @@ cluster was restored in between.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final
+from operator import itemgetter
+from typing import Any, Final, TypeAlias
 
 from etcray.client.errors import FutureRevisionError, HistoryChangedError, HistoryGapError
 from etcray.client.values import FROM_KEY_END, prefix_end
@@ -26,6 +29,11 @@ PAGE_ROWS_MIN: Final = 2
 PAGE_ROWS_MAX: Final = 20_000
 PAGE_BYTES: Final = 8 * MIB
 """The target size of a page."""
+PAGE_GROWTH: Final = 64
+"""The first page is small, because the size of the values is unknown. The next may have this many times its
+rows, if they fit into `PAGE_BYTES`."""
+PAGE_GROWTH_CAUTIOUS: Final = 4
+"""The growth once a page has been too large."""
 
 _REVISION_MAX: Final = 2**63 - 1
 _FIRST_CHANGE: Final = 2
@@ -47,6 +55,11 @@ _PAGE: Final = """WITH page AS MATERIALIZED (
         WHERE last_revision + 1 >= {first} ORDER BY first_revision LIMIT 1)"""
 """The state just after a gap is known, but not all changes that led to it. That is why the query adds 1 to
 the gap's end."""
+
+_Row: TypeAlias = tuple[Any, ...]
+"""The columns of `_PAGE`."""
+_REVISION, _KEY, _OP, _VALUE, _VERSION = 0, 1, 2, 3, 6
+_place: Final = itemgetter(_REVISION, _KEY)
 
 
 @loads_older_pickles()
@@ -110,6 +123,7 @@ class ChangeCursor:
         """The revision and key at which the next page begins."""
         self._ready: deque[Change] = deque()
         self._rows = PAGE_ROWS_FIRST
+        self._growth = PAGE_GROWTH
         self._span = _REVISION_MAX
         """How many revisions the next query covers. Without a limit, each page would scan all later ones."""
 
@@ -132,6 +146,7 @@ class ChangeCursor:
     def shrink(self) -> bool:
         """Reduce the page size after a result that was too large. False if it is at its minimum."""
         before, self._rows = self._rows, max(self._rows // 8, PAGE_ROWS_MIN)
+        self._growth = PAGE_GROWTH_CAUTIOUS
         return self._rows < before
 
     def move_to(self, lineage: Lineage) -> bool:
@@ -154,7 +169,7 @@ class ChangeCursor:
         self._advance()
         return False
 
-    def add(self, rows: list[dict[str, Any]], size_bytes: int, newest: int) -> None:
+    def add(self, rows: Iterable[_Row], size_bytes: int, newest: int) -> None:
         """Take the result of `query`, which saw the revisions up to `newest`. Raises HistoryGapError or
         FutureRevisionError."""
         first, through = self._next[0], min(self._last, newest)
@@ -164,28 +179,32 @@ class ChangeCursor:
                 f"revision {first - 1} is in the future: the cluster is at {newest}. If it was restored from "
                 "a backup, later changes are lost",
             )
-        for gap in (row for row in rows if row["op"] == "gap"):
-            if gap["mod_revision"] <= first:
-                raise _gap_error(first, gap["version"])
-            through = min(through, gap["mod_revision"] - 1)
-        ordered = sorted((row for row in rows if row["op"] != "gap"), key=_place)
-        previous = {row["key"]: row for row in ordered if _place(row) < self._next}
-        page = ordered[len(previous) :]
+        ordered = []
+        for row in rows:
+            if row[_OP] != "gap":
+                ordered.append(row)
+            elif row[_REVISION] <= first:
+                raise _gap_error(first, row[_VERSION])
+            else:
+                through = min(through, row[_REVISION] - 1)
+        ordered.sort(key=_place)
+        start = bisect_left(ordered, self._next, key=_place)
+        previous, page = {row[_KEY]: row for row in ordered[:start]}, ordered[start:]
         self._next = (through + 1, b"")
         if len(page) == self._rows:
             self._next = min(self._next, _place(page[-1]))
-            self._span = 2 * (page[-1]["mod_revision"] - first + 1)
             fitting = self._rows * PAGE_BYTES // max(size_bytes, 1)
-            self._rows = max(PAGE_ROWS_MIN, min(fitting, 4 * self._rows, PAGE_ROWS_MAX))
-            self._span *= 4
+            self._rows = max(PAGE_ROWS_MIN, min(fitting, self._growth * self._rows, PAGE_ROWS_MAX))
+            self._span = (page[-1][_REVISION] - first + 1) * max(8, 2 * self._rows // len(page))
         else:
             self._span = min(4 * self._span, _REVISION_MAX)
-        for row, following in zip(page, [*page[1:], None], strict=False):
-            if _place(row) < self._next:
-                ends = following is None or following["mod_revision"] > row["mod_revision"]
-                self._ready.append(_change(row, previous.get(row["key"]), ends, self.lineage.cluster_id))
-                self._relied_on = row["mod_revision"]
-                previous[row["key"]] = row
+        count, cluster_id = bisect_left(page, self._next, key=_place), self.lineage.cluster_id
+        for row, following in zip(page[:count], [*page[1:], None], strict=False):
+            ends = following is None or following[_REVISION] > row[_REVISION]
+            self._ready.append(_change(row, previous.get(row[_KEY]), ends, cluster_id))
+            previous[row[_KEY]] = row
+        if count:
+            self._relied_on = page[count - 1][_REVISION]
         self.is_caught_up = self._next[0] > newest
         self._advance()
 
@@ -199,34 +218,29 @@ class ChangeCursor:
 
     def _advance(self) -> None:
         self.revision = (self._ready[0].revision if self._ready else self._next[0]) - 1
-        if ancestor := self.lineage.skipping(self.revision):  # a feed could not resume there
-            self.revision = ancestor.revision + ancestor.bump
+        if self.lineage.ancestors and (ancestor := self.lineage.skipping(self.revision)):
+            self.revision = ancestor.revision + ancestor.bump  # a feed could not resume before that
 
 
-def _place(row: dict[str, Any]) -> tuple[int, bytes]:
-    return row["mod_revision"], row["key"]
-
-
-def _change(
-    row: dict[str, Any], before: dict[str, Any] | None, ends_revision: bool, cluster_id: str
-) -> Change:
-    is_delete = row["op"] == "delete"
-    if before is not None and (before["op"] == "delete" or row["version"] == 1):
+def _change(row: _Row, before: _Row | None, ends_revision: bool, cluster_id: str) -> Change:
+    revision, key, op, value, sub_revision, created, version, lease, committed_at, author, expired = row
+    is_delete = op == "delete"
+    if before is not None and (before[_OP] == "delete" or version == 1):
         before = None
     return Change(
-        revision=row["mod_revision"],
-        key=row["key"],
+        revision=revision,
+        key=key,
         is_delete=is_delete,
-        value=None if is_delete else row["value"],
-        previous_value=None if before is None else before["value"],
-        previous_revision=0 if before is None else before["mod_revision"],
-        create_revision=row["create_revision"],
-        version=row["version"],
-        lease=row["lease"],
-        committed_at=row["committed_at"],
-        author=row["author"] or "",
-        lease_expired=bool(row["lease_expired"]),
-        sub_revision=row["sub_revision"],
+        value=None if is_delete else value,
+        previous_value=None if before is None else before[_VALUE],
+        previous_revision=0 if before is None else before[_REVISION],
+        create_revision=created,
+        version=version,
+        lease=lease,
+        committed_at=committed_at,
+        author=author or "",
+        lease_expired=bool(expired),
+        sub_revision=sub_revision,
         ends_revision=ends_revision,
         cluster_id=cluster_id,
     )

@@ -119,8 +119,7 @@ class Changes:
         self._has_answer = True
         if not cursor.move_to(result.lineage):
             return
-        rows = [dict(zip(result.columns, row, strict=True)) for row in result]
-        cursor.add(rows, result.arrow().nbytes, result.revision)
+        cursor.add(result, result.arrow().nbytes, result.revision)
 
     def __iter__(self) -> Self:
         return self
