@@ -63,8 +63,21 @@ def down(*, at: Running) -> None:
 
 
 @app.command()
-def console(endpoints: Endpoints = DEFAULT_ENDPOINTS, *, login: Login) -> None:
+def console(
+    endpoints: Endpoints = DEFAULT_ENDPOINTS,
+    name: Annotated[
+        str | None,
+        typer.Option(
+            "--name", help="Name of a running cluster. Takes precedence over --endpoints.", show_default=False
+        ),
+    ] = None,
+    address: Address = None,
+    *,
+    login: Login,
+) -> None:
     """Open the web console in a browser."""
     from etcray.cli.cluster import console as program
 
+    if name is not None or address is not None:
+        endpoints = program.endpoints_of(Running(given_name=name, address=address))
     program.open_console(endpoints, is_secure=login.is_secure)

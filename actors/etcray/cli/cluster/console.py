@@ -8,8 +8,10 @@ import sys
 import webbrowser
 from typing import Final
 
+from etcray.cli.options import Running
 from etcray.client.core.retry import parse_endpoints
 from etcray.errors import ClusterError, OptionsError
+from etcray.runtime import run_file
 from etcray.support.terminal import say
 
 CONNECT_SECONDS_MAX: Final = 3.0
@@ -23,6 +25,18 @@ def open_console(endpoints: str, *, is_secure: bool = False) -> None:
         say("No display found: open that address in a browser that can reach it.", sys.stderr)
     elif not webbrowser.open(address):
         say("No browser found: open that address manually.", sys.stderr)
+
+
+def endpoints_of(at: Running) -> str:
+    """The gateways of a running cluster, comma-separated. Raises ClusterError."""
+    record = run_file.read(at.name) if at.address is None else None
+    if record is not None and record.launcher_lives and record.endpoints:
+        return ",".join(record.endpoints)
+    with at.connected() as cluster:
+        endpoints = cluster.status().endpoints
+    if not endpoints:
+        raise ClusterError(f"no gateway of cluster {at.name} is serving: see `etcray status`")
+    return ",".join(endpoints)
 
 
 def find_console(endpoints: str, *, is_secure: bool) -> str:
@@ -40,5 +54,5 @@ def find_console(endpoints: str, *, is_secure: bool) -> str:
         return f"{address if address.startswith('https://') else f'http://{address}'}/"
     raise ClusterError(
         f"nothing is listening at {endpoints}. Is the cluster running? Start one with `etcray up`, or set "
-        "--endpoints"
+        "--name or --endpoints"
     )
