@@ -42,9 +42,11 @@ class Browser:
     def __init__(self, chromium: sync_api.Browser) -> None:
         self._chromium = chromium
 
-    def open(self, address: str) -> Page:
+    def open(self, address: str, time_zone: str | None = None) -> Page:
         """A tab with empty storage. It accepts the certificates of the tests' own CAs."""
-        tab = self._chromium.new_page(viewport={"width": 1400, "height": 900}, ignore_https_errors=True)
+        tab = self._chromium.new_page(
+            viewport={"width": 1400, "height": 900}, ignore_https_errors=True, timezone_id=time_zone
+        )
         return Page(tab, address)
 
 
@@ -120,6 +122,17 @@ class Page:
         if selector:
             self._tab.locator(selector).first.evaluate("one => { one.focus(); one.select?.(); }")
         self._tab.keyboard.insert_text(text)
+
+    def type_keys(self, text: str) -> None:
+        """Press one key for each character, at the cursor."""
+        self._tab.keyboard.type(text, delay=5)
+
+    def click_again(self, selector: str) -> None:
+        """The second click of a double click, as soon as the target is enabled."""
+        self._tab.locator(selector).last.click(trial=True)
+        self._tab.locator(selector).last.hover()
+        self._tab.mouse.down(click_count=2)
+        self._tab.mouse.up(click_count=2)
 
     def drag(self, selector: str, start: float, end: float) -> None:
         """Drag between two fractions of an element's width."""

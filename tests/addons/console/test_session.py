@@ -61,6 +61,8 @@ def test_a_user_logs_in_and_sees_only_permitted_keys(browser: Browser, address: 
     page.reload()
     page.wait_for_text("/jobs/", ".tree")
     page.click("button", "Log out")
+    page.wait_for_text("stays valid", "dialog")
+    page.click("dialog button", "Log out")
     page.wait_for_text("Log in", "dialog")
     page.close()
 

@@ -2,7 +2,7 @@
  * The SQL area: queries over all revisions, with results as a grid, a plot or a file.
  */
 import { isAbort, post, sql } from "../shared/calls.js";
-import { button, showError, textOf } from "../shared/components.js";
+import { button, mayDiscard, showError, textOf } from "../shared/components.js";
 import { element, fill, go } from "../shared/dom.js";
 import { count, duration } from "../shared/format.js";
 import { watch } from "../shared/watches.js";
@@ -22,6 +22,8 @@ const ROWS_MAX = 200_000;
 /** A download is not parsed by the page, so it may have more rows. */
 const FILE_ROWS_MAX = 1_000_000;
 const FORBIDDEN = 403;
+/** The editor's state in `sessionStorage`, so that it survives a reload and a visit to another area. */
+const DRAFT = "etcray.draft";
 const EXAMPLES = {
   "What changed most recently?": `SELECT committed_at, key_text, op, value_text
 FROM history ORDER BY mod_revision DESC LIMIT 100`,
@@ -42,15 +44,21 @@ const FILES = [
 /** @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved} */
 export function open(place, signal) {
   let asking = new AbortController();
-  let asked = "";
-  /** @type {Saved | undefined} */
-  let opened;
+  /** @type {{ text?: string, asked?: string, opened?: Saved }} */
+  const draft = JSON.parse(sessionStorage.getItem(DRAFT) ?? "{}");
+  let { asked = "", opened } = draft;
   const editor = makeEditor(run, signal);
+  editor.text.value = draft.text ?? "";
+  const keepDraft = () => sessionStorage.setItem(DRAFT, JSON.stringify({ text: editor.text.value, asked, opened }));
+  signal.addEventListener("abort", keepDraft);
+  addEventListener("pagehide", keepDraft, { signal });
+  /** A query that was run is in the browser's history, so only other text can be lost. */
+  const hasEdit = () => editor.text.value.trim() !== "" && ![asked, opened?.query].includes(editor.text.value);
   const start = element("button", { type: "button", class: "primary", title: "Ctrl+Enter", onclick: run }, "Run");
   const stop = element("button", { type: "button", hidden: true, onclick: () => asking.abort() }, "Cancel");
-  const keep = button("Save", () => save(editor.text.value, opened));
+  const keep = button("Save", async () => (opened = await save(editor.text.value, opened)));
   isCopy().then((is) => is && keep.remove());
-  const state = element("p", { class: "quiet", role: "status" }, "Ctrl+Enter runs it, Ctrl+Space completes a word");
+  const state = element("p", { class: "quiet", role: "status" }, "Ctrl+Enter runs it, Tab completes a word, Ctrl+Space lists completions");
   const outcome = element("div", { class: "outcome" });
   const work = element(
     "section",
@@ -64,7 +72,10 @@ export function open(place, signal) {
   signal.addEventListener("abort", () => asking.abort());
 
   /** @param {string} query @param {Saved} [saved] */
-  function load(query, saved) {
+  async function load(query, saved) {
+    if (hasEdit() && !(await mayDiscard())) {
+      return;
+    }
     opened = saved;
     editor.text.value = query;
     run();
@@ -104,9 +115,13 @@ export function open(place, signal) {
     }
   }
 
-  return (address) => {
+  return async (address) => {
     const query = address.get("query");
     if (query !== null && query !== asked) {
+      if (hasEdit() && query !== editor.text.value && !(await mayDiscard())) {
+        go({ query: asked || null }, { replace: true });
+        return;
+      }
       // A link may be untrusted, so its query is shown but runs only when the user starts it.
       [opened, asked] = [undefined, query];
       editor.text.value = query;

@@ -16,6 +16,14 @@ export class CallError extends Error {
   }
 }
 
+/** A write got no definite answer, so it may or may not have happened. */
+export class UnknownOutcomeError extends Error {}
+
+/** Whether a failed request is known to have changed nothing. @param {unknown} error */
+export function isRefusal(error) {
+  return error instanceof CallError && error.status >= 400 && error.status < 500 && ![408, 499].includes(error.status);
+}
+
 /** @param {Response} response */
 export async function errorOf(response) {
   const text = await response.text();

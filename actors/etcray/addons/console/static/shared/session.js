@@ -70,9 +70,11 @@ export function showSession() {
     fill(place);
     return;
   }
-  const leave = () => {
+  const run = () => {
     sessionStorage.removeItem(TOKEN);
     location.reload();
   };
+  const text = "This tab forgets your token. The token itself stays valid until it expires, or until your password is changed.";
+  const leave = () => dialog("Log out?", [element("p", {}, text)], { action: "Log out", run });
   fill(place, sessionStorage.getItem(USER), element("button", { type: "button", onclick: leave }, "Log out"));
 }

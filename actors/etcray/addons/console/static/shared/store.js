@@ -2,6 +2,8 @@
  * Reads of current keys, and writes that are guarded by the revision that was read.
  */
 import { call, post } from "./calls.js";
+import { textOf } from "./components.js";
+import { isRefusal, UnknownOutcomeError } from "./gateway.js";
 
 /** @import { Base64 } from "./bytes.js" */
 /** @import { Load } from "./tree.js" */
@@ -55,33 +57,74 @@ export class ChangedError extends Error {
 }
 
 /**
- * Write a key, unless it has changed since it was read. Throws `ChangedError`.
+ * For each key, the value of its last write with an unknown outcome. Finding that value later is not a conflict.
+ * @type {Map<Base64, Base64>}
+ */
+const unanswered = new Map();
+
+/** Whether the outcome of the last write of this key is unknown. @param {Base64} key */
+export function isInDoubt(key) {
+  return unanswered.has(key);
+}
+
+/**
+ * Write a key, unless it has changed since it was read. Throws `ChangedError`, or `UnknownOutcomeError`, after which
+ * the call can be repeated.
  * @param {Base64} key
  * @param {Base64} value
  * @param {number} mod_revision The revision that was read; 0 if there was no such key.
  * @param {string} [lease] If omitted, an existing key keeps its lease.
+ * @returns {Promise<number>} The key's new `mod_revision`.
  */
 export async function write(key, value, mod_revision, lease) {
   const put = mod_revision && lease === undefined ? { key, value, ignore_lease: true } : { key, value, lease };
-  await guarded(key, mod_revision, { request_put: put });
+  try {
+    const revision = await guarded(key, mod_revision, { request_put: put }, "The value may have been written");
+    unanswered.delete(key);
+    return revision;
+  } catch (error) {
+    if (error instanceof UnknownOutcomeError) {
+      unanswered.set(key, value);
+    } else if (error instanceof ChangedError && error.pair) {
+      const now = error.pair;
+      const isOwn = unanswered.get(key) === now.value;
+      unanswered.delete(key);
+      if ((isOwn || mod_revision) && now.value === value && now.lease === (lease ?? now.lease)) {
+        return now.mod_revision;
+      }
+      if (isOwn) {
+        return write(key, value, now.mod_revision, lease);
+      }
+    }
+    throw error;
+  }
 }
 
-/** @param {Base64} key @param {number} mod_revision */
+/** Throws as `write` does. A key that is already gone is no conflict. @param {Base64} key @param {number} mod_revision */
 export async function remove(key, mod_revision) {
-  await guarded(key, mod_revision, { request_delete_range: { key } });
+  try {
+    await guarded(key, mod_revision, { request_delete_range: { key } }, "The key may have been deleted");
+  } catch (error) {
+    if (!(error instanceof ChangedError) || error.pair) {
+      throw error;
+    }
+  }
 }
 
-/** @param {Base64} key @param {number} mod_revision @param {object} operation */
-async function guarded(key, mod_revision, operation) {
-  const { succeeded, responses } = await call("kv/txn", {
+/** @param {Base64} key @param {number} mod_revision @param {object} operation @param {string} doubt What to say without an answer. */
+async function guarded(key, mod_revision, operation, doubt) {
+  const { header, succeeded, responses } = await call("kv/txn", {
     compare: [{ key, target: "MOD", result: "EQUAL", mod_revision }],
     success: [operation],
     failure: [{ request_range: { key } }],
+  }).catch((error) => {
+    throw isRefusal(error) ? error : new UnknownOutcomeError(`${doubt}: there was no confirmation (${textOf(error)}). It is safe to try again.`);
   });
   if (!succeeded) {
     const [kv] = responses[0].response_range.kvs ?? [];
     throw new ChangedError(kv ? pairOf(kv) : null);
   }
+  return Number(header.revision);
 }
 
 const FIRST_DEADLINE = -0x6e7c_3000_0000_0000n;
@@ -105,4 +148,9 @@ export async function hasPassed(lease, signal) {
 /** A new lease. @param {number} seconds @returns {Promise<string>} */
 export async function grantLease(seconds) {
   return (await call("lease/grant", { TTL: seconds })).ID;
+}
+
+/** Revoke a lease that has no keys. If that fails, it expires by itself. @param {string} lease */
+export async function dropLease(lease) {
+  await call("lease/revoke", { ID: lease }).catch(() => {});
 }

@@ -2,8 +2,9 @@
  * Membership changes: shows the dry run, then the progress.
  */
 import { post } from "../../shared/calls.js";
-import { dialog, showError, tell } from "../../shared/components.js";
+import { dialog, showError, tell, textOf } from "../../shared/components.js";
 import { element, fill } from "../../shared/dom.js";
+import { isRefusal } from "../../shared/gateway.js";
 import { linesOf } from "../../shared/streams.js";
 
 /** @typedef {{ change: string, member?: string, name?: string, learner?: boolean, voters?: number }} ChangeRequest */
@@ -56,14 +57,22 @@ export async function changeMembers(wanted) {
   }
 
   async function run() {
-    const response = await post("cluster/changes", JSON.stringify(asked()));
-    progress.textContent = "Started. It continues if you close this dialog.";
-    for await (const line of linesOf(response)) {
-      if (line.error) {
-        progress.textContent = "";
-        throw new Error(line.error);
+    let refusal = "";
+    try {
+      const response = await post("cluster/changes", JSON.stringify(asked()));
+      progress.textContent = "Started. It continues if you close this dialog.";
+      for await (const line of linesOf(response)) {
+        refusal ||= line.error ?? "";
+        progress.textContent = line.doing ? `Now: ${line.doing}. It continues if you close this dialog.` : "";
       }
-      progress.textContent = line.doing ? `Now: ${line.doing}. It continues if you close this dialog.` : "";
+    } catch (error) {
+      refusal ||= isRefusal(error)
+        ? textOf(error)
+        : `The change may have started: there was no confirmation (${textOf(error)}). Check the members before you try again.`;
+    }
+    if (refusal) {
+      progress.textContent = "";
+      throw new Error(refusal);
     }
   }
 

@@ -1,11 +1,12 @@
 /**
  * Editing keys. A change is previewed against the stored value, and written only if the key's revision is unchanged.
  */
-import { fromBytes, fromParameter, fromText, nameOf, toBytes, toParameter, toText } from "../../shared/bytes.js";
-import { dialog, tell, textOf } from "../../shared/components.js";
+import { fromBytes, fromText, nameOf, toBytes, toParameter, toText } from "../../shared/bytes.js";
+import { dialog, showError, tell, textOf } from "../../shared/components.js";
 import { showDifference } from "../../shared/comparison.js";
 import { element, fill, go } from "../../shared/dom.js";
-import { ChangedError, grantLease, remove, write } from "../../shared/store.js";
+import { UnknownOutcomeError } from "../../shared/gateway.js";
+import { ChangedError, dropLease, grantLease, isInDoubt, remove, write } from "../../shared/store.js";
 
 /** @import { Base64 } from "../../shared/bytes.js" */
 /** @import { Pair } from "../../shared/store.js" */
@@ -73,34 +74,61 @@ function jsonWarning(before, after) {
   return error ? element("p", { class: "notice warn", role: "alert" }, `The new value is not valid JSON: ${error}`) : false;
 }
 
-/** @param {Pair} pair */
+/** The editor comes back with its text until that is saved or discarded. @param {Pair} pair */
 export async function editValue(pair) {
   const editor = editorOf(pair.value);
-  const isChanged = await dialog(
-    `Edit ${nameOf(pair.key)}`,
-    [element("label", {}, editor.label, editor.area)],
-    { action: "Compare", run: () => editor.read(), isWide: true },
-  );
-  const value = isChanged ? editor.read() : pair.value;
-  if (value !== pair.value) {
-    await saveValue(pair, value);
-  } else if (isChanged) {
-    tell("Nothing was changed, so nothing is written.");
+  const initial = editor.area.value;
+  const hasEdit = () => editor.area.value !== initial;
+  const title = `Edit ${nameOf(pair.key)}`;
+  const field = element("label", {}, editor.label, editor.area);
+  let known = pair;
+  while (await dialog(title, [field, known !== pair && showCurrent(known)], { action: "Compare", run: editor.read, isWide: true, hasEdit })) {
+    if (known.mod_revision && editor.read() === known.value && !isInDoubt(pair.key)) {
+      tell("Nothing was changed, so nothing is written.");
+      return;
+    }
+    const outcome = await confirmWrite(known, editor.read(), `Save ${nameOf(pair.key)}`, { hasEditor: true });
+    if (outcome.isSaved) {
+      return;
+    }
+    known = outcome.known;
   }
 }
 
+/** The result of a concurrent write, to merge from. @param {Pair} pair */
+function showCurrent({ value, mod_revision }) {
+  if (!mod_revision) {
+    return element("p", { class: "notice warn" }, "The key was deleted meanwhile. Saving creates it again.");
+  }
+  const area = element("textarea", { rows: 6, readonly: true }, shownAs(value));
+  return element("label", {}, `Current value, written meanwhile in revision ${mod_revision}`, area);
+}
+
 /**
- * Show what would change, and write it if the user confirms. After a concurrent write, compare with that value.
+ * Show what would change, and write it if the user confirms.
  * @param {Pair} pair The pair as it was read.
  * @param {Base64} value
- * @param {string} [title]
+ * @param {string} title
  * @param {string} [lease] If omitted, the key keeps its lease or deadline.
  */
-export async function saveValue(pair, value, title = `Save ${nameOf(pair.key)}`, lease = undefined) {
+export async function saveValue(pair, value, title, lease) {
+  await confirmWrite(pair, value, title, { lease });
+}
+
+/**
+ * After a concurrent write, this compares with that value, and returns it as `known`.
+ * @param {Pair} pair
+ * @param {Base64} value
+ * @param {string} title
+ * @param {{ lease?: string, hasEditor?: boolean }} options
+ */
+async function confirmWrite(pair, value, title, { lease, hasEditor }) {
   let known = pair;
   const comparison = element("div", { class: "comparison" });
-  const compare = async () =>
-    fill(comparison, await showDifference(shownAs(known.value), shownAs(value), [`now, revision ${known.mod_revision}`, "new"]));
+  const compare = async () => {
+    const now = known.mod_revision ? `now, revision ${known.mod_revision}` : "now: no such key";
+    fill(comparison, await showDifference(shownAs(known.value), shownAs(value), [now, "new"]).catch(showError));
+  };
   await compare();
   const run = async () => {
     try {
@@ -109,34 +137,46 @@ export async function saveValue(pair, value, title = `Save ${nameOf(pair.key)}`,
       if (error instanceof ChangedError) {
         known = error.pair ?? { ...known, value: "", mod_revision: 0 };
         await compare();
-        throw new Error("The key was modified concurrently. This compares your edit with its current value.");
+        const choice = `Save again to overwrite it${hasEditor ? ", or go back to merge" : ""}.`;
+        throw new Error(`The key was modified concurrently. This compares yours with its current value. ${choice}`);
       }
       throw error;
     }
   };
   const warning = jsonWarning(pair.value, value);
   const action = warning ? "Save anyway" : "Save";
-  if (await dialog(title, [warning, comparison], { action, run, isWide: true, isDangerous: Boolean(warning) })) {
+  const isSaved = await dialog(title, [warning, comparison], { action, run, isWide: true, isDangerous: Boolean(warning), hasEditor });
+  if (isSaved) {
     tell("Saved.");
   }
+  return { isSaved, known };
 }
 
-/** @param {string} prefix */
+/** The key is the text that is typed, whatever it looks like. @param {string} prefix */
 export async function createKey(prefix) {
   const key = element("input", { required: true, autofocus: true, spellcheck: "false", class: "mono" });
   key.value = prefix;
   const value = element("textarea", { rows: 8, spellcheck: "false" });
   const seconds = element("input", { type: "number", min: 1, placeholder: "no expiry" });
   const run = async () => {
-    const warning = jsonWarning("", fromText(value.value));
-    if (warning && !(await dialog("Create this key?", [warning], { action: "Create anyway", run() {}, isDangerous: true }))) {
+    const [name, content, ttl] = [fromText(key.value), fromText(value.value), Number(seconds.value)];
+    const warning = jsonWarning("", content);
+    if (warning && !(await dialog("Create this key?", [warning], { action: "Create anyway", run() {}, isDangerous: true, hasEditor: true }))) {
       throw new Error("Nothing was written.");
     }
-    const lease = seconds.value ? await grantLease(Number(seconds.value)) : undefined;
+    const lease = ttl ? await grantLease(ttl) : "0";
     try {
-      await write(fromParameter(key.value), fromText(value.value), 0, lease);
+      await write(name, content, 0, lease);
     } catch (error) {
+      // After an unknown outcome the key may have the lease, and would be deleted with it.
+      if (ttl && !(error instanceof UnknownOutcomeError)) {
+        await dropLease(lease);
+      }
       throw error instanceof ChangedError ? new Error("This key already exists: select it to edit it.") : error;
+    }
+    tell("Created.");
+    if (location.hash.startsWith("#/keys")) {
+      go({ key: toParameter(name), prefix: null, leases: null });
     }
   };
   const fields = [
@@ -144,9 +184,7 @@ export async function createKey(prefix) {
     element("label", {}, "Value", value),
     element("label", {}, "TTL in seconds (creates a lease)", seconds),
   ];
-  if (await dialog("New key", fields, { action: "Create", run })) {
-    go({ key: toParameter(fromParameter(key.value)), prefix: null, leases: null });
-  }
+  await dialog("New key", fields, { action: "Create", run, hasEdit: () => value.value !== "" });
 }
 
 /** @param {Pair} pair */

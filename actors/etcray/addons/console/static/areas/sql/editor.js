@@ -1,5 +1,7 @@
 /**
  * The SQL editor: completes tables and columns, and runs the query on Ctrl+Enter.
+ *
+ * Tab accepts a completion. Enter does so only after Ctrl+Space or an arrow key; otherwise it starts a new line.
  */
 import { element, fill } from "../../shared/dom.js";
 import { complete, wordAt } from "./completion.js";
@@ -28,9 +30,11 @@ export function makeEditor(run, signal) {
   let choices = [];
   let chosen = 0;
   let offers = 0;
+  let isChoosing = false;
 
   function close() {
     offers++;
+    isChoosing = false;
     choices = [];
     list.hidden = true;
     text.removeAttribute("aria-activedescendant");
@@ -112,6 +116,7 @@ export function makeEditor(run, signal) {
     }
   });
   text.addEventListener("blur", close);
+  text.addEventListener("pointerdown", close);
   text.addEventListener("scroll", close);
   text.addEventListener("keydown", (event) => {
     const isOpen = choices.length > 0;
@@ -121,14 +126,16 @@ export function makeEditor(run, signal) {
       run();
     } else if (event.key === " " && event.ctrlKey) {
       event.preventDefault();
+      isChoosing = true;
       offer(true);
     } else if (isOpen && (event.key === "ArrowDown" || event.key === "ArrowUp")) {
       event.preventDefault();
+      isChoosing = true;
       chosen = (chosen + (event.key === "ArrowDown" ? 1 : choices.length - 1)) % choices.length;
       mark();
-    } else if (isOpen && (event.key === "Tab" || event.key === "Enter")) {
+    } else if (isOpen && ((event.key === "Tab" && !event.shiftKey) || (event.key === "Enter" && isChoosing))) {
       accept(event, chosen);
-    } else if (isOpen && ["Escape", "ArrowLeft", "ArrowRight"].includes(event.key)) {
+    } else if (["Enter", "Escape", "ArrowLeft", "ArrowRight", "Home", "End"].includes(event.key)) {
       close();
     }
   });
