@@ -29,11 +29,8 @@ PAGE_ROWS_MIN: Final = 2
 PAGE_ROWS_MAX: Final = 20_000
 PAGE_BYTES: Final = 8 * MIB
 """The target size of a page."""
-PAGE_GROWTH: Final = 64
-"""The first page is small, because the size of the values is unknown. The next may have this many times its
-rows, if they fit into `PAGE_BYTES`."""
-PAGE_GROWTH_CAUTIOUS: Final = 4
-"""The growth once a page has been too large."""
+PAGE_GROWTH: Final = 4
+"""A faster growth would save queries, but one that meets large values is refused after seconds."""
 
 _REVISION_MAX: Final = 2**63 - 1
 _FIRST_CHANGE: Final = 2
@@ -123,7 +120,6 @@ class ChangeCursor:
         """The revision and key at which the next page begins."""
         self._ready: deque[Change] = deque()
         self._rows = PAGE_ROWS_FIRST
-        self._growth = PAGE_GROWTH
         self._span = _REVISION_MAX
         """How many revisions the next query covers. Without a limit, each page would scan all later ones."""
 
@@ -146,7 +142,6 @@ class ChangeCursor:
     def shrink(self) -> bool:
         """Reduce the page size after a result that was too large. False if it is at its minimum."""
         before, self._rows = self._rows, max(self._rows // 8, PAGE_ROWS_MIN)
-        self._growth = PAGE_GROWTH_CAUTIOUS
         return self._rows < before
 
     def move_to(self, lineage: Lineage) -> bool:
@@ -194,8 +189,8 @@ class ChangeCursor:
         if len(page) == self._rows:
             self._next = min(self._next, _place(page[-1]))
             fitting = self._rows * PAGE_BYTES // max(size_bytes, 1)
-            self._rows = max(PAGE_ROWS_MIN, min(fitting, self._growth * self._rows, PAGE_ROWS_MAX))
-            self._span = (page[-1][_REVISION] - first + 1) * max(8, 2 * self._rows // len(page))
+            self._rows = max(PAGE_ROWS_MIN, min(fitting, PAGE_GROWTH * self._rows, PAGE_ROWS_MAX))
+            self._span = 2 * PAGE_GROWTH * (page[-1][_REVISION] - first + 1)
         else:
             self._span = min(4 * self._span, _REVISION_MAX)
         count, cluster_id = bisect_left(page, self._next, key=_place), self.lineage.cluster_id

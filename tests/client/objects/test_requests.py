@@ -128,6 +128,9 @@ def test_dictionaries_counters_and_states(kv, takes):
     assert takes(8, entries.get_many, [*many][:1_000]) == dict([*many.items()][:1_000])
     backwards = [*[*many][:0:-1], "0500-missing"]
     assert [*takes(3, entries.get_many, backwards)] == backwards[:-1]
+    backwards.remove("0700")
+    backwards.append("0600-missing")
+    assert len(takes(2 + 8, entries.get_many, backwards)) == 999
     assert takes(3, entries.popitem) == ("0000", 0)
     entries["0000"] = 0
     assert (takes(2, len, entries), takes(1, bool, entries)) == (1_002, True)

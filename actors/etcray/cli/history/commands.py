@@ -61,7 +61,8 @@ def sql(
         typer.Option(
             "--format",
             "-f",
-            help="table, json, csv, parquet or arrow. Default: by the extension of --output, or table.",
+            help="table, json (one object on each line), csv, parquet or arrow. Default: by the extension "
+            "of --output, or table.",
             show_default=False,
         ),
     ] = None,

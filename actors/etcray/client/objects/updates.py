@@ -30,7 +30,6 @@ PAGE_KEYS_FIRST: Final = 256
 PAGE_KEYS_MAX: Final = 1_000
 PAGE_BYTES: Final = 8 * MIB
 """Later pages have about this size, judged by the page before."""
-DENSE_FACTOR: Final = 1.25
 PEEK_KEYS: Final = 16
 COUNT_PAUSE_SECONDS: Final = 0.1
 COUNTS_MAX: Final = 5
@@ -197,15 +196,17 @@ def _despite_compaction(read: Callable[[], Steps[V]]) -> Steps[V]:
 
 
 def _wanted(context: Context, keys: Sequence[bytes]) -> Steps[list[KeyValue]]:
-    """Many keys that are most of their range are read as that range."""
+    """Many keys are read as a range, if that has no other key, whose value might be large."""
     if len(keys) > PAGE_KEYS_MAX:
-        start, end = min(keys), max(keys) + b"\0"
+        start, end, wanted = min(keys), max(keys) + b"\0", set(keys)
         with suppress(AccessDeniedError):  # the user may have a permission for each key
             (counted,) = yield from steps.read(context, Range(start, end, count_only=True))
-            if counted.count <= DENSE_FACTOR * len(keys):
-                (page,) = yield from steps.read(context, Range(start, end, limit=PAGE_KEYS_FIRST))
-                found = {pair.key: pair for pair in (yield from _from_page(context, page, end, False))}
-                return [found[key] for key in keys if key in found]
+            if counted.count <= len(keys):
+                names = Range(start, end, limit=len(keys), keys_only=True)
+                listed, page = yield from steps.read(context, names, Range(start, end, limit=PEEK_KEYS))
+                if not listed.more and all(pair.key in wanted for pair in listed):
+                    found = {pair.key: pair for pair in (yield from _from_page(context, page, end, False))}
+                    return [found[key] for key in keys if key in found]
     return (yield from _listed(context, keys))
 
 
