@@ -1,7 +1,7 @@
 /**
  * The Keys area: the current keys, updated live.
  */
-import { fromParameter, toParameter } from "../shared/bytes.js";
+import { fromParameter, toParameter, toText } from "../shared/bytes.js";
 import { showError } from "../shared/components.js";
 import { element, fill, go } from "../shared/dom.js";
 import { several } from "../shared/format.js";
@@ -33,6 +33,12 @@ export function open(place, signal) {
     "aria-label": "Search keys and values",
   });
   search.addEventListener("change", () => go({ search: search.value || null }));
+  search.addEventListener("keydown", (event) => {
+    // An unchanged text fires no change event.
+    if (event.key === "Enter" && search.value === current.get("search")) {
+      find();
+    }
+  });
   const total = element("p", { class: "quiet" });
   const found = element("div", { class: "found", hidden: true });
   const create = element("button", { type: "button", hidden: true, onclick: () => createKey(prefixOf(current)) }, "New key");
@@ -40,7 +46,7 @@ export function open(place, signal) {
     "div",
     { class: "buttons" },
     total,
-    element("button", { type: "button", onclick: () => go({ leases: "", key: null, prefix: null }) }, "Leases"),
+    element("button", { type: "button", onclick: () => go({ leases: "", key: null, prefix: null }, { again: true }) }, "Leases"),
     create,
   );
   const detail = element("section", { class: "detail", "aria-label": "Chosen" });
@@ -49,6 +55,12 @@ export function open(place, signal) {
 
   let current = new URLSearchParams();
   let shown = new AbortController();
+  let searching = new AbortController();
+  const find = () => {
+    searching.abort();
+    searching = new AbortController();
+    showFound(found, search.value, AbortSignal.any([signal, searching.signal]));
+  };
   const refresh = async () => {
     const revision = await tree.refresh();
     total.textContent = several(tree.keys, "key");
@@ -69,7 +81,7 @@ export function open(place, signal) {
     if (address.get("search") !== before.get("search") || before.size === 0) {
       search.value = address.get("search") ?? "";
       tree.head.hidden = tree.element.hidden = Boolean(search.value);
-      showFound(found, search.value, signal);
+      find();
     }
     shown.abort();
     shown = new AbortController();
@@ -92,5 +104,6 @@ export function open(place, signal) {
 
 /** The prefix to suggest for a new key. @param {URLSearchParams} address */
 function prefixOf(address) {
-  return address.get("prefix") ?? address.get("key")?.replace(/[^/]*$/, "") ?? "/";
+  const text = toText(fromParameter(address.get("prefix") ?? address.get("key") ?? "/")) ?? "/";
+  return address.has("prefix") ? text : text.replace(/[^/]*$/, "");
 }

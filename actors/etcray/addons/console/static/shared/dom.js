@@ -50,9 +50,10 @@ function nodes(children) {
 /**
  * Change the URL's parameters; `null` removes one. The area is notified as after any other navigation.
  * @param {Record<string, string | number | null>} changes
- * @param {{ replace?: boolean }} [how] `replace`: replace the current entry of the browser's history.
+ * @param {{ replace?: boolean, again?: boolean }} [how] `replace`: replace the current entry of the browser's history.
+ *   `again`: notify the area also if nothing changes, so that it reads again.
  */
-export function go(changes, { replace = false } = {}) {
+export function go(changes, { replace = false, again = false } = {}) {
   const [path, query = ""] = location.hash.split(/\?(.*)/s);
   const parameters = new URLSearchParams(query);
   for (const [name, value] of Object.entries(changes)) {
@@ -63,7 +64,9 @@ export function go(changes, { replace = false } = {}) {
     }
   }
   const address = addressOf(path.slice(2), Object.fromEntries(parameters));
-  if (replace) {
+  if (again && address === location.hash) {
+    dispatchEvent(new HashChangeEvent("hashchange"));
+  } else if (replace) {
     location.replace(address);
   } else {
     location.hash = address;

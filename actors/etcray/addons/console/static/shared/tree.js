@@ -41,6 +41,9 @@ export class Tree {
   #chosen = null;
   #active = 0;
   #loading = "";
+  #reads = 0;
+  /** @type {WeakMap<Level, number>} The order in which the levels were requested. */
+  #order = new WeakMap();
   #load;
   #choose;
   #space = element("div", { class: "tree-space" });
@@ -79,11 +82,7 @@ export class Tree {
 
   /** Reload all expanded levels. @returns {Promise<number>} The oldest revision that is shown. */
   async refresh() {
-    let revision = Infinity;
-    for (const prefix of this.#openPrefixes("")) {
-      const wanted = Math.max(PAGE, this.#levels.get(prefix)?.children.length ?? 0);
-      revision = Math.min(revision, (await this.#read(prefix, wanted)).revision);
-    }
+    const revision = await this.#reload("");
     this.#flatten();
     return revision;
   }
@@ -126,22 +125,33 @@ export class Tree {
     }
   }
 
-  /** This prefix and all expanded prefixes under it. @param {Base64} prefix @returns {Base64[]} */
-  #openPrefixes(prefix) {
-    const inside = this.#levels.get(prefix)?.children ?? [];
-    const open = inside.filter((child) => child.is_prefix && this.#open.has(child.name));
-    return [prefix, ...open.flatMap((child) => this.#openPrefixes(child.name))];
+  /** Read a level and all expanded levels under it. @param {Base64} prefix @returns {Promise<number>} Their oldest revision. */
+  async #reload(prefix) {
+    const level = await this.#read(prefix, Math.max(PAGE, this.#levels.get(prefix)?.children.length ?? 0));
+    let { revision } = level;
+    for (const child of level.children) {
+      if (child.is_prefix && this.#open.has(child.name)) {
+        revision = Math.min(revision, await this.#reload(child.name));
+      }
+    }
+    return revision;
   }
 
   /** @param {Base64} prefix @param {number} wanted */
   async #read(prefix, wanted) {
+    const order = ++this.#reads;
     const level = await this.#load(prefix, "", Math.min(wanted, PAGE_MAX));
     while (level.next && level.children.length < wanted) {
       const more = await this.#load(prefix, level.next, PAGE_MAX);
       level.children.push(...more.children);
       level.next = more.next;
     }
-    this.#notice(this.#levels.get(prefix), level);
+    const before = this.#levels.get(prefix);
+    if (before && (this.#order.get(before) ?? 0) > order) {
+      return before; // a later request was answered first
+    }
+    this.#notice(before, level);
+    this.#order.set(level, order);
     this.#levels.set(prefix, level);
     return level;
   }
@@ -159,12 +169,20 @@ export class Tree {
     }
   }
 
-  /** Expand a prefix, and keep expanding while its only child is another prefix. @param {Base64} prefix */
+  /**
+   * Expand a prefix, and keep expanding while its only child is another prefix. Nothing under a collapsed prefix is
+   * refreshed, so it is read again.
+   * @param {Base64} prefix
+   */
   async #openPrefix(prefix) {
+    if (this.#open.has(prefix) && this.#levels.has(prefix)) {
+      return;
+    }
     this.#open.add(prefix);
-    const level = this.#levels.get(prefix) ?? (await this.#read(prefix, PAGE));
-    const [only] = level.children;
-    if (level.children.length === 1 && only.is_prefix) {
+    this.#levels.delete(prefix);
+    await this.#reload(prefix);
+    const [only, second] = this.#levels.get(prefix)?.children ?? [];
+    if (only?.is_prefix && !second) {
       await this.#openPrefix(only.name);
     }
   }
@@ -293,10 +311,10 @@ export class Tree {
   async #toggle(child, isOpen) {
     try {
       if (isOpen) {
-        this.#levels.delete(child.name);
         await this.#openPrefix(child.name);
       } else {
         this.#open.delete(child.name);
+        this.#levels.delete(child.name);
       }
       this.#flatten();
     } catch (error) {

@@ -28,16 +28,12 @@ const QUERY = `
  */
 export async function showFound(place, text, signal) {
   place.hidden = !text;
-  place.dataset.text = text;
   if (!text) {
     return;
   }
   fill(place, element("p", { class: "quiet", "aria-busy": "true" }, "Searching…"));
   try {
     const { rows } = await sql(QUERY, { text }, { signal });
-    if (place.dataset.text !== text) {
-      return; // the user has changed the search meanwhile
-    }
     const links = rows.slice(0, FOUND_MAX).map(([key, , part]) =>
       element(
         "li",
