@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import json
+import select
+import socket
+import socketserver
+import threading
 from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 import pytest
 
 from etcray import Client
 from tests.addons.console.browser import Browser, Page
 from tests.gateway.metrics.served_cluster import ServedCluster
+from tests.gateway.operations.planning_supervisor import PlanningSupervisor
 
 pytestmark = pytest.mark.slow
 
@@ -78,3 +84,67 @@ def test_a_search_and_the_leases_are_read_again_on_request(page: Page, client: C
     page.wait_for_text("Found: 1")
     page.click("button", "Leases")
     page.wait_for_text("haystack", ".detail")
+
+
+@contextmanager
+def relay(address: str) -> Iterator[tuple[str, threading.Event]]:
+    """Another address of the gateway. While the event is clear, connections stay open and nothing passes."""
+    host, port = address.rsplit(":", 1)
+    running = threading.Event()
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            with suppress(OSError), socket.create_connection((host, int(port))) as gateway:
+                peers = {gateway: self.request, self.request: gateway}
+                while True:
+                    source = select.select(list(peers), [], [])[0][0]
+                    running.wait()
+                    if not (data := source.recv(65536)):
+                        return
+                    peers[source].sendall(data)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        running.set()
+        try:
+            yield f"http://127.0.0.1:{server.server_address[1]}/", running
+        finally:
+            running.set()
+            server.shutdown()
+
+
+def test_the_state_is_unknown_while_the_gateway_is_frozen(
+    page: Page, browser: Browser, cluster: ServedCluster, client: Client
+) -> None:
+    cluster.server.feed.supervisor = PlanningSupervisor(cluster)
+    client.put("leased", "x", lease=client.lease(600))
+    with relay(cluster.address) as (address, running):
+        members = browser.open(f"{address}#/cluster")
+        page.go(f"{address}#/keys?key=leased")
+        page.wait_for_text("left of 10 min")
+        members.wait_for_text("serving")
+        running.clear()
+        page.wait_for_text("this page may be out of date", "#trouble")
+        page.wait_for_text("time left unknown")
+        members.wait_for_text("state unknown", "h1")
+        assert "serving" not in members.text("#place")
+        running.set()
+        members.wait_for_text("serving")
+        page.wait_for_text("left of 10 min")
+        page.wait("document.querySelector('#trouble').hidden")
+        members.close()
+        assert not members.errors
+
+
+def test_the_state_is_unknown_once_the_status_stream_ends(page: Page, cluster: ServedCluster) -> None:
+    cluster.server.feed.supervisor = PlanningSupervisor(cluster)
+    page.run("""(real => {
+      window.down = new AbortController();
+      window.fetch = (address, how) => real(address, { ...how, signal: down.signal });
+      location.hash = "#/cluster";
+    })(window.fetch)""")
+    page.wait_for_text("serving")
+    page.run("down.abort()")
+    page.wait_for_text("state unknown", "h1", seconds=5)
+    assert "serving" not in page.text("#place")

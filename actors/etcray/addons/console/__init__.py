@@ -3,7 +3,8 @@
 Guarantees
 ----------
 Nothing is loaded from other sites, and there is no build step: browsers get the files in `static/`. The
-console costs nothing while no page is open. User data is always rendered as text, never as markup.
+console costs nothing while no page is open. User data is always rendered as text, never as markup. While
+the gateway is silent, every area says that its content may be out of date.
 
 Design
 ------
@@ -14,7 +15,7 @@ watches over WebSocket, /sql and others. If it needs more, add a documented rout
     static/main.js     the router: maps the URL `#/keys?key=/a` to the area `areas/keys.js`
     static/areas/      one module per area (tab), and a folder of that name for the parts of a large one
     static/shared/     requests: `calls` (JSON, SQL), `store`, `watches`, `streams`, `session`, `source`,
-                       `permissions`
+                       `permissions`, `heartbeat`
                        rendering: `dom`, `components`, `format`, `tree`, `diff`, `chart`, `live_table`
                        values: `bytes`, and `views` of them as JSON, YAML, hex and Kubernetes objects
     static/style.css   colours and shared styles

@@ -3,6 +3,7 @@
  */
 import { element } from "./shared/dom.js";
 import { showError } from "./shared/components.js";
+import { showHeartbeat } from "./shared/heartbeat.js";
 import { showTrouble } from "./shared/trouble.js";
 import { showSession } from "./shared/session.js";
 import { showSource } from "./shared/source.js";
@@ -87,5 +88,6 @@ document.querySelector(".skip")?.addEventListener("click", () => place.focus());
 showTrouble();
 showSession();
 showSource();
+showHeartbeat();
 addEventListener("hashchange", show);
 show();

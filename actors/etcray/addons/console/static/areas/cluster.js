@@ -5,7 +5,7 @@ import { post } from "../shared/calls.js";
 import { liveLines } from "../shared/chart.js";
 import { showError } from "../shared/components.js";
 import { element, fill } from "../shared/dom.js";
-import { count } from "../shared/format.js";
+import { count, time } from "../shared/format.js";
 import { followLines } from "../shared/streams.js";
 import { makeActors } from "./cluster/actors.js";
 import { changeMembers } from "./cluster/changes.js";
@@ -38,6 +38,8 @@ export function open(place, signal) {
   ];
   let isFirst = true;
   let isRoot = true;
+  /** @type {Overview | null} */
+  let last = null;
 
   /** @param {Overview} overview */
   function received(overview) {
@@ -51,6 +53,7 @@ export function open(place, signal) {
       isRoot = overview.events !== null;
       fill(place, content());
     }
+    last = overview;
     const now = Date.parse(overview.time);
     if (overview.seconds > SECONDS_MIN) {
       series[0].points.push([now, overview.writes_per_second]);
@@ -67,6 +70,21 @@ export function open(place, signal) {
     actors.update(overview);
     latency.update(overview);
     events.add(overview.events ?? []);
+  }
+
+  /** Only the events remain true when the overviews stop. */
+  function lost() {
+    isFirst = true;
+    fill(
+      place,
+      element(
+        "div",
+        { class: "cluster-state" },
+        element("h1", {}, last?.name ?? "Cluster", " ", element("span", { class: "badge warn" }, "state unknown")),
+        element("p", {}, "The gateway sends no status.", last && [" The last one is from ", time(last.time), "."]),
+      ),
+      last?.events && element("section", {}, element("h2", {}, "Events until then"), events.element),
+    );
   }
 
   /** Users who are not root get no events, and no buttons that would be refused. */
@@ -95,6 +113,7 @@ export function open(place, signal) {
   followLines(
     (until) => post("cluster?follow=true", null, { signal: until, isRepeated: true }),
     received,
+    lost,
     (error) => fill(place, showError(error)),
     signal,
   );

@@ -4,6 +4,7 @@
 import { element, fill } from "./dom.js";
 import { duration, several } from "./format.js";
 import { root } from "./gateway.js";
+import { ANSWER_MS_MAX } from "./heartbeat.js";
 import { token } from "./session.js";
 
 /** @typedef {{ endpoints: string, state: string, lag_seconds: number, lag_revisions: number, is_late: boolean, problem: string }} Follow */
@@ -34,7 +35,8 @@ export async function showSource() {
 /** It leaves the login and the report of an outage to the calls of the area. */
 async function ask() {
   const authorization = token();
-  const answer = await fetch(new URL("cluster/source", root), { headers: authorization === null ? {} : { authorization } })
+  const signal = AbortSignal.timeout(ANSWER_MS_MAX);
+  const answer = await fetch(new URL("cluster/source", root), { signal, headers: authorization === null ? {} : { authorization } })
     .then((response) => (response.ok ? response.json() : null))
     .catch(() => null);
   known = answer?.is_copy ?? known;

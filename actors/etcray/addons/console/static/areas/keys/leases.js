@@ -6,6 +6,7 @@ import { call } from "../../shared/calls.js";
 import { backLink, showError } from "../../shared/components.js";
 import { addressOf, element, fill } from "../../shared/dom.js";
 import { count, duration } from "../../shared/format.js";
+import { isSilent } from "../../shared/heartbeat.js";
 import { isCopy } from "../../shared/source.js";
 
 const LEASES_MAX = 100;
@@ -22,6 +23,8 @@ export function remainingOf(id, signal) {
   const place = element("span", {}, "…");
   let ends = 0;
   let granted = 0;
+  let hasEnded = false;
+  let isAsking = false;
   const ask = async () => {
     if (document.hidden) {
       return;
@@ -33,6 +36,7 @@ export function remainingOf(id, signal) {
     const { TTL = "0", grantedTTL = "0" } = await call("lease/timetolive", { ID: id }, signal);
     ends = Date.now() + Number(TTL) * 1000;
     granted = Number(grantedTTL);
+    hasEnded = Number(TTL) < 0;
     show();
   };
   const show = () => {
@@ -41,9 +45,21 @@ export function remainingOf(id, signal) {
     }
     const left = Math.max(0, Math.round((ends - Date.now()) / 1000));
     const whole = granted ? ` of ${duration(granted)}` : ""; // a deadline has none
-    place.textContent = left ? `${duration(left)} left${whole}` : "ended";
+    if (hasEnded) {
+      place.textContent = "ended";
+    } else if (isSilent()) {
+      place.textContent = "time left unknown";
+    } else {
+      place.textContent = left ? `${duration(left)} left${whole}` : `ending${granted ? ", unless it was renewed" : ""}`;
+    }
   };
-  const quietly = () => ask().catch(() => {});
+  const quietly = async () => {
+    if (!isAsking) {
+      isAsking = true;
+      await ask().catch(() => {});
+      isAsking = false;
+    }
+  };
   quietly();
   const timers = [setInterval(show, 1000), setInterval(quietly, ASK_MS)];
   signal.addEventListener("abort", () => timers.forEach(clearInterval));
