@@ -148,3 +148,22 @@ def test_the_state_is_unknown_once_the_status_stream_ends(page: Page, cluster: S
     page.run("down.abort()")
     page.wait_for_text("state unknown", "h1", seconds=5)
     assert "serving" not in page.text("#place")
+
+
+def test_long_binary_values_are_compared_where_they_differ(page: Page, client: Client) -> None:
+    value = bytearray(b"\xff" * 200_000)
+    client.put("binary", bytes(value))
+    value[90_000] = value[190_000] = 0x41
+    client.put("binary", bytes(value))
+    page.go(f"{page.address}#/time?key=binary")
+    page.wait_for_text(f"{90_000:06x}  41 ff", ".difference")
+    page.wait_for_text(f"{190_000:06x}  41 ff", ".difference")
+
+
+def test_json_that_differs_in_spaces_differs(page: Page, client: Client) -> None:
+    for value in ('{"a":1}', '{"a":1}', '{"a": 1}'):
+        client.put("spaces", value)
+    page.go(f"{page.address}#/time?key=spaces")
+    page.wait_for_text('{"a": 1}', ".difference .new")
+    notes = texts(page, ".versions .begin .quiet")
+    assert notes[:2] == ["only the JSON formatting changed", "the same value again"]

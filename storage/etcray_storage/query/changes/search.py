@@ -58,7 +58,8 @@ _UNDECIDED: Final = "undecided"
 _UNREADABLE: Final = "dropped, redacted, erased or encrypted"
 _TIME_SOURCES: Final = {OBSERVED_AUTHOR: "observed", LATE_AUTHOR: "late"}
 _RESUME: Final = re.compile(r"(\d{1,19}):(\d{1,19}):((?:[0-9a-f]{2})*)")
-"""The number of changes that were shown so far, and the revision and key before which to go on."""
+"""The number of changes that were shown so far, and the revision and key before which to go on. The
+console builds one to page through a large revision."""
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -402,7 +403,8 @@ class Search:
             if found.more:
                 notes.append(f"{found.more} more fields")
             if is_update and not fields:
-                notes.append("only bookkeeping changed" if is_object else "the same value again")
+                plain = "the same value again" if old == new else "only the JSON formatting changed"
+                notes.append("only bookkeeping changed" if is_object else plain)
         if (
             is_update
             and change["before_main"]
