@@ -167,3 +167,31 @@ def test_json_that_differs_in_spaces_differs(page: Page, client: Client) -> None
     page.wait_for_text('{"a": 1}', ".difference .new")
     notes = texts(page, ".versions .begin .quiet")
     assert notes[:2] == ["only the JSON formatting changed", "the same value again"]
+
+
+def plot(page: Page, query: str) -> None:
+    page.go(f"{page.address}#/sql")
+    page.type(query, "textarea")
+    page.click("button", "Run")
+    page.click("button", "Plot")
+
+
+@pytest.mark.parametrize("column", ["day::DATE", "day::DATE, 7", "day, 7"])
+def test_a_plot_has_the_dates_of_the_grid(page: Page, column: str) -> None:
+    """Daylight saving time ends on 1 November."""
+    plot(page, f"SELECT {column} FROM range(DATE '2026-10-29', DATE '2026-11-05', INTERVAL 1 DAY) days(day)")
+    page.wait("document.querySelector('.chart polyline')")
+    days = [text for text in texts(page, ".chart text") if text.startswith("2026")]
+    assert days == [f"2026-10-{day}" for day in (29, 30, 31)] + [f"2026-11-0{day}" for day in (1, 2, 3, 4)]
+    page.click(".chart .drawing")
+    page.wait_for_text("2026-11-01", ".readout")
+
+
+def test_negative_bars_point_left_and_null_has_none(page: Page) -> None:
+    plot(page, "FROM (VALUES ('down', -10), ('none', NULL), ('up', 10), ('zero', 0)) bars(name, value)")
+    page.wait_for_text("NULL", ".bars")
+    assert texts(page, ".bars li") == ["up10", "zero0", "down-10", "noneNULL"]
+    bars = page.run("[...document.querySelectorAll('.bar')].map((it) => it.getBoundingClientRect().toJSON())")
+    up, zero, down = bars
+    assert down["right"] == pytest.approx(up["left"], abs=1) == zero["left"]
+    assert down["width"] == pytest.approx(up["width"], abs=1)

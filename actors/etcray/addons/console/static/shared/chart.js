@@ -8,6 +8,7 @@ import { count } from "./format.js";
 /**
  * @typedef {object} Axes
  * @property {boolean} [isTime] Whether x is a time.
+ * @property {boolean} [isDate] Whether those times are local midnights that stand for days.
  * @property {string} x
  * @property {string} y
  * @property {(value: number) => string} [format] Formats y values.
@@ -27,6 +28,8 @@ export const BARS_MAX = 50;
 /** Small numbers keep enough digits to tell the ticks of an axis apart. */
 const numbers = new Intl.NumberFormat("en", { maximumFractionDigits: 2, maximumSignificantDigits: 3, roundingPriority: "morePrecision" });
 const number = (/** @type {number} */ value) => numbers.format(value);
+
+const dates = new Intl.DateTimeFormat("sv", { dateStyle: "short" });
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
@@ -115,8 +118,9 @@ function draw(series, axes, width, readout) {
   const x = scale(least(xs), most(xs), LEFT, width - RIGHT);
   const yTicks = ticks(Math.min(0, least(ys)), most(ys), (height - TOP - BOTTOM) / TICK_PIXELS.y);
   const y = scale(yTicks[0], yTicks[yTicks.length - 1], height - BOTTOM, TOP);
-  const xTicks = (axes.isTime ? timeTicks : ticksWithin)(x.from, x.to, (width - LEFT - RIGHT) / TICK_PIXELS.x);
-  const timeFormat = timeFormatOf(xTicks, x.to - x.from);
+  const xWanted = (width - LEFT - RIGHT) / TICK_PIXELS.x;
+  const xTicks = axes.isTime ? timeTicks(x.from, x.to, xWanted, axes.isDate ? DAY : 0) : ticksWithin(x.from, x.to, xWanted);
+  const timeFormat = axes.isDate ? dates : timeFormatOf(xTicks, x.to - x.from);
   const cursor = svg("line", { class: "cursor", y1: TOP, y2: height - BOTTOM });
   const picture = svg(
     "svg",
@@ -155,29 +159,35 @@ function draw(series, axes, width, readout) {
     const values = found
       .filter(({ point }) => point[0] === at)
       .map(({ name, point }) => (series.length > 1 ? `${name} ${format(point[1])}` : format(point[1])));
-    readout.textContent = `${axes.isTime ? new Date(at).toLocaleString("sv") : number(at)}: ${values.join(", ")}`;
+    const where = axes.isDate ? dates.format(at) : axes.isTime ? new Date(at).toLocaleString("sv") : number(at);
+    readout.textContent = `${where}: ${values.join(", ")}`;
   }
 
   return { picture, read };
 }
 
 /**
- * A horizontal bar chart of named values.
- * @param {[string, number][]} values
+ * A horizontal bar chart of named values. Negative bars point left from zero. Null and what is not finite get no bar.
+ * @param {[string, number | null][]} values
  * @param {{ format?: (value: number) => string }} [how]
  */
 export function bars(values, { format = number } = {}) {
   const shown = values.slice(0, BARS_MAX);
-  const largest = most(shown.map(([, value]) => Math.abs(value))) || 1;
+  const ends = [0, ...shown.map(([, value]) => value ?? 0).filter(Number.isFinite)];
+  const [lowest, span] = [least(ends), most(ends) - least(ends) || 1];
+  const barOf = (/** @type {number} */ value) => {
+    const bar = element("span", { class: value < 0 ? "bar negative" : "bar" });
+    bar.style.marginLeft = `${((Math.min(value, 0) - lowest) / span) * 100}%`;
+    bar.style.width = `${(Math.abs(value) / span) * 100}%`;
+    return bar;
+  };
   const rows = shown.map(([name, value]) => {
-    const bar = element("span", { class: "bar" });
-    bar.style.width = `${(Math.abs(value) / largest) * 100}%`;
     return element(
       "li",
       {},
       element("span", { class: "name", title: name }, name),
-      element("span", { class: "room" }, bar),
-      element("span", { class: "number" }, format(value)),
+      element("span", { class: "room" }, value !== null && Number.isFinite(value) && barOf(value)),
+      element("span", { class: value === null ? "number quiet" : "number" }, value === null ? "NULL" : format(value)),
     );
   });
   const more = values.length - shown.length;
@@ -211,16 +221,23 @@ function ticksWithin(from, to, wanted) {
   return from === to ? [from] : ticks(from, to, wanted).filter((tick) => tick >= from && tick <= to);
 }
 
-/** Ticks at full minutes, hours or days in the browser's time zone. @param {number} from @param {number} to @param {number} wanted */
-function timeTicks(from, to, wanted) {
+/**
+ * Ticks at full minutes, hours or days in the browser's time zone.
+ * @param {number} from @param {number} to @param {number} wanted @param {number} stepMin
+ */
+function timeTicks(from, to, wanted, stepMin) {
   if (from === to) {
     return [from];
   }
-  const step = TIME_STEPS.find((one) => (to - from) / one <= wanted) ?? (to - from) / wanted;
+  const step = TIME_STEPS.find((one) => one >= stepMin && (to - from) / one <= wanted) ?? (to - from) / wanted;
   const offset = new Date(from).getTimezoneOffset() * MINUTE;
   const found = [];
-  for (let tick = Math.ceil((from - offset) / step) * step + offset; tick <= to; tick += step) {
-    found.push(tick);
+  for (let tick = Math.ceil((from - offset) / step) * step + offset; tick <= to + HOUR; tick += step) {
+    // Daylight saving time changes the offset, which would move a midnight into the day before.
+    const local = step < DAY ? tick : new Date(tick + 12 * HOUR).setHours(0, 0, 0, 0);
+    if (local >= from && local <= to) {
+      found.push(local);
+    }
   }
   return found.length ? found : [from];
 }
@@ -228,8 +245,8 @@ function timeTicks(from, to, wanted) {
 /** @param {number[]} found @param {number} span */
 function timeFormatOf(found, span) {
   const step = found.length > 1 ? found[1] - found[0] : span;
-  if (step >= DAY) {
-    return new Intl.DateTimeFormat("sv", { dateStyle: "short" });
+  if (step >= DAY - HOUR) {
+    return dates;
   }
   /** @type {Intl.DateTimeFormatOptions} */
   const clock = { hour: "2-digit", minute: "2-digit", second: step < MINUTE ? "2-digit" : undefined };

@@ -49,12 +49,14 @@ export function makePlot({ columns, rows }) {
     const height = (/** @type {any[]} */ row) => (y === NOTHING ? 1 : Number(row[y]));
     const yName = y === NOTHING ? "rows" : columns[y].name;
     if (isNamed) {
-      const values = sum(rows.map((row) => [textOf(row[x], columns[x].type), height(row)]));
-      fill(drawing, bars([...values].toSorted((one, other) => other[1] - one[1])));
+      const values = sum(rows.map((row) => [textOf(row[x], columns[x].type), row[y] === null ? null : height(row)]));
+      fill(drawing, bars([...values].toSorted((one, other) => (other[1] ?? -Infinity) - (one[1] ?? -Infinity))));
       return;
     }
     const isMoment = isTime(columns[x].type);
-    const numberOf = isMoment ? (/** @type {any} */ value) => Date.parse(value) : Number;
+    const isDate = columns[x].type === "DATE";
+    // A date alone would be parsed as midnight in UTC.
+    const numberOf = isMoment ? (/** @type {any} */ value) => Date.parse(isDate ? `${value}T00:00` : value) : Number;
     /** @type {Map<string, [number, number][]>} */
     const groups = new Map();
     for (const row of rows) {
@@ -68,24 +70,40 @@ export function makePlot({ columns, rows }) {
     /** @type {Series[]} */
     const series = [...groups].map(([name, points]) => ({
       name,
-      points: (y === NOTHING ? binned(points) : points).toSorted((one, other) => one[0] - other[0]),
+      points: (y === NOTHING ? (isDate ? daily : binned)(points) : points).toSorted((one, other) => one[0] - other[0]),
     }));
     series.sort((one, other) => other.points.length - one.points.length);
-    fill(drawing, lines(series, { isTime: isMoment, x: columns[x].name, y: yName }));
+    fill(drawing, lines(series, { isTime: isMoment, isDate, x: columns[x].name, y: yName }));
   }
 
   draw();
   return element("div", { class: "plot" }, element("div", { class: "buttons" }, labels), drawing);
 }
 
-/** @param {[string, number][]} values */
+/** As in SQL, a sum is null if all its values are. @param {[string, number | null][]} values */
 function sum(values) {
-  /** @type {Map<string, number>} */
+  /** @type {Map<string, number | null>} */
   const sums = new Map();
   for (const [name, value] of values) {
-    sums.set(name, (sums.get(name) ?? 0) + value);
+    const before = sums.get(name) ?? null;
+    sums.set(name, value === null ? before : (before ?? 0) + value);
   }
   return sums;
+}
+
+/** The number of points on each day, with zeros at the ends of a pause. @param {[number, number][]} points @returns {[number, number][]} */
+function daily(points) {
+  /** @type {Map<number, number>} */
+  const counts = new Map();
+  for (const [day] of points) {
+    counts.set(day, (counts.get(day) ?? 0) + 1);
+  }
+  const days = [...counts.keys()].toSorted((one, other) => one - other);
+  const beside = (/** @type {number} */ day, /** @type {number} */ step) => new Date(day).setDate(new Date(day).getDate() + step);
+  for (const day of [...days.slice(1).map((one) => beside(one, -1)), ...days.slice(0, -1).map((one) => beside(one, 1))]) {
+    counts.set(day, counts.get(day) ?? 0);
+  }
+  return [...counts];
 }
 
 const BINS = 60;
