@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from etcray import Client
+from etcray.client import Put
 from tests.addons.console.browser import Browser, Page
 from tests.gateway.metrics.served_cluster import ServedCluster
 from tests.gateway.operations.planning_supervisor import PlanningSupervisor
@@ -195,3 +196,42 @@ def test_negative_bars_point_left_and_null_has_none(page: Page) -> None:
     up, zero, down = bars
     assert down["right"] == pytest.approx(up["left"], abs=1) == zero["left"]
     assert down["width"] == pytest.approx(up["width"], abs=1)
+
+
+def test_all_changes_of_a_large_revision_are_reached(page: Page, client: Client) -> None:
+    keys = [f"many/{number:03}" for number in range(600)]
+    for start in range(0, 600, 100):
+        client.txn().then(*(Put(key, "x") for key in keys[start : start + 100])).commit()
+    client.delete("many/", prefix=True)
+    page.go(f"{page.address}#/time?prefix=many/")
+    page.wait_for_text("Not shown: 700 changes")
+    seen = texts(page, ".changes a")
+    for summary in ("Not shown: 200 changes", "200 changes, oldest first"):
+        page.click("button", "Earlier changes")
+        page.wait_for_text(summary, ".summary")
+        seen = texts(page, ".changes a") + seen
+    assert seen == keys * 2
+
+
+def test_older_versions_stay_when_one_is_chosen(page: Page, client: Client) -> None:
+    first, *_ = [client.put("busy", f"value {number}.").revision for number in range(105)]
+    page.go(f"{page.address}#/time?key=busy")
+    page.click("button", "Older ones")
+    radio = f"[aria-label='revision {first} as the old one']"
+    page.click(radio)
+    page.wait_for_text("value 0.", ".difference")
+    assert len(texts(page, ".versions tbody tr")) == 105
+    assert page.run(f"document.querySelector({json.dumps(radio)}).checked")
+    assert page.run("document.querySelector('.version-list').scrollTop") > 0
+
+
+@pytest.mark.parametrize("name", ["since", "at"])
+def test_a_time_that_is_invalid_is_explained_and_can_be_left(page: Page, client: Client, name: str) -> None:
+    client.put(f"invalid/{name}", "x")
+    page.go(f"{page.address}#/time?prefix=invalid/&{name}=yesterday")
+    page.wait_for_text("“yesterday” is not a revision or a time")
+    page.click("button", "All")
+    page.wait_for_text(f"invalid/{name}", ".changes")
+    assert "yesterday" not in page.text("#place")
+    client.put(f"invalid/{name}/later", "x")
+    page.wait_for_text(f"invalid/{name}/later", ".changes")

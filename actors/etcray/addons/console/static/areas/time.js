@@ -23,6 +23,7 @@ const SHOWN_MS = 3_600_000;
 /**
  * The URL's `since` and `at` are each a revision or a time. Without `at`, the area shows the present and follows it.
  * `zoom` has the two times between which the histogram is drawn. With `tree`, a narrow window shows the keys.
+ * `before` ends the list of changes inside the revision `at`, which may have more changes than the list holds.
  * @param {HTMLElement} place @param {AbortSignal} signal @returns {Moved}
  */
 export function open(place, signal) {
@@ -36,7 +37,7 @@ export function open(place, signal) {
   let range = { since: "0", at: "1" };
 
   const at = () => revision;
-  const choose = (/** @type {string | number | null} */ value) => go({ at: value, new: null });
+  const choose = (/** @type {string | number | null} */ value) => go({ at: value, before: null, new: null });
   const from = new Moment("since", "From", (value) => go({ since: value, old: null }), { label: "First", border: 0, value: 0 });
   const to = new Moment("at", "To", choose, { label: "Now", border: BARS, value: null });
   const changes = new Changes(() => new URL(addressOf("time", { ...Object.fromEntries(address), ...range, ...(zoomed && { zoom: zoomed.split(",").map(fixed).join() }) }), location.href).href, signal);
@@ -57,7 +58,8 @@ export function open(place, signal) {
   const back = element("button", { type: "button", class: "back link", onclick: () => go({ tree: null }) }, "← back to the changes");
   const list = element("section", { class: "list" }, back, doubt, tree.head, tree.element);
   const panes = element("div", { class: "panes has-choice" }, list, detail);
-  place.append(element("section", { class: "moments", "aria-label": "Range of time" }, writes.element, from.element, to.element), panes);
+  const failure = element("div", { hidden: true });
+  place.append(element("section", { class: "moments", "aria-label": "Range of time" }, writes.element, from.element, to.element), failure, panes);
 
   /** @param {AbortSignal} until */
   async function read(until) {
@@ -77,6 +79,7 @@ export function open(place, signal) {
     const last = await pointOf(end ?? String(extent.last), extent, until);
     const since = fixed(asked.get("since")) ?? (last.ms - SHOWN_MS > extent.oldest ? new Date(last.ms - SHOWN_MS).toISOString() : "0");
     const first = await pointOf(since, extent, until);
+    [failure.hidden, panes.hidden] = [true, false];
     [revision, range] = [last.revision, { since, at: end ?? String(last.revision) }];
     from.show(extent, first);
     to.show(extent, last);
@@ -112,25 +115,43 @@ export function open(place, signal) {
     }
   }
 
-  /** @param {unknown} error */
-  const failed = (error) => signal.aborted || isAbort(error) || fill(panes, showError(error));
-  let [isRead, isStarted] = [false, false];
+  /** The error stands in for the panes until a range can be shown again. @param {unknown} error */
+  function failed(error) {
+    if (!signal.aborted && !isAbort(error)) {
+      shown = "";
+      fill(failure, showError(error));
+      [failure.hidden, panes.hidden] = [false, true];
+      if (isRead) {
+        writes.show(extent, [0, 0]);
+        from.show(extent, { revision: 1, ms: extent.oldest });
+        to.show(extent, { revision: extent.last, ms: extent.newest });
+      }
+    }
+  }
+
+  let [isRead, isStarted, isFollowing] = [false, false, false];
   const refresh = async () => {
     await read(signal);
     isRead = true;
-    await show().catch((error) => isAbort(error) || Promise.reject(error));
+    await show().catch(failed);
     return extent.last;
   };
-  now("", "", 1)
-    .then(({ ranges = [] }) => follow(refresh, () => ranges, signal))
-    .catch(failed);
+  const start = async () => {
+    isFollowing = true;
+    await now("", "", 1)
+      .then(({ ranges = [] }) => follow(refresh, () => ranges, signal))
+      .catch(failed);
+    isFollowing = isRead = false;
+  };
 
   return (parameters) => {
     address = parameters;
     shown = "";
     leaving.abort();
     leaving = new AbortController();
-    if (isRead) {
+    if (!isFollowing) {
+      start();
+    } else if (isRead) {
       show().catch(failed);
     }
   };

@@ -8,7 +8,7 @@ import { count, several, time } from "../../shared/format.js";
 import { AFTER, BEFORE, isPublic, MASK } from "../../shared/masking.js";
 import { addressOfChange } from "./addresses.js";
 import { fold } from "./folding.js";
-import { changeLog, searchChanges } from "./past.js";
+import { changeLog, positionOf, searchChanges } from "./past.js";
 
 /** @import { Base64 } from "../../shared/bytes.js" */
 /** @import { Group } from "./folding.js" */
@@ -109,8 +109,9 @@ export class Changes {
       const filters = { since, until, prefix: { base64: prefix }, namespaces, kinds, managers, show, newest: CHANGES_MAX };
       const tell = (/** @type {number} */ revision, /** @type {number} */ found) =>
         isNew && fill(this.#summary, element("p", { role: "status" }, `Searched back to revision ${count(revision)}: ${several(found, "change")} so far…`));
-      const { entries, hidden, warnings } = await searchChanges(filters, tell, signal);
-      this.#showCounts(entries.filter(({ entry }) => entry === "change"), hidden, warnings, since);
+      const before = address.get("before")?.startsWith(`${address.get("at")}:`) ? address.get("before") : null;
+      const { entries, hidden, warnings } = await searchChanges(filters, tell, signal, before ?? undefined);
+      this.#showCounts(entries.filter(({ entry }) => entry === "change"), hidden, warnings, since, before !== null);
       this.#showEntries(entries, isNew && !address.has("since"), isNew);
     } catch (error) {
       if (!signal.aborted) {
@@ -140,8 +141,8 @@ export class Changes {
     this.#list.ariaBusy = "true";
   }
 
-  /** @param {Entry[]} changes @param {Entry[]} counts @param {string[]} warnings @param {string | null} since */
-  #showCounts(changes, counts, warnings, since) {
+  /** @param {Entry[]} changes @param {Entry[]} counts @param {string[]} warnings @param {string | null} since @param {boolean} endsInRevision */
+  #showCounts(changes, counts, warnings, since, endsInRevision) {
     for (const { box, hidden, label } of this.#boxes) {
       const found = counts.find(({ category }) => category === box.name);
       hidden.textContent = found ? `(${count(found.changes)} hidden)` : "";
@@ -150,12 +151,15 @@ export class Changes {
     const others = counts.filter(({ category }) => !(category in CATEGORIES)).flatMap((one) => [
       ` Not shown: ${several(one.changes, "change")}${one.note?.replace(/^\S+/, "")}. `,
       one.category === "earlier" &&
-        one.mod_revision < changes[changes.length - 1].mod_revision &&
-        button("Earlier changes", () => go({ since, at: one.mod_revision })),
+        button("Earlier changes", () => {
+          const isSplit = one.mod_revision === changes[0]?.mod_revision;
+          go({ since, at: one.mod_revision, before: isSplit ? positionOf(changes[0]) : null });
+        }),
     ]);
+    const rest = endsInRevision && [" The last revision has further changes. ", button("Show them", () => go({ before: null }))];
     fill(
       this.#summary,
-      element("p", {}, changes.length ? `${several(changes.length, "change")}, oldest first.` : "No changes.", others),
+      element("p", {}, changes.length ? `${several(changes.length, "change")}, oldest first.` : "No changes.", others, rest),
       warnings.map((warning) => element("p", { class: "notice warn" }, warning)),
     );
   }

@@ -117,7 +117,7 @@ export class Writes {
   /** @param {(time: string) => void} choose */
   constructor(choose) {
     const select = (/** @type {string} */ since, /** @type {string | null} */ at, /** @type {string | null} */ zoom) =>
-      go({ since, at, zoom, old: null, new: null });
+      go({ since, at, zoom, before: null, old: null, new: null }, { again: true });
     this.#bars.addEventListener("pointerdown", (event) => {
       if (event.button === 0) {
         this.#anchor = this.#barAt(event);

@@ -50,7 +50,11 @@ function isRevision(moment) {
 export async function pointOf(moment, extent, signal) {
   if (!isRevision(moment)) {
     const query = "SELECT coalesce(max(mod_revision), 1), epoch_ms($1::TIMESTAMPTZ) FROM history WHERE committed_at <= $1::TIMESTAMPTZ";
-    const [[revision, ms]] = (await sql(query, [moment], { signal })).rows;
+    const { rows } = await sql(query, [moment], { signal }).catch((error) => {
+      const isInvalid = error instanceof CallError && error.message.includes("Conversion Error");
+      throw isInvalid ? new Error(`“${moment}” is not a revision or a time. Choose a range above, or write one like 42, now-1d or 2026-12-20 12:13.`) : error;
+    });
+    const [[revision, ms]] = rows;
     return { revision: Math.min(revision, extent.last), ms };
   }
   const revision = Math.min(Math.max(Number(moment), 1), extent.last);
@@ -163,21 +167,28 @@ export async function changeLog(filters, signal) {
   return { entries, warning };
 }
 
+/** A change's revision and key, as the argument `resume` of `change_log` has them after its count. @param {Entry} change */
+export function positionOf({ mod_revision, key }) {
+  return `${mod_revision}:${Array.from(toBytes(key), (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
+}
+
 /**
  * Runs `change_log` in steps, each further back in the range, and joins their rows.
  * @param {Record<string, any>} filters
  * @param {(revision: number, changes: number) => void} tell Called between two steps, with how far they came.
  * @param {AbortSignal} signal
+ * @param {string} [before] Only the changes before this `positionOf` one.
  */
-export async function searchChanges(filters, tell, signal) {
+export async function searchChanges(filters, tell, signal, before) {
   /** @type {Entry[]} */
   const changes = [];
   /** @type {Map<string | null, Entry>[]} */
   const [marks, hidden] = [new Map(), new Map()];
   const warnings = [];
-  for (let resume = /** @type {string | null} */ (""); resume !== null; ) {
+  const start = before ? `0:${before}` : "";
+  for (let resume = /** @type {string | null} */ (start); resume !== null; ) {
     const { entries, warning } = await changeLog({ ...filters, resume }, signal);
-    warnings.push(resume ? "" : warning);
+    warnings.push(resume === start ? warning : "");
     changes.unshift(...entries.filter(({ entry }) => entry === "change"));
     resume = null;
     for (const row of entries) {

@@ -48,8 +48,11 @@ export async function showVersions(place, key, address, until, signal) {
       return;
     }
     const withStatus = /status|all/.test(address.get("show") ?? "");
-    const read = (/** @type {number} */ last) => versionsOf(key, last, VERSIONS_MAX, withStatus, signal);
-    const [found, isWritable] = await Promise.all([read(until), mayWrite(key, signal)]);
+    const read = (/** @type {number} */ last, limit = VERSIONS_MAX) => versionsOf(key, last, limit, withStatus, signal);
+    // Choosing a version renders the list again. It keeps the older versions that were loaded, and its position.
+    const shown = [...place.querySelectorAll(".version-list")].find((one) => one.getAttribute("data-key") === key);
+    const loaded = shown?.querySelectorAll("tbody tr").length ?? 0;
+    const [found, isWritable] = await Promise.all([read(until, Math.max(VERSIONS_MAX, loaded)), mayWrite(key, signal)]);
     const later = Number(address.get("new")) || (found.versions[0]?.revision ?? newest);
     const earlier = Number(address.get("old")) || ((await lastRevisionOf(key, later - 1, signal)) ?? later - 1);
     const change = found.versions.find(({ revision }) => revision === later)?.change ?? (await changeAt(key, later, signal));
@@ -57,7 +60,10 @@ export async function showVersions(place, key, address, until, signal) {
     const comparison = element("div", { class: "comparison" }, "…");
     const list = element("table", { class: "versions" }, head(), element("tbody", {}));
     let oldest = until;
-    const older = button("Older ones", async () => add(await read(oldest - 1)));
+    const older = button("Older ones", async () => {
+      older.disabled = true;
+      add(await read(oldest - 1).finally(() => (older.disabled = false)));
+    });
     const add = (/** @type {typeof found} */ { versions, hidden }) => {
       list.tBodies[0].append(...versions.map((version) => row(key, version, choice, isWritable, signal)));
       oldest = versions.at(-1)?.revision ?? 1;
@@ -66,9 +72,15 @@ export async function showVersions(place, key, address, until, signal) {
     add(found);
     const kind = (change ?? found.versions[0]?.change)?.full_kind;
     const options = kind && showOptions(kind, withStatus, found.hidden.status, choice.showsSecrets);
-    fill(content, change && showChange(change, choice.showsSecrets), options, element("div", { class: "version-list" }, list, older), comparison);
+    const scroller = element("div", { class: "version-list", "data-key": key }, list, older);
+    const scrollTop = shown?.scrollTop;
+    fill(content, change && showChange(change, choice.showsSecrets), options, scroller, comparison);
     frame();
-    list.querySelector("input[name=new]:checked")?.scrollIntoView({ block: "nearest" });
+    if (scrollTop) {
+      scroller.scrollTop = scrollTop;
+    } else {
+      list.querySelector("input[name=new]:checked")?.scrollIntoView({ block: "nearest" });
+    }
     await compare(comparison, key, choice, signal).catch((error) => signal.aborted || fill(comparison, showError(error)));
   } catch (error) {
     if (!signal.aborted) {
@@ -166,7 +178,9 @@ async function compare(place, key, { earlier, later, showsSecrets }, signal) {
   const titles = [earlier, later].map((revision, side) =>
     [before, after][side] === null ? `revision ${count(revision)}: no such key` : `revision ${count(revision)}`,
   );
-  fill(place, await showDifference(oldText, newText, [titles[0], titles[1]], signal));
+  const isHidden = before && after && before.value !== after.value && oldText === newText;
+  const notice = isHidden && element("p", { class: "notice" }, "The values differ in what is masked or left out here.");
+  fill(place, notice, await showDifference(oldText, newText, [titles[0], titles[1]], signal));
 }
 
 /** @param {Base64} key @param {number} revision @param {AbortSignal} signal */
