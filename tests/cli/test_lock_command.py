@@ -54,7 +54,8 @@ def is_running(pid: int) -> bool:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_after_a_signal_the_next_holder_is_alone(kv: Client, number: int) -> None:
-    with subprocess.Popen(locked(kv, FAMILY), stdout=subprocess.PIPE) as process:
+    command = ["env", "--default-signal", *locked(kv, FAMILY)]  # the tests may run under nohup
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         pids = read_pids(process, 4)
         process.send_signal(number)
         assert not kv.lock("job").acquire(1)
@@ -98,7 +99,7 @@ def test_nohup_is_respected_and_orphans_are_reaped(kv: Client) -> None:
 def test_a_script_reads_the_terminal_and_ctrl_c_ends_it(kv: Client) -> None:
     script = 'read word </dev/tty; nohup sleep 60 >/dev/null 2>&1 & echo "got $word $! end"; sleep 60'
     ours, theirs = pty.openpty()
-    command = ["setsid", "--ctty", *locked(kv, script)]
+    command = ["env", "--default-signal", "setsid", "--ctty", *locked(kv, script)]
     with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs) as process:
         os.write(ours, b"yes\n")
         shown = b""

@@ -5,13 +5,13 @@ from __future__ import annotations
 
 import json
 import pickle
-import shlex
 from collections.abc import Callable
 from typing import Any, Final, Literal
 
 from etcray.client.core.steps import VALUE_BYTES_MAX
 from etcray.client.objects import json_values, pickling
 from etcray.client.objects.errors import CodecError, ValueTooLargeError
+from etcray.support.shell import shell_word
 from etcray_storage.errors import Code
 
 Codec = Literal["json", "pickle"]
@@ -80,10 +80,10 @@ def _cure(key: bytes, data: bytes) -> str:
     name, text = _short_text(key), _short_text(data)
     if name is None or not name.isprintable():
         return "Write the key again as JSON, or delete it"
-    name = ("-- " if name.startswith("-") else "") + shlex.quote(name)
+    name = ("-- " if name.startswith("-") else "") + shell_word(name)
     if text is None or not _to_json(text).isprintable():
         return f"Write the key again as JSON, or delete it with: etcray del {name}"
-    value = shlex.quote(_to_json(text))
+    value = shell_word(_to_json(text))
     return f"In JSON, text needs double quotes. To store this value as text, run: etcray put {name} {value}"
 
 
