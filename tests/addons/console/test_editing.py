@@ -117,6 +117,9 @@ def test_a_lost_answer_is_no_conflict(page: Page, client: Client, second: str, v
     page.type(second, "dialog textarea")
     compare(page)
     page.click("dialog button", "Save")
+    if second != "new":
+        page.wait_for_text("your earlier save", "dialog")
+        page.click("dialog button", "Save")
     wait_for_no_dialog(page)
     assert (client.get(key).text, client.get(key).version) == (second, version)
     page.wait_for_text(f"{version} versions")
@@ -126,6 +129,29 @@ def test_a_lost_answer_is_no_conflict(page: Page, client: Client, second: str, v
     page.wait_for_text("may have been deleted", "dialog")
     page.click("dialog button", "Delete")
     page.wait_for_text("Deleted.", "#messages")
+
+
+def test_a_write_of_somebody_else_is_never_taken_for_ones_own(page: Page, client: Client) -> None:
+    edit(page, client, "/count", "5", "6")
+    compare(page)
+    client.put("/count", "6")
+    page.click("dialog button", "Save")
+    page.wait_for_text("modified concurrently")
+    page.click("dialog button", "Back")
+    page.click("dialog button", "Cancel")
+    page.click("dialog button", "Discard")
+    wait_for_no_dialog(page)
+    page.click("button", "New key")
+    page.type("/count", "dialog input")
+    page.type("6", "dialog textarea")
+    page.type("2", "dialog input[type=number]")
+    page.run(LOSE_NEXT_ANSWER)
+    page.click("dialog button", "Create")
+    page.wait_for_text("may have been written", "dialog")
+    page.click("dialog button", "Create")
+    page.wait_for_text("already exists", "dialog")
+    assert (client.get("/count").version, client.get("/count").lease) == (2, 0)
+    wait_for(lambda: not client.leases())
 
 
 def test_a_key_is_created_as_typed_and_a_refusal_leaves_no_lease(page: Page, client: Client) -> None:
@@ -158,6 +184,10 @@ def test_enter_starts_a_line_unless_a_completion_was_chosen(page: Page) -> None:
     for key in ("ArrowDown", "ArrowUp", "Enter"):
         page.press(key)
     wait_for_editor(page, f"{query}ext")
+    page.type_keys(" IN ")
+    page.press("Control+ ")
+    page.type_keys("history\nx")
+    wait_for_editor(page, f"{query}ext IN history\nx")
 
 
 def test_a_query_is_saved_again_and_its_draft_is_kept(page: Page, client: Client) -> None:

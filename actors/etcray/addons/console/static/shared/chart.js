@@ -250,7 +250,7 @@ function timeFormatOf(found, span) {
   }
   /** @type {Intl.DateTimeFormatOptions} */
   const clock = { hour: "2-digit", minute: "2-digit", second: step < MINUTE ? "2-digit" : undefined };
-  return new Intl.DateTimeFormat("sv", span > DAY ? { ...clock, month: "2-digit", day: "2-digit" } : clock);
+  return span > DAY ? new Intl.DateTimeFormat("en-GB", { ...clock, month: "short", day: "numeric" }) : new Intl.DateTimeFormat("sv", clock);
 }
 
 /** No more than four points for each pixel: first, lowest, highest, last. @param {[number, number][]} points

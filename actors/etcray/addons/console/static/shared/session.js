@@ -72,9 +72,10 @@ export function showSession() {
   }
   const run = () => {
     sessionStorage.removeItem(TOKEN);
+    addEventListener("pagehide", () => sessionStorage.clear()); // after the areas have stored their drafts
     location.reload();
   };
-  const text = "This tab forgets your token. The token itself stays valid until it expires, or until your password is changed.";
+  const text = "This tab forgets your token and your unsaved query. The token itself stays valid until it expires, or until your password is changed.";
   const leave = () => dialog("Log out?", [element("p", {}, text)], { action: "Log out", run });
   fill(place, sessionStorage.getItem(USER), element("button", { type: "button", onclick: leave }, "Log out"));
 }

@@ -47,18 +47,23 @@ function pairOf({ key, value = "", mod_revision, create_revision, version, lease
   };
 }
 
+/** After this long, the outcome of a write counts as unknown. */
+const WRITE_MS_MAX = 15_000;
+
 /** The key has changed since it was read. */
 export class ChangedError extends Error {
   /** @param {Pair | null} pair The current pair. */
   constructor(pair) {
     super("it was modified concurrently");
     this.pair = pair;
+    /** The key has the value of a write that was not confirmed. Somebody else may have written the same. */
+    this.mayBeOwn = false;
   }
 }
 
 /**
- * For each key, the value of its last write with an unknown outcome. Finding that value later is not a conflict.
- * @type {Map<Base64, Base64>}
+ * For each key, its last write with an unknown outcome.
+ * @type {Map<Base64, { value: Base64, mod_revision: number }>}
  */
 const unanswered = new Map();
 
@@ -84,16 +89,14 @@ export async function write(key, value, mod_revision, lease) {
     return revision;
   } catch (error) {
     if (error instanceof UnknownOutcomeError) {
-      unanswered.set(key, value);
+      unanswered.set(key, { value, mod_revision });
     } else if (error instanceof ChangedError && error.pair) {
-      const now = error.pair;
-      const isOwn = unanswered.get(key) === now.value;
+      const [now, earlier] = [error.pair, unanswered.get(key)];
       unanswered.delete(key);
-      if ((isOwn || mod_revision) && now.value === value && now.lease === (lease ?? now.lease)) {
+      error.mayBeOwn = earlier?.value === now.value && earlier.mod_revision === mod_revision;
+      // Only a repetition counts as done. Nothing is ever overwritten on this guess.
+      if (error.mayBeOwn && now.value === value && now.lease === (lease ?? now.lease)) {
         return now.mod_revision;
-      }
-      if (isOwn) {
-        return write(key, value, now.mod_revision, lease);
       }
     }
     throw error;
@@ -113,11 +116,15 @@ export async function remove(key, mod_revision) {
 
 /** @param {Base64} key @param {number} mod_revision @param {object} operation @param {string} doubt What to say without an answer. */
 async function guarded(key, mod_revision, operation, doubt) {
-  const { header, succeeded, responses } = await call("kv/txn", {
+  // A call with a signal would be repeated.
+  /** @type {Promise<never>} */
+  const late = new Promise((_, reject) => setTimeout(reject, WRITE_MS_MAX, new Error(`no answer in ${WRITE_MS_MAX / 1000} s`)));
+  const txn = {
     compare: [{ key, target: "MOD", result: "EQUAL", mod_revision }],
     success: [operation],
     failure: [{ request_range: { key } }],
-  }).catch((error) => {
+  };
+  const { header, succeeded, responses } = await Promise.race([call("kv/txn", txn), late]).catch((error) => {
     throw isRefusal(error) ? error : new UnknownOutcomeError(`${doubt}: there was no confirmation (${textOf(error)}). It is safe to try again.`);
   });
   if (!succeeded) {

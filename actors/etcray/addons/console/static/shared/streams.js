@@ -1,7 +1,7 @@
 /**
  * Streamed responses with one JSON object per line.
  */
-import { CallError } from "./gateway.js";
+import { CallError, isRefusal } from "./gateway.js";
 
 const AGAIN_MS = 1000;
 /** A followed stream has a line every second, or after 4 s if the supervisor does not answer. */
@@ -45,7 +45,7 @@ export async function followLines(ask, received, lost, refused, signal) {
         received(line);
       }
     } catch (error) {
-      if (error instanceof CallError && !silent.signal.aborted) {
+      if (error instanceof CallError && (!silent.signal.aborted || isRefusal(error))) {
         refused(error);
         return;
       } // otherwise the page was hidden, or the connection broke

@@ -98,7 +98,7 @@ export async function editValue(pair) {
 /** The result of a concurrent write, to merge from. @param {Pair} pair */
 function showCurrent({ value, mod_revision }) {
   if (!mod_revision) {
-    return element("p", { class: "notice warn" }, "The key was deleted meanwhile. Saving creates it again.");
+    return element("p", { class: "notice warn" }, "The key was deleted or has expired meanwhile. Saving creates it again, without a lease or TTL.");
   }
   const area = element("textarea", { rows: 6, readonly: true }, shownAs(value));
   return element("label", {}, `Current value, written meanwhile in revision ${mod_revision}`, area);
@@ -137,8 +137,12 @@ async function confirmWrite(pair, value, title, { lease, hasEditor }) {
       if (error instanceof ChangedError) {
         known = error.pair ?? { ...known, value: "", mod_revision: 0 };
         await compare();
+        if (!error.pair) {
+          throw new Error(`The key was deleted or has expired meanwhile. Save again to create it${lease ? "" : ", without a lease or TTL"}.`);
+        }
         const choice = `Save again to overwrite it${hasEditor ? ", or go back to merge" : ""}.`;
-        throw new Error(`The key was modified concurrently. This compares yours with its current value. ${choice}`);
+        const cause = error.mayBeOwn ? "The key has the value of your earlier save, which was not confirmed" : "The key was modified concurrently";
+        throw new Error(`${cause}. This compares yours with its current value. ${choice}`);
       }
       throw error;
     }
@@ -158,21 +162,29 @@ export async function createKey(prefix) {
   key.value = prefix;
   const value = element("textarea", { rows: 8, spellcheck: "false" });
   const seconds = element("input", { type: "number", min: 1, placeholder: "no expiry" });
+  /** The lease of an attempt with an unknown outcome. A repetition recognizes its own key by it. */
+  let unconfirmed = { ttl: 0, lease: "0" };
   const run = async () => {
     const [name, content, ttl] = [fromText(key.value), fromText(value.value), Number(seconds.value)];
     const warning = jsonWarning("", content);
     if (warning && !(await dialog("Create this key?", [warning], { action: "Create anyway", run() {}, isDangerous: true, hasEditor: true }))) {
       throw new Error("Nothing was written.");
     }
-    const lease = ttl ? await grantLease(ttl) : "0";
+    const isNewLease = ttl > 0 && ttl !== unconfirmed.ttl;
+    const lease = isNewLease ? await grantLease(ttl) : ttl ? unconfirmed.lease : "0";
     try {
       await write(name, content, 0, lease);
     } catch (error) {
       // After an unknown outcome the key may have the lease, and would be deleted with it.
-      if (ttl && !(error instanceof UnknownOutcomeError)) {
+      const isUnknown = error instanceof UnknownOutcomeError;
+      unconfirmed = isUnknown ? { ttl, lease } : { ttl: 0, lease: "0" };
+      if (isNewLease && !isUnknown) {
         await dropLease(lease);
       }
-      throw error instanceof ChangedError ? new Error("This key already exists: select it to edit it.") : error;
+      if (error instanceof ChangedError) {
+        throw new Error(`This key already exists${error.mayBeOwn ? ", perhaps by your earlier attempt" : ""}: select it to edit it.`);
+      }
+      throw error;
     }
     tell("Created.");
     if (location.hash.startsWith("#/keys")) {

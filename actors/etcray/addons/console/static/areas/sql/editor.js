@@ -111,6 +111,7 @@ export function makeEditor(run, signal) {
 
   text.addEventListener("input", (event) => {
     const isTyped = /** @type {InputEvent} */ (event).inputType === "insertText";
+    isChoosing = false;
     if (isTyped || choices.length) {
       offer(false);
     }
