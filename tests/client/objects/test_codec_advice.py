@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -26,7 +25,8 @@ def command_in(error: CodecError) -> str:
 def test_the_command_quotes_any_key_and_text(key: str, text: str) -> None:
     with pytest.raises(CodecError) as raised:
         codecs.decode(f"x{text}".encode(), "json", key.encode())
-    *_, name, value = shlex.split(command_in(raised.value))
+    script = 'etcray() { printf "%s\\0" "$@"; }; ' + command_in(raised.value)
+    *_, name, value, _ = subprocess.check_output(["sh", "-c", script], text=True).split("\0")
     assert (name, json.loads(value)) == (key, f"x{text}")
 
 

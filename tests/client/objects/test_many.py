@@ -19,6 +19,8 @@ from etcray.client import Client
 from etcray.client.many import check, listed
 from etcray.testing import LocalServer
 
+pytestmark = pytest.mark.slow  # pandas and Polars are in the extra `dev`
+
 COLUMNS = {"name": ["a", "b"], "size": [1, 2]}
 TABLES = [pd.DataFrame(COLUMNS), pl.DataFrame(COLUMNS), pa.table(COLUMNS), pa.record_batch(COLUMNS)]
 REFUSED = [*TABLES, pd.DataFrame(), "ab", "", b"ab", bytearray(b"ab"), COLUMNS, {}, MappingProxyType(COLUMNS)]
