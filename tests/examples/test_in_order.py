@@ -64,7 +64,12 @@ def test_readme(machine):
     assert restarts == {killed: 1}
 
 
+def test_the_task_of_the_readme(machine):
+    assert machine.python(example("/README.md", "Worker")) == "waiting\n3\ndone\n"
+
+
 def test_quick_start(machine):
+    assert machine.python(example("quick-start.md", "Cluster.connect")) == "{'name': 'small'}\n"
     printed = machine.run(example("quick-start.md", "etcray put"))
     assert printed.startswith("OK\ngreeting\nhello\nonly one of these runs at a time\n")
     assert "count_star()" in printed
@@ -100,11 +105,16 @@ assert rows == [("active", 2, None), ("dead", 1, "not an image"), ("ready", 6, N
 """
 
 
-def test_ray_programs(machine):
-    check = ITEMS_IN_EVERY_STATE.format(query=example("ray-programs.md", "AS queue"))
-    program = "".join(examples("ray-programs.md", "python"))
+def test_shared_state_and_coordination(machine):
+    for blocks in (examples("ray-programs.md", "python"), examples("coordination.md", "python")):
+        machine.python("".join(blocks) * 2)  # a second run finds the data of the first
+
+
+def test_queues(machine):
+    check = ITEMS_IN_EVERY_STATE.format(query=example("queues.md", "AS queue"))
+    program = "".join(examples("queues.md", "python"))
     machine.python(program + program + check)  # a second run finds the data of the first
-    assert re.search(r"(?s)thumbnails.*not an image", machine.run(example("ray-programs.md", "queue retry")))
+    assert re.search(r"(?s)thumbnails.*not an image", machine.run(example("queues.md", "queue retry")))
     assert "not an image" not in machine.run("etcray queue stats thumbnails")
 
 
@@ -128,7 +138,7 @@ assert [outcomes[id] for id in packed] == [
 
 def test_background_tasks(machine):
     program = example("tasks.md", "def count_words") + example("tasks.md", "def render")
-    machine.python(program + ITEMS_WITH_EVERY_OUTCOME.format(query=example("tasks.md", "AS outcome")))
+    machine.python(program + ITEMS_WITH_EVERY_OUTCOME.format(query=example("queues.md", "AS outcome")))
     printed = machine.run(example("tasks.md", "etcray queue show"))
     assert re.search(r"(?s)state +done.*result +2\n.*not cancelled", printed)
 

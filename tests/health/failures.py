@@ -323,7 +323,6 @@ FAILURES = (
             "QuotaNearlyFull"),
     Failure("A disk is full", "prefix", reports(Member, prefix_quotas=((b"/a", 9, 10),)), 3,
             "PrefixQuotaNearlyFull"),
-    Failure("Ray's object store is full", "no effect", nothing, 0, ""),
     Failure("A member cannot open its files", "damaged",
             lambda c: (c.change_spec(replace_after_seconds=0), c.damage_log(c.victim.host)), 8, DOWN,
             "healing", host=victim, info=CHANGING),

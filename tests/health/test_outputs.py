@@ -157,8 +157,7 @@ def check_command(failure, status):
 
 
 def test_the_table_has_every_failure_of_the_manual():
-    about_failures, _ = (DOCS / "failures.md").read_text().split("\n## History replicas\n")
-    headings = re.findall(r"(?m)^##+ (.*)", about_failures)
+    headings = re.findall(r"(?m)^##+ (.*)", (DOCS / "failures.md").read_text())
     assert {one.heading for one in FAILURES if one.heading} | {WITHOUT_SUPERVISOR} == set(headings)
 
 

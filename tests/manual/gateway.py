@@ -85,7 +85,7 @@ def http_page():
         "# HTTP routes",
         (
             "Every gateway serves these routes and gRPC on its port, and the "
-            "[console](../quick-start.md#the-console) at "
+            "[console](../console.md) at "
             "`/`, with its files under `/console/`. [HTTP API](../http-api.md) has examples."
         ),
         "## Health, metrics and etcray's own routes",

@@ -17,7 +17,7 @@ WORKERS_MAX: Final = 6
 """The most nodes that are asked beside the head."""
 BACKOFF_SECONDS: Final = 120.0
 """After a long cut, the head may need this long to connect again, and its checks fail meanwhile."""
-MANUAL: Final = 'see "The network is cut" in failures.md'
+MANUAL: Final = 'see "Network cuts" in ray-cluster.md'
 
 _THRESHOLD: Final = "health_check_failure_threshold"
 _PERIOD: Final = "health_check_period_ms"
