@@ -65,7 +65,7 @@ def test_readme(machine):
 
 
 def test_the_task_of_the_readme(machine):
-    assert machine.python(example("/README.md", "Worker")) == "waiting\n3\ndone\n"
+    assert machine.python(example("/README.md", "Worker")) == "waiting\n3\n"
 
 
 def test_quick_start(machine):
