@@ -30,6 +30,25 @@ def test_the_command_quotes_any_key_and_text(key: str, text: str) -> None:
     assert (name, json.loads(value)) == (key, f"x{text}")
 
 
+@given(
+    st.sampled_from([("True", True), ("on", True), ("yes", True), ("False", False), ("off", False),
+                     ("no", False), ("None", None)]),
+    st.sampled_from([str, str.upper, str.title]),
+    st.sampled_from(["", " ", "\n"]),
+)  # fmt: skip
+def test_the_command_keeps_the_meaning_of_a_flag(spelling, case, ending) -> None:
+    word, meant = spelling
+    with pytest.raises(CodecError) as raised:
+        codecs.decode((case(word) + ending).encode(), "json", b"/flag")
+    assert command_in(raised.value) == f"etcray put /flag {json.dumps(meant)}"
+
+
+@pytest.mark.parametrize("value", ["{'a': 1}", '{"a": 1,}', " [True]"])
+def test_a_mistyped_object_or_list_is_not_turned_into_text(value: str) -> None:
+    with pytest.raises(CodecError, match="Write the key again as JSON"):
+        codecs.decode(value.encode(), "json", b"/flag")
+
+
 @pytest.mark.parametrize(
     ("prefix", "value", "repaired"),
     [

@@ -22,6 +22,13 @@ _PICKLE_MARK: Final = b"\x80"
 SHOWN_CHARACTERS_MAX: Final = 200
 """The longest key or value that an error puts into a command."""
 
+_CONSTANTS: Final = {
+    **dict.fromkeys(("true", "on", "yes"), "true"),
+    **dict.fromkeys(("false", "off", "no"), "false"),
+    **dict.fromkeys(("null", "none"), "null"),
+}
+"""Words that people write for JSON's constants. Stored as text, all of them would count as true."""
+
 _to_json: Final = json.JSONEncoder(
     ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=json_values.from_array
 ).encode
@@ -81,8 +88,10 @@ def _cure(key: bytes, data: bytes) -> str:
     if name is None or not name.isprintable():
         return "Write the key again as JSON, or delete it"
     name = ("-- " if name.startswith("-") else "") + shell_word(name)
-    if text is None or not _to_json(text).isprintable():
+    if text is None or not _to_json(text).isprintable() or text.lstrip().startswith(("{", "[")):
         return f"Write the key again as JSON, or delete it with: etcray del {name}"
+    if constant := _CONSTANTS.get(text.strip().lower()):
+        return f"If you meant JSON's {constant}, run: etcray put {name} {constant}"
     value = shell_word(_to_json(text))
     return f"In JSON, text needs double quotes. To store this value as text, run: etcray put {name} {value}"
 
