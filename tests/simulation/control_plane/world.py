@@ -14,6 +14,7 @@ import msgspec
 from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 from etcray.history.links import NoAnswerError
+from etcray.protocol.logged_settings import fixed_in, shown_in
 from etcray.protocol.spec import ClusterSpec, Intent, MemberSpec
 from etcray.runtime.node_verdict import Contact
 from etcray.supervisor.calls import Method
@@ -33,6 +34,8 @@ from tests.simulation.control_plane.actors import (
 from tests.simulation.control_plane.promises import Promises
 
 REPLACE_AFTER = 20.0
+REPORT_SECONDS = 3.0
+"""A poll of the leader and its answer."""
 KINDS = {MemberRecord: Member, GatewayRecord: Gateway, HistoryRecord: History}
 
 
@@ -97,6 +100,10 @@ class World:
         self._timers: list[tuple[float, Callable[[], object]]] = []
         self._watched: dict[str, int] = {}
         self._ran_at: dict[int, float] = {}
+        self._heard_since: dict[int, float] = {}
+        """Since when a leader has heard each member that it hears now."""
+        self._known_at: dict[int, float] = {}
+        """When the supervisor could last have known that each member runs."""
         self._ran_on: dict[int, Host] = {}
         self.may_share = False
         """Whether the operator has asked for a change of the voters."""
@@ -225,6 +232,16 @@ class World:
                     member.campaign()
         for history in self.running(History):
             history.follow([one for one in members if not self.are_apart(one.host, history.host)])
+        self._note_presence(members)
+
+    def _note_presence(self, members: list[Member]) -> None:
+        """The supervisor learns of a member beyond a cut only from the next status of a leader."""
+        heard = {peer.id for one in members if one.has_quorum for peer in (one, *one.peers)}
+        self._heard_since = {one: self._heard_since.get(one, self.time) for one in heard}
+        for member in members:
+            is_reported = self.time - self._heard_since.get(member.id, self.time) >= REPORT_SECONDS
+            if is_reported or not self._is_cut_off(member.host):
+                self._known_at[member.id] = self.time
 
     def _deliver(self, call: _Call) -> bool:
         """False if the call has to wait."""
@@ -279,7 +296,7 @@ class World:
         is_voter = bool(log) and directory.member in log[-1].members.membership.voters
         copies = [one for one in self.directories() if one.member == directory.member]
         is_intact = not directory.is_damaged and not any(one.inode < 0 for one in copies)
-        is_recent = self.time - self._ran_at.get(directory.member, -REPLACE_AFTER) < REPLACE_AFTER
+        is_recent = self.time - self._known_at.get(directory.member, -REPLACE_AFTER) < REPLACE_AFTER
         return is_voter and is_intact and is_recent and directory.member not in self._drained
 
     def check_change(self, leader: Member, command: Any) -> None:
@@ -321,6 +338,10 @@ class World:
         clones = [one for one in self.directories() if one.member == member.id and one.inode < 0]
         is_cloned = any(has_leader or not one.is_copied for one in clones)
         is_outdated = self.promises[member.cluster.cluster_id].broken_by_process(member.began_with)
+        if log and (logged := log[-1].control.settings):  # committed, but perhaps never acknowledged
+            is_outdated = is_outdated or fixed_in(member.began_with) != fixed_in(
+                shown_in(member.began_with, logged)
+            )
         if log and member.id not in log[-1].members.removed and not is_cloned and not is_outdated:
             raise ViolationError(f"{member.name} is killed, although it is only cut off")
 
