@@ -4,6 +4,7 @@ import _thread
 import asyncio
 import gc
 import itertools
+import logging
 import signal
 import sys
 import threading
@@ -36,7 +37,7 @@ def endpoint(local_server):
     gc.collect()
 
 
-def at_every_line(call, intrude, files=("etcray/client/", "hpack/")):
+def at_every_line(call, intrude, files=("etcray/client/", "header_compression")):
     """Repeat the call, each time with `intrude()` at a line that has not had it yet. Yields after each."""
     seen = set()
 
@@ -95,7 +96,7 @@ def test_an_interrupt_harms_no_asyncio_client(endpoint, prefix):
     with asyncio.Runner() as runner:
         runner.get_loop().set_exception_handler(lambda *_: None)
         runner.run(other.put(prefix, "data"))
-        for _ in at_every_line(lambda: runner.run(get()), interrupt, ("core/http2", "hpack/")):
+        for _ in at_every_line(lambda: runner.run(get()), interrupt, ("core/http2", "header_compression")):
             runner.run(check_and_reconnect())
 
 
@@ -125,6 +126,31 @@ def test_a_client_can_be_used_and_closed_inside_a_call(endpoint, prefix, is_main
 
     with Client(endpoint, 30) as kv, Client(endpoint, 30) as other, ThreadPoolExecutor(1) as pool:
         work() if is_main else pool.submit(work).result()
+
+
+def test_a_suspended_call_holds_up_no_other_thread(endpoint, prefix):
+    """Also while it is in a library, which may hold a lock of the whole process."""
+
+    def first_call():
+        with Client(endpoint, 30) as kv:
+            kv.put(prefix, "data")
+
+    def wait_for_a_thread():
+        assert pool.submit(other.status).result(30)
+        other._channels.pool.discard(other.endpoints[0], lanes.OTHER)
+
+    with ThreadPoolExecutor(1) as pool, Client(endpoint, 30) as other:
+        for _ in at_every_line(first_call, wait_for_a_thread, ("",)):
+            other._channels.pool.discard(other.endpoints[0], lanes.MAIN)
+            logging.root.setLevel(logging.root.level)  # each logger's next call takes the lock of `logging`
+
+
+def test_a_call_logs_nothing(endpoint, prefix, caplog):
+    """Headers have the token, and a program's log handler may use a client."""
+    with caplog.at_level(logging.DEBUG), Client(endpoint, 30) as kv:
+        kv._channels.pool.discard(kv.endpoints[0], lanes.MAIN)
+        kv.put(prefix, "data")
+    assert not [record for record in caplog.records if record.thread == threading.get_ident()]
 
 
 WAITS = {

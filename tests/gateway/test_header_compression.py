@@ -8,12 +8,13 @@ from hpack.huffman_table import decode_huffman
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcray.gateway.http.header_compression import (
+from etcray.protocol.header_compression import (
     LIST_BYTES_MAX,
     TABLE_BYTES_MAX,
     HeaderDecoder,
-    HeaderEncoder,
     HeaderError,
+    RequestEncoder,
+    ResponseEncoder,
 )
 
 NAMES = st.sampled_from((":path", ":method", "te", "grpc-timeout", "user-agent", "x-" + "n" * 200))
@@ -98,7 +99,7 @@ def test_small_block_that_means_very_much_is_cut_off() -> None:
 )
 def test_responses_are_read_as_they_were_written(steps: list[str | int]) -> None:
     """The client may wish for another size of its table at any time."""
-    encoder, decoder = HeaderEncoder(), hpack.Decoder()
+    encoder, decoder = ResponseEncoder(), hpack.Decoder()
     for step in steps:
         if isinstance(step, int):
             encoder.set_table_bytes(step)
@@ -117,7 +118,33 @@ def test_responses_are_read_as_they_were_written(steps: list[str | int]) -> None
         assert [*decoded] == [(name.encode(), value.encode()) for name, value in expected]
 
 
+TEXTS = st.sampled_from(("", "POST", "/a", "t" * 100, "t" * 3000, "t" * 5000)) | st.text(max_size=9)
+
+
+@given(st.lists(st.lists(st.tuples(NAMES, TEXTS), max_size=6) | st.sampled_from((0, 50, 200, 4096, 2**31))))
+def test_the_clients_requests_are_read_as_they_were_written(steps):
+    """The server may set another size of its table at any time."""
+    encoder, decoder = RequestEncoder(), hpack.Decoder()
+    for step in steps:
+        if isinstance(step, int):
+            encoder.set_table_bytes(step)
+            decoder.max_allowed_table_size = min(step, TABLE_BYTES_MAX)
+            continue
+        block = encoder.encode(step)
+        for _ in range(1 + encoder.is_steady):
+            assert decoder.decode(block) == step
+
+
+def test_a_repeated_request_is_steady_at_both_ends():
+    encoder, decoder = RequestEncoder(), HeaderDecoder()
+    for is_repeated in (False, True):
+        block = encoder.encode([(":method", "POST"), (":path", "/a"), ("token", "t" * 1000)])
+        decoder.decode(block)
+        assert encoder.is_steady == decoder.is_steady == is_repeated
+    assert len(block) == 3
+
+
 def test_usual_answer_is_three_bytes_of_header_fields() -> None:
-    encoder = HeaderEncoder()
+    encoder = ResponseEncoder()
     encoder.grpc_head(), encoder.grpc_success()
     assert (encoder.grpc_head(), encoder.grpc_success()) == (b"\x88\xbf", b"\xbe")

@@ -8,9 +8,9 @@ import struct
 import pytest
 from httpunk._httpunk import H2FrameGoAway, H2FrameHeaders, H2FrameRstStream, H2FrameWindowUpdate
 
-from etcray.gateway.http.header_compression import LIST_BYTES_MAX
 from etcray.gateway.http.http2 import BLOCK_BYTES_MAX, BLOCK_FRAMES_MAX, WINDOW_CHANGES_MAX
 from etcray.gateway.http.http2_streams import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
+from etcray.protocol.header_compression import LIST_BYTES_MAX
 from etcray.protocol.http2_frames import (
     COMPRESSION_ERROR,
     ENHANCE_YOUR_CALM,

@@ -14,5 +14,5 @@ two versions serve together during a rolling upgrade, so messages only grow: see
     history        requests to the history actor, and its replies; `erasing` has those of an erasure
     history_copies the names and directories of the history's copies
     rpcs           the table of client RPCs; `responses` parses what they return
-    http2_frames   HTTP/2 framing, for the gateway and the client
+    http2_frames   HTTP/2 framing, for the gateway and the client; `header_compression` is its HPACK
 """

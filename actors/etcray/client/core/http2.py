@@ -15,10 +15,9 @@ from collections.abc import Callable
 from typing import Final
 from urllib.parse import unquote
 
-import hpack
-
 from etcray.client.errors import CallError, Reach
 from etcray.protocol import http2_frames as frames
+from etcray.protocol.header_compression import HeaderDecoder, HeaderError, RequestEncoder
 from etcray.protocol.http2_frames import Fault
 from etcray_storage.errors import Code
 from etcray_storage.protocol.limits import KIB, MIB
@@ -29,8 +28,6 @@ STREAM_WINDOW_BYTES: Final = 8 * MIB
 """The most of one call's response that may be in flight or buffered."""
 CONNECTION_WINDOW_BYTES: Final = 64 * MIB
 HEADER_BLOCK_BYTES_MAX: Final = 64 * KIB
-HEADER_TABLE_BYTES_MAX: Final = 4 * KIB
-"""The initial size of the HPACK table."""
 FIELDS_KEPT_MAX: Final = 256
 """Decoded header blocks that are cached."""
 PING_SECONDS: Final = 10.0
@@ -132,10 +129,10 @@ class Http2:
         """The server takes no further calls."""
         self._window = self._stream_window = frames.WINDOW_BYTES
         self._received_bytes = 0
-        self._encoder = hpack.Encoder()
+        self._encoder = RequestEncoder()
         self._heads: dict[tuple[str, Metadata], bytes] = {}
         """Encoded request headers, valid until the encoder's HPACK table changes."""
-        self._decoder = hpack.Decoder()
+        self._decoder = HeaderDecoder()
         self._fields: dict[bytes, dict[str, str]] = {}
         """Decoded response headers, valid until the decoder's HPACK table changes."""
         self._block, self._block_flags = b"", 0
@@ -274,8 +271,8 @@ class Http2:
             fields += [(":path", call.path), (":authority", self._authority)]
             if not call.plain_method:
                 fields += [("te", "trailers"), ("content-type", "application/grpc")]
-            block = self._encoder.encode([*fields, *call.metadata], huffman=False)
-            if _is_indexed_only(block):
+            block = self._encoder.encode([*fields, *call.metadata])
+            if self._encoder.is_steady:
                 self._heads[call.path, call.metadata] = block
             else:
                 self._heads.clear()
@@ -412,10 +409,12 @@ class Http2:
         fields = self._fields.get(block)
         if fields is None:
             try:
-                fields = {str(name): str(value) for name, value in self._decoder.decode(block)}
-            except hpack.HPACKError as error:
+                fields = {name: value.decode(errors="replace") for name, value in self._decoder.decode(block)}
+            except HeaderError as error:
                 raise Fault(frames.COMPRESSION_ERROR, f"cannot decode headers: {error}") from error
-            if _is_indexed_only(block) and len(self._fields) < FIELDS_KEPT_MAX:
+            if self._decoder.is_too_large:
+                raise Fault(frames.COMPRESSION_ERROR, "cannot decode headers: they are too large")
+            if self._decoder.is_steady and len(self._fields) < FIELDS_KEPT_MAX:
                 self._fields[block] = fields
             else:
                 self._fields.clear()
@@ -433,7 +432,7 @@ class Http2:
     def _take_settings(self, payload: bytes) -> None:
         for name, value in frames.read_settings(payload):
             if name == frames.HEADER_TABLE_SIZE:
-                self._encoder.header_table_size = min(value, HEADER_TABLE_BYTES_MAX)
+                self._encoder.set_table_bytes(value)
                 self._heads.clear()
             elif name == frames.MAX_CONCURRENT_STREAMS:
                 self._calls_max = value
@@ -473,11 +472,6 @@ class Http2:
 
     def _write_number(self, kind: int, number: int, value: int) -> None:
         self.out += frames.frame(kind, 0, number, value.to_bytes(4, "big"))
-
-
-def _is_indexed_only(block: bytes) -> bool:
-    """Whether the block has only indexed fields, so that it can be cached until the table changes."""
-    return min(block, default=0) >= 0x80
 
 
 def _without_padding(flags: int, payload: bytes) -> bytes:

@@ -2,8 +2,9 @@
 
 `listener` owns the sockets. A connection's first bytes select the protocol:
 
-- `http2` turns bytes into streams, using `protocol.http2_frames` and `header_compression`; `request_head`
-  validates request headers. `http2_streams` handles output: flow control, scheduling and trailers.
+- `http2` turns bytes into streams, using `protocol.http2_frames` and `protocol.header_compression`;
+  `request_head` validates request headers. `http2_streams` handles output: flow control, scheduling and
+  trailers.
 - `http1` reads one request at a time. An upgrade request becomes a `websocket`.
 
 With TLS, `tls` sits between the socket and the protocol, with a context from `gateway.tls`.

@@ -19,7 +19,6 @@ from typing import Final, final
 from librt.strings import read_i64_be
 from mypy_extensions import i64, mypyc_attr
 
-from etcray.gateway.http.header_compression import LIST_BYTES_MAX, Fields, HeaderDecoder, HeaderError
 from etcray.gateway.http.http2_streams import (
     CONNECTION_WINDOW_BYTES,
     STREAM_WINDOW_BYTES,
@@ -30,6 +29,7 @@ from etcray.gateway.http.http2_streams import (
 from etcray.gateway.http.messages import ConnectionWriter, Exchange, HttpRequest, HttpResponse
 from etcray.gateway.http.request_head import HeadCache, RequestHead, is_trailers
 from etcray.protocol import http2_frames as frames
+from etcray.protocol.header_compression import LIST_BYTES_MAX, Fields, HeaderDecoder, HeaderError
 from etcray.protocol.http2_frames import Fault
 
 STREAMS_PER_CONNECTION_MAX: Final = 4_096

@@ -16,9 +16,9 @@ from typing import Final, final
 from librt.strings import BytesWriter, write_i32_be, write_i64_be
 from mypy_extensions import i64, mypyc_attr
 
-from etcray.gateway.http.header_compression import HeaderEncoder
 from etcray.gateway.http.messages import ConnectionWriter
 from etcray.protocol import http2_frames as frames
+from etcray.protocol.header_compression import ResponseEncoder
 from etcray_storage.protocol import limits
 
 Headers = list[tuple[str, str]]
@@ -174,7 +174,7 @@ class Http2Writer:
         self.closing = False
         """Whether new streams are refused. The connection then ends with its last stream."""
         self._faults = RateLimit(FAULTS_MAX)
-        self.encoder = HeaderEncoder()
+        self.encoder = ResponseEncoder()
         self.receive_window: i64 = CONNECTION_WINDOW_BYTES
         self._released_bytes: i64 = 0
         """Bytes to return to `receive_window`, once they are worth a WINDOW_UPDATE frame."""

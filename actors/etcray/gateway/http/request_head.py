@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from etcray.gateway.http.header_compression import Fields
+from etcray.protocol.header_compression import Fields
 
 _OF_CONNECTIONS: Final = frozenset(
     ("connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade")

@@ -1,5 +1,8 @@
 # etcray: pure, compiled
-"""HPACK (RFC 7541) for a server: decodes the header fields of requests, and encodes those of responses.
+"""HPACK (RFC 7541) for the gateway and the client.
+
+Only the tables come from the `hpack` library. Its codec logs every field, also a token, and takes the lock of
+`logging`, which a thread that a signal handler has suspended may hold.
 
 Each direction has a dynamic table that both ends keep in step. So every block must be decoded, in order, even
 if its stream is ignored.
@@ -22,7 +25,7 @@ Fields = list[tuple[str, bytes]]
 TABLE_BYTES_MAX: Final = 4096
 """The size of each dynamic table: HPACK's default, which is never raised."""
 LIST_BYTES_MAX: Final = 64 * 1024
-"""The size of all fields of one request, as HPACK counts it; some tokens are long. etcd allows 16 MiB, which
+"""The size of all fields of one block, as HPACK counts it; some tokens are long. etcd allows 16 MiB, which
 a client could tie up for each of its streams.
 """
 _FIELD_BYTES: Final = 32
@@ -30,6 +33,7 @@ _FIELD_BYTES: Final = 32
 _NUMBER_BITS_MAX: Final = 28
 _STATIC: Final = [(name.decode(), value) for name, value in HeaderTable.STATIC_TABLE]
 _STATIC_COUNT: Final = 61
+_STATIC_INDEXES: Final = {field: index for index, field in enumerate(_STATIC, 1)}
 _HUFFMAN: Final = bytes(number for step in huffman_table.HUFFMAN_TABLE for number in step)
 """For each state and the next four bits: the next state, flags, and a symbol."""
 _MAY_END: Final[i64] = huffman_table.HUFFMAN_COMPLETE
@@ -61,7 +65,7 @@ class HeaderDecoder:
         return self.list_bytes > LIST_BYTES_MAX
 
     def decode(self, block: bytes) -> Fields:
-        """Decode one block. A field that is illegal in a request gets an empty name. Raises `HeaderError`."""
+        """Decode one block. A field that HTTP/2 forbids gets an empty name. Raises `HeaderError`."""
         fields: Fields = []
         at: i64 = 0
         size: i64 = 0
@@ -164,7 +168,57 @@ def _expanded(block: bytes, start: i64, end: i64) -> bytes:
 
 
 @final
-class HeaderEncoder:
+class RequestEncoder:
+    """Keeps every field that fits in the server's table, so that a repeated request is a steady block."""
+
+    __slots__ = ("_bytes", "_bytes_max", "_change", "_table", "is_steady")
+
+    def __init__(self) -> None:
+        self._table: Fields = []
+        """HPACK's dynamic table, newest entry first."""
+        self._bytes = 0
+        self._bytes_max = TABLE_BYTES_MAX
+        self._change = b""
+        """The table size update with which the next block must start."""
+        self.is_steady = False
+        """Whether the last block had only indexed fields."""
+
+    def set_table_bytes(self, requested: int) -> None:
+        """Apply the server's table size, and empty the table."""
+        size = min(requested, TABLE_BYTES_MAX)
+        if size != self._bytes_max:
+            self._table, self._bytes, self._bytes_max = [], 0, size
+            self._change = _emptied_table(size)
+
+    def encode(self, fields: list[tuple[str, str]]) -> bytes:
+        parts, self.is_steady = [self._change], not self._change
+        self._change = b""
+        for name, text in fields:
+            field = name, text.encode()
+            index = _STATIC_INDEXES.get(field, 0)
+            if not index and field in self._table:
+                index = _STATIC_COUNT + 1 + self._table.index(field)
+            if index:
+                parts.append(_encoded_number(index, 0x7F, 0x80))
+            else:
+                self.is_steady = False
+                kind = b"\x40" if self._keep(field) else b"\x00"
+                parts.append(kind + _encoded_text(name) + _encoded_bytes(field[1]))
+        return b"".join(parts)
+
+    def _keep(self, field: tuple[str, bytes]) -> bool:
+        """False if the field is larger than the table."""
+        if _table_bytes(field) > self._bytes_max:
+            return False
+        self._table.insert(0, field)
+        self._bytes += _table_bytes(field)
+        while self._bytes > self._bytes_max:
+            self._bytes -= _table_bytes(self._table.pop())
+        return True
+
+
+@final
+class ResponseEncoder:
     """Encodes the header fields of responses. gRPC's content type and success status are in nearly all, so
     they are kept in the client's table. All other fields are literals.
     """
@@ -186,7 +240,7 @@ class HeaderEncoder:
         size = min(requested, TABLE_BYTES_MAX)
         if size != self._bytes_max:
             self._bytes_max = size
-            self._change = b"\x20" + _encoded_number(size, 0x1F, 0x20)
+            self._change = _emptied_table(size)
             self._type = self._status = 0
 
     def grpc_head(self) -> bytes:
@@ -236,6 +290,15 @@ class HeaderEncoder:
 _KEPT_BYTES: Final = 2 * _FIELD_BYTES + len("content-typeapplication/grpcgrpc-status0")
 
 
+def _table_bytes(field: tuple[str, bytes]) -> int:
+    return len(field[0]) + len(field[1]) + _FIELD_BYTES
+
+
+def _emptied_table(size: int) -> bytes:
+    """Two table size updates: to 0, and to `size`."""
+    return b"\x20" + _encoded_number(size, 0x1F, 0x20)
+
+
 def _encoded_number(number: int, mask: int, first: int) -> bytes:
     """Encode an HPACK integer. `mask` selects its bits in the first byte, and `first` has the other bits."""
     if number < mask:
@@ -250,5 +313,8 @@ def _encoded_number(number: int, mask: int, first: int) -> bytes:
 
 
 def _encoded_text(text: str) -> bytes:
-    data = text.encode("latin-1")
+    return _encoded_bytes(text.encode("latin-1"))
+
+
+def _encoded_bytes(data: bytes) -> bytes:
     return _encoded_number(len(data), 0x7F, 0) + data
