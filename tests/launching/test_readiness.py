@@ -222,6 +222,15 @@ def test_a_warning_is_repeated_for_a_new_cause_but_not_for_a_new_figure():
     assert screen.condition_changes(first, other) == [screen.condition_line(*other)]
 
 
+def test_the_changing_errors_of_a_host_that_is_down_are_one_line_of_the_log():
+    silent, unroutable = (
+        [Condition(name="LinkBroken", severity=Severity.WARNING, message=f"cannot reach member2 ({error})")]
+        for error in ("timed out", "[Errno 113] No route to host")
+    )
+    assert len(screen.condition_changes([], silent)) == 1
+    assert screen.condition_changes(silent, unroutable) == []
+
+
 def copy_in(state: str, problem: str = "") -> ClusterStatus:
     """A serving cluster with `--follow`. Without a state, its history has not opened."""
     numbers = {"revision": 0, "lag_revisions": 0, "lag_seconds": 0.0, "is_late": True}

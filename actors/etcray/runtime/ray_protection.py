@@ -53,7 +53,10 @@ def node_addresses() -> frozenset[str] | None:
 
 def start_notes(spec: ClusterSpec) -> Iterator[str]:
     if is_guarded(spec):
-        yield f"without authentication, the gateways serve only the machines of this Ray cluster. {_REMEDY}"
+        yield (
+            "unless authentication is enabled, the gateways serve only the machines of this Ray cluster. "
+            f"{_REMEDY}"
+        )
 
 
 def upgrade_warnings(status: ClusterStatus) -> Iterator[str]:

@@ -309,7 +309,7 @@ def history_lines(status: ClusterStatus) -> list[str]:
         note = f"; {copy.note}" if copy.note and not copy.is_usable else ""
         lines.append(f"{name} {holds}, {process_of(status, copy)}, {state_of(copy)}{note}")
     return lines + [
-        f"{copy.name} on {copy.node} was replaced, and one copy is removed if it returns: {state_of(copy)}"
+        f"{copy.name} on {copy.node} was replaced by another copy: {state_of(copy)}"
         for copy in status.lost_histories
     ]
 
@@ -482,12 +482,13 @@ def condition_changes(before: Sequence[Condition], now: Sequence[Condition]) -> 
     begun = [
         condition_line(one)
         for key, one in holding.items()
-        if key not in told or _without_figures(told[key].text) != _without_figures(one.text)
+        if key not in told or _without_details(told[key].text) != _without_details(one.text)
     ]
     return begun + [
         f"resolved: {name} {subject}".rstrip() for name, subject in sorted(told.keys() - holding.keys())
     ]
 
 
-def _without_figures(text: str) -> str:
-    return re.sub(r"\b\d[\w.,]*", "", text)
+def _without_details(text: str) -> str:
+    """Figures change all the time, and so does the error in parentheses of a host that is down."""
+    return re.sub(r"\b\d[\w.,]*|\([^()]*\)", "", text)

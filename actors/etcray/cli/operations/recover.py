@@ -65,7 +65,7 @@ def _next_steps(plan: RecoveryPlan, of_name: str, of_directory: str) -> list[str
     of_ray = " --address auto" if any(member.pin for member in plan.cluster.members) else ""
     start = f"etcray up{of_ray}{of_name}{of_directory}"
     return [
-        f"{plan.chosen.name} is the only member now. Start it with `{start}`",
+        f"{plan.chosen.name} is the only member now. Start it as you usually do, or with `{start}`",
         f"Then add members with `etcray resize {size}{of_name}`",
     ]
 
