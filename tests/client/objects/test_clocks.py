@@ -93,7 +93,7 @@ def test_waiting_callers_never_start_more_than_the_rate(seed):
     limit = rate_limits.Limit(b"/l/", 10, world.random.choice([0.5, 2]))
 
     def call(context):
-        while world.now < 20:
+        while world.now < 20 or not world.lost_answers:
             cost = world.random.choice([1, 1, 1, 4])
             with suppress(RateLimitedError):
                 timeout = world.random.choice([None, None, 1])
@@ -110,7 +110,6 @@ def test_waiting_callers_never_start_more_than_the_rate(seed):
     world.start(kill())
     world.run()
     assert 8 <= most_in_a_period(starts, limit.period_ms / 1000) <= 10
-    assert world.lost_answers
 
 
 def test_a_flood_gets_the_rate_and_no_more_and_stays_out_of_the_log(seed):
