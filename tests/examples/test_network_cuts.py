@@ -129,6 +129,7 @@ def test_cuts_end_no_process_and_keep_the_history_consistent(tmp_path, transport
         site.create_configuration()
         site.scheme, settings = "http", site.config / "etcray.yaml"  # the recorder does not speak TLS
         plain = re.sub(r"(cert|key)-file: .*\n", "", settings.read_text())
+        plain += f"listen: 0.0.0.0:{PORTS['etcray']}\n"  # it has no user either, and its host is no Ray node
         settings.write_text(plain.replace("transport: direct", f"transport: {transport}"))
         (site.config / "env").write_text(re.sub(r"ETCRAY_.*\n", "", (site.config / "env").read_text()))
         site.copy_configuration()
