@@ -12,7 +12,7 @@ from math import inf
 from etcray.member.work import Activity
 from etcray.protocol import member as api
 from etcray_storage.proto import rpc_pb2 as rpc
-from etcray_storage.protocol.commands import CommandKind
+from etcray_storage.protocol.commands import CommandKind, ReadKind
 from tests.consistency.history import Range
 from tests.simulation.clients import Client
 from tests.simulation.hosts import open_member
@@ -141,7 +141,13 @@ class Sickness:
         self._host.disk.writes_hang_until = self._until
 
     def hung_reads(self):
+        """The member is also asked directly, because relays may answer all reads of the probes."""
         self._host.disk.reads_hang_until = self._until
+        everything = rpc.RangeRequest(key=b"\0", range_end=b"\0").SerializeToString()
+        request = api.encode(api.ReadRequest(False, bytes([ReadKind.RANGE]), [everything]))
+        while self._host.disk.hung_since == inf and self._world.now < self._until - 2:
+            self._call(self._host, lambda member: member.read(request))
+            self._world.run(until=self._world.now + 0.2)
 
     def slow_disk(self):
         self._host.disk.write_seconds *= 100

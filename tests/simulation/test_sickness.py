@@ -17,14 +17,8 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize("who", WHO)
 def test_a_sick_member_costs_a_pause_and_no_lease(who, what, seed):
     counts = run_seed(seed, dataclasses.replace(profile_named("sick"), sick=((who,), (what,)))).counts
-    if what == "hung_writes":
+    if what == "hung_writes" or (who, what) == ("leader", "hung_reads"):
         assert counts["stalls named"]
-
-
-def test_a_hung_read_is_named():
-    """With some other seeds, the leader has all that it reads in memory until the sickness is nearly over."""
-    profile = dataclasses.replace(profile_named("sick"), sick=(("leader",), ("hung_reads",)))
-    assert run_seed(0, profile).counts["stalls named"]
 
 
 def test_a_stuck_relay_thread_is_named():
