@@ -222,6 +222,14 @@ def test_a_warning_is_repeated_for_a_new_cause_but_not_for_a_new_figure():
     assert screen.condition_changes(first, other) == [screen.condition_line(*other)]
 
 
+def test_a_new_cause_in_parentheses_is_told():
+    denied, missing = (
+        [Condition(name="BackupFailing", severity=Severity.WARNING, message=f"the upload failed ({error})")]
+        for error in ("AccessDenied", "NoSuchBucket")
+    )
+    assert screen.condition_changes(denied, missing) == [screen.condition_line(*missing)]
+
+
 def test_the_changing_errors_of_a_host_that_is_down_are_one_line_of_the_log():
     silent, unroutable = (
         [Condition(name="LinkBroken", severity=Severity.WARNING, message=f"cannot reach member2 ({error})")]

@@ -482,13 +482,16 @@ def condition_changes(before: Sequence[Condition], now: Sequence[Condition]) -> 
     begun = [
         condition_line(one)
         for key, one in holding.items()
-        if key not in told or _without_details(told[key].text) != _without_details(one.text)
+        if key not in told or _cause_of(told[key]) != _cause_of(one)
     ]
     return begun + [
         f"resolved: {name} {subject}".rstrip() for name, subject in sorted(told.keys() - holding.keys())
     ]
 
 
-def _without_details(text: str) -> str:
-    """Figures change all the time, and so does the error in parentheses of a host that is down."""
-    return re.sub(r"\b\d[\w.,]*|\([^()]*\)", "", text)
+def _cause_of(condition: Condition) -> str:
+    """The text without figures. The socket error of a link to a host that is down keeps changing too."""
+    text = condition.text
+    if condition.name == kinds.LINK_BROKEN.name:
+        text = re.sub(r"\([^()]*\)", "", text)
+    return re.sub(r"\b\d[\w.,]*", "", text)
