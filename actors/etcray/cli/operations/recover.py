@@ -64,8 +64,10 @@ def _next_steps(plan: RecoveryPlan, of_name: str, of_directory: str) -> list[str
     size = min(count for count in VOTERS if count >= min(voters, max(VOTERS)))
     of_ray = " --address auto" if any(member.pin for member in plan.cluster.members) else ""
     start = f"etcray up{of_ray}{of_name}{of_directory}"
+    # A start with --auto-restore that does not see this disk would restore a backup instead.
+    when = "Once Ray runs on this machine, start" if of_ray else "Start"
     return [
-        f"{plan.chosen.name} is the only member now. Start it as you usually do, or with `{start}`",
+        f"{plan.chosen.name} is the only member now. {when} it as you usually do, or with `{start}`",
         f"Then add members with `etcray resize {size}{of_name}`",
     ]
 
