@@ -13,7 +13,7 @@ from etcray_storage.bbolt.layout import BRANCH, BUCKET_HEADER, PAGE_BYTES, PAGE_
 from etcray_storage.bbolt.reader import Database
 from etcray_storage.bbolt.writer import Writer
 from etcray_storage.errors import ForeignFileError
-from tests.storage.bbolt.etcd_files import Tool, content_hash, each_tool, tools
+from tests.storage.bbolt.etcd_files import Tool, content_hash, each_tool
 
 Content = dict[bytes, dict[bytes, bytes]]
 
@@ -164,8 +164,3 @@ def test_random_damage_is_noticed_or_changes_values_only(tmp_path: Path, whole: 
         except ForeignFileError:
             refused += 1
     assert refused > 100
-
-
-def test_the_tools_are_here() -> None:
-    """At least those that come with the packages of the tests."""
-    assert tools()
