@@ -40,6 +40,7 @@ pytestmark = pytest.mark.cluster
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("actors/etcray", "storage/etcray_storage")
 LONG = pytest.mark.long(part="versions")
+TOLD_TO_WAIT = " is not serving: see `etcray status`, and wait\n"
 
 
 SITECUSTOMIZE = """
@@ -89,11 +90,25 @@ class Installation:
             finally:
                 process.kill()
 
-    def etcray(self, *arguments):
+    def _run(self, *arguments):
         command = [sys.executable, "-m", "etcray.cli", *arguments, "--name", "rolling"]
-        done = subprocess.run(command, env=self._environment, capture_output=True, text=True, timeout=280)
+        return subprocess.run(command, env=self._environment, capture_output=True, text=True, timeout=280)
+
+    def etcray(self, *arguments):
+        done = self._run(*arguments)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout if "--json" in arguments else done.stdout + done.stderr
+
+    def restart(self, *options):
+        """A busy machine may cause an election at any time. `restart` then refuses to begin, changes nothing,
+        and says to wait. Any other error fails the test."""
+
+        def has_begun():
+            done = self._run("restart", *options)
+            return None if done.stderr.endswith(TOLD_TO_WAIT) else done
+
+        done = wait_for(has_begun, "a cluster that serves", seconds=120)
+        assert done.returncode == 0, done.stdout + done.stderr
 
     def status(self):
         return json.loads(self.etcray("status", "--json"))
@@ -233,7 +248,7 @@ def test_a_released_cluster_is_upgraded_under_load_and_during_a_replacement(tmp_
             failures.kill(before["supervisor"]["process_id"])
             wait_for(lambda: "isLearner" not in listed(before), "the replacement", seconds=120)
             wait_for(lambda: len(machine.status()["members"]) == 3, "the end of the lost member")
-            machine.etcray("restart")
+            machine.restart()
             assert "/more/,/secrets/" in machine.etcray("config", "set", "history-redact=/more/")
             done = load.rounds
             wait_for(lambda: load.rounds > done + 10 or load.error, "writes after the upgrade")
@@ -262,7 +277,7 @@ def upgrade_beside_a_program(machine):
         machine.install_this_version()
         with urllib.request.urlopen(f"http://{machine.status()['endpoints'][0]}/", timeout=60) as page:
             assert b"<title>" in page.read()
-        machine.etcray("restart", "--hold-cluster-version")
+        machine.restart("--hold-cluster-version")
         printed, _ = program.communicate("go on\n", timeout=280)
     results = json.loads(re.search(r"(?m)^results (.*)", printed)[1])
     assert results == {part: [1, 2, 3, 4] for part in ("function", "model", "drain", "consumers")}
@@ -331,7 +346,7 @@ def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_
 
         with Load(endpoints := machine.status_once_started()["endpoints"], load.rounds) as load:
             machine.install(*released, version=RELEASED_VERSION)
-            machine.etcray("restart")
+            machine.restart()
             wait_for_the_launcher(RELEASED_VERSION)
             assert "/a/,/b/,/c/" in machine.etcray("config", "set", "history-redact=/c/")
         spec = state_file.load(tmp_path / "data" / "rolling", "rolling")
@@ -342,7 +357,7 @@ def test_the_release_keeps_its_settings_through_an_upgrade_and_a_rollback_under_
 
         with Load(endpoints, load.rounds):
             machine.install_this_version()
-            machine.etcray("restart")
+            machine.restart()
             end_the_hold(machine, expiring)
     finally:
         machine.etcray("down")
@@ -361,7 +376,7 @@ def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path):
             kv.put("key", "value")
         machine.install_this_version()
         with pytest.raises(AssertionError, match=r"(?s)Error: .*etcray down.*etcray up"):
-            machine.etcray("restart")
+            machine.restart()
         actors = (before["supervisor"], *before["members"], *before["gateways"])
         assert all(psutil.pid_exists(one["process_id"]) for one in actors)
         machine.etcray("down")
