@@ -47,9 +47,11 @@ def passed(done):
 
 
 def test_the_stages_of_ci_run_each_test_once_and_leave_out_only_long_ones(tmp_path):
-    clockless, slow, clusters = re.findall(r"/pytest .*-m '(.*)' ?(.*)", (ROOT / ".ci/run").read_text())
+    script = (ROOT / ".ci/run").read_text()
+    clockless, slow, clusters, alone = re.findall(r"/pytest .*-m '(.*)' ?(.*)", script)
     assert clockless == (slow[0], '"${CLOCKLESS[@]}"')
-    assert (slow[1], clusters[1]) == ('"${CLOCKLESS[@]/#/--ignore=}"', "")
+    assert alone == (clusters[0], '"${ALONE[@]}"')
+    assert (slow[1], clusters[1]) == ('"${CLOCKLESS[@]/#/--ignore=}"', '"${ALONE[@]/#/--ignore=}"')
     stages = ["quick", slow[0], clusters[0]]
     assert [passed(run(tmp_path, TESTS, "-m", stage)) for stage in stages] == [
         ["plain", "chosen", "sized[usual]"],
