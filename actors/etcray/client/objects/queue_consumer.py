@@ -218,12 +218,17 @@ class Consumer:
                 if not candidates:
                     self.rewind()
                     continue
+            # After each step the caller may be gone, and `close` undoes only what has begun before it.
+            if not demand.limit():
+                break
             holder = yield from self._usable_holder(context)
             if not (limit := demand.limit()):
                 break
             level = level_of(name_in(candidates[0].key))
             candidates = [*takewhile(lambda pair: level_of(name_in(pair.key)) == level, candidates)]  # noqa: B023
             claims = yield from self._claimable(context, candidates, limit, 1 if demand.is_single else limit)
+            if not demand.limit():
+                break
             if claims and limit == 1:
                 claims += self._substitutes(context, candidates, claims[0][0])
             if claims and (deliveries := (yield from self._claim(context, holder, claims, limit))):
