@@ -153,27 +153,34 @@ def test_every_item_ends_in_exactly_one_state(kv, seed, released):
     assert {pair.text for pair in kv.get_prefix("/done/")} == {"new", "released"}
 
 
+@pytest.mark.parametrize("is_withdrawn", [True, False])
 @pytest.mark.parametrize("seed", seeds(3, long=25))
-def test_a_get_that_is_withdrawn_at_any_step_leaves_nothing_after_close(kv, seed):
-    """The `get` of a cancelled caller goes on beside `close`, as in a worker that stops."""
+def test_a_close_at_any_step_of_a_get_uses_no_attempt(kv, seed, is_withdrawn):
+    """The `get` is another task's, or that of a cancelled caller, as in a worker that stops."""
 
-    def withdraw_and_close(world, layout, consumer, demand, requests):
-        while world.requests < requests and len(world.processes) > 1:
+    def close_after(requests, world, getting, consumer, demand):
+        while world.requests < requests and getting in world.processes:
             yield Pause(0.0)
-        demand.withdraw()
+        was_getting.append(getting in world.processes)
+        if is_withdrawn:
+            demand.withdraw()
         yield from consumer.close(world.context())
 
-    for requests in range(10):
-        for attempt in range(4):
-            queue = kv.queue(f"q{requests}-{attempt}", max_attempts=1)
-            queue.put(0)
-            queue.put_many(range(3))
-            world, layout = World(kv, 100 * seed + 4 * requests + attempt, faults=0), queue._layout
-            consumer = queue_consumer.Consumer(layout, TTL, 1, None)
-            demand = queue_consumer.Demand(lambda: 8, is_single=True)
-            world.start(consumer.get(world.context(), demand, 1))
-            world.start(withdraw_and_close(world, layout, consumer, demand, requests))
+    was_getting = []
+    for number in range(40):
+        queue = kv.queue(f"q{number}", max_attempts=1)
+        queue.put(0)
+        queue.put_many(range(3))
+        world = World(kv, 100 * seed + number, faults=0)
+        consumer = queue_consumer.Consumer(queue._layout, TTL, 1, None)
+        demand = queue_consumer.Demand(lambda: 8, is_single=True)
+        getting = world.start(consumer.get(world.context(), demand, 1))
+        world.start(close_after(number // 4, world, getting, consumer, demand))
+        world.run()
+        if not is_withdrawn:  # it may have registered anew
+            world.start(consumer.close(world.context()))
             world.run()
-            stats = queue.stats()
-            assert (stats.ready, stats.active, stats.dead, stats.consumers) == (4, 0, 0, 0), requests
-            queue.delete()
+        stats = queue.stats()
+        assert (stats.ready, stats.active, stats.dead, stats.consumers) == (4, 0, 0, 0), number
+        queue.delete()
+    assert (was_getting[0], was_getting[-1]) == (True, False), "the closes do not span the whole get"

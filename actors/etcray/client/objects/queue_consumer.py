@@ -218,8 +218,7 @@ class Consumer:
                 if not candidates:
                     self.rewind()
                     continue
-            # After each step the caller may be gone, and `close` undoes only what has begun before it.
-            if not demand.limit():
+            if not demand.limit():  # a registration after the caller's `close` would stay
                 break
             holder = yield from self._usable_holder(context)
             if not (limit := demand.limit()):
@@ -227,8 +226,6 @@ class Consumer:
             level = level_of(name_in(candidates[0].key))
             candidates = [*takewhile(lambda pair: level_of(name_in(pair.key)) == level, candidates)]  # noqa: B023
             claims = yield from self._claimable(context, candidates, limit, 1 if demand.is_single else limit)
-            if not demand.limit():
-                break
             if claims and limit == 1:
                 claims += self._substitutes(context, candidates, claims[0][0])
             if claims and (deliveries := (yield from self._claim(context, holder, claims, limit))):
@@ -457,6 +454,9 @@ class Consumer:
         holder.outstanding.add(mine)
         holder.claims.add(mine)
         try:
+            if holder is not self._holder:  # `close` has taken it, and waits only for earlier claims
+                is_known = True
+                return []
             moves = [
                 layout.leave_ready(pair, Put(key, encode_item(item)))
                 for key, (pair, item) in zip(keys, claims, strict=True)
