@@ -40,7 +40,8 @@ pytestmark = pytest.mark.cluster
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("actors/etcray", "storage/etcray_storage")
 LONG = pytest.mark.long(part="versions")
-TOLD_TO_WAIT = " is not serving: see `etcray status`, and wait\n"
+TOLD_TO_WAIT = "Error: the cluster is not serving: see `etcray status`, and wait\n"
+"""If a member is down, the refusal names that member instead."""
 
 
 SITECUSTOMIZE = """
@@ -103,11 +104,11 @@ class Installation:
         """A busy machine may cause an election at any time. `restart` then refuses to begin, changes nothing,
         and says to wait. Any other error fails the test."""
 
-        def has_begun():
+        def attempt():
             done = self._run("restart", *options)
             return None if done.stderr.endswith(TOLD_TO_WAIT) else done
 
-        done = wait_for(has_begun, "a cluster that serves", seconds=120)
+        done = wait_for(attempt, "a cluster that serves", seconds=120)
         assert done.returncode == 0, done.stdout + done.stderr
 
     def status(self):
@@ -376,7 +377,7 @@ def test_an_older_release_is_left_alone_until_it_is_stopped(tmp_path):
             kv.put("key", "value")
         machine.install_this_version()
         with pytest.raises(AssertionError, match=r"(?s)Error: .*etcray down.*etcray up"):
-            machine.restart()
+            machine.etcray("restart")
         actors = (before["supervisor"], *before["members"], *before["gateways"])
         assert all(psutil.pid_exists(one["process_id"]) for one in actors)
         machine.etcray("down")
